@@ -13,7 +13,6 @@ import gc
 import os
 from collections.abc import Generator, Iterator
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -64,11 +63,9 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
     return (yield) + 1
 
 
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """With ``-n`` and ``--dist loadgroup``."""
-    if config.getvalue("dist") != "loadgroup":
-        return None
-    from tests.distribution import FileByFile  # pytest-xdist is there
-
-    return FileByFile(config, log)
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Keep each file in one xdist worker, so that module fixtures run once and workers need fewer round trips."""
+    for item in items:
+        if item.get_closest_marker("xdist_group") is None:
+            item.add_marker(pytest.mark.xdist_group(item.path.stem))

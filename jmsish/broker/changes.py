@@ -152,8 +152,7 @@ class Changes:
             return item.queue, item.key, item.arguments, item.kind
         if isinstance(item, str) or not isinstance(item, Sequence) or not 1 <= len(item) <= 3:
             raise TypeError("a binding is a Binding, (queue, key) or (queue, key, arguments)")
-        name, key, arguments = (*item, "", None)[:3] if len(item) == 1 else (*item, None)[:3]
-        return name, key, arguments, QUEUE
+        return item[0], item[1] if len(item) > 1 else "", item[2] if len(item) > 2 else None, QUEUE
 
     def _target(self, name: str, kind: str) -> Queue | Exchange:
         if kind not in (QUEUE, EXCHANGE):

@@ -434,7 +434,7 @@ class Engine(Endpoint):
             if body != pos:
                 self._take_frame(channel, data, body, pos)
                 if self.deaf or self.rest is not None:
-                    return pos
+                    return int(pos)
 
     def _take_frame(self, channel: int, data: bytes, pos: int, end: int) -> None:
         descriptor: Any = None

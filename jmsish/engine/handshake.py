@@ -220,7 +220,7 @@ class Handshake:
             raise Fault(FRAMING_ERROR, f"a SASL frame of {size} octets with a data offset of {offset} words")
         if kind != SASL_FRAME:
             raise Fault(FRAMING_ERROR, f"a frame of type {kind} in the middle of the SASL exchange")
-        end = pos + size
+        end: int = pos + size
         if end > len(data):
             return pos
         try:
