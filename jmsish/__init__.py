@@ -20,7 +20,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-from jmsish._facade import ConnectionMetaData
+from jmsish._api.session import ConnectionMetaData
 from jmsish._version import VERSION as __version__
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.embedded import Binding, EmbeddedBroker

@@ -12,7 +12,7 @@
             await session.commit()
 """
 
-from jmsish._facade import ConnectionMetaData
+from jmsish._api.session import ConnectionMetaData
 from jmsish._version import VERSION as __version__
 from jmsish.aio.connection import Connection, ConnectionFactory, connect, create_context
 from jmsish.aio.consumer import MessageConsumer, QueueBrowser

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Generic, TypeVar
 
-from jmsish._attributes import KnownAttributes
+from jmsish._api.base import KnownAttributes
 
 C = TypeVar("C", bound="Closing")
 

@@ -11,8 +11,9 @@ from functools import partial
 from time import monotonic
 from typing import Any
 
-from jmsish._credentials import brought_along, check_context, no_token, tls_context, token_soon
-from jmsish._facade import (
+from jmsish._api.context import Family
+from jmsish._api.credentials import brought_along, check_context, no_token, tls_context, token_soon
+from jmsish._api.session import (
     ConnectionMetaData,
     EventListener,
     ExceptionListener,
@@ -24,16 +25,15 @@ from jmsish._facade import (
     layers,
     make_core,
 )
-from jmsish._simplified import Family
 from jmsish.aio.closing import Closing, Opening
 from jmsish.aio.context import JMSContext
 from jmsish.aio.session import Session
 from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
-from jmsish.drivers.layered_wire import join_layered
-from jmsish.drivers.loop import Connect, LoopDriver
-from jmsish.drivers.registry import connect_vm
-from jmsish.engine.engine import Engine
+from jmsish.drivers.client.aio import Connect, LoopDriver
+from jmsish.drivers.client.layered_wire import join_layered
+from jmsish.drivers.server.registry import connect_vm
+from jmsish.engine.native.connection import Engine
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionTarget, parse_url

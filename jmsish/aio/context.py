@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from jmsish._facade import Duration, check_destination
-from jmsish._simplified import ContextFace, Family, JMSConsumerFace, JMSProducerFace
+from jmsish._api.context import ContextFace, Family, JMSConsumerFace, JMSProducerFace
+from jmsish._api.session import Duration, check_destination
 from jmsish.aio.closing import Closing
 from jmsish.aio.consumer import MessageConsumer, QueueBrowser
 from jmsish.aio.exclusive import Exclusive
@@ -237,9 +237,7 @@ class JMSContext(ContextFace, Closing):
         session = await self._begun()
         # Rule 10: where a listener runs already, another one can be set all the same; it is waited for.
         options = self._connection._core.options
-        mine = session._listeners is not None and await session._exclusive.wait(
-            options.request_timeout, as_guest=True
-        )
+        mine = session._listeners is not None and await session._exclusive.wait(options.request_timeout, as_guest=True)
         try:
             consumer = await create(session)
         finally:

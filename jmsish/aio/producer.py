@@ -6,12 +6,11 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish._facade import CompletionListener, Duration, ProducerFace, forbid_in_completion
-from jmsish._streams import Parts, message_size, size_of_stream
+from jmsish._api.session import CompletionListener, Duration, ProducerFace, forbid_in_completion
+from jmsish._api.streams import Parts, message_size, size_of_stream
 from jmsish.aio.closing import Closing
 from jmsish.aio.streams import awaited_pieces
-from jmsish.client.producer import ClientProducer, rejection
-from jmsish.client.sending import StreamedSend
+from jmsish.client.producer import ClientProducer, StreamedSend, rejection
 from jmsish.destination import Destination
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import DeliveryMode

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from jmsish._consuming import check_destination, check_queue, new_consumer, selector_of
-from jmsish._facade import SessionFace, forbid_in_completion
+from jmsish._api.consumer import check_destination, check_queue, new_consumer, selector_of
+from jmsish._api.session import SessionFace, forbid_in_completion
 from jmsish.aio.closing import Closing
 from jmsish.aio.consumer import MessageConsumer, QueueBrowser
 from jmsish.aio.exclusive import Exclusive
@@ -15,12 +15,12 @@ from jmsish.aio.listeners import ListenerTask
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.streams import open_body
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.ledger import ClientLedger
+from jmsish.client.delivery_tracker import ClientLedger
 from jmsish.client.producer import ClientProducer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
-from jmsish.engine.delivery import Delivery
+from jmsish.engine.native.delivery import Delivery
 from jmsish.message import BytesMessage, Message
 from jmsish.modes import AcknowledgeMode
 

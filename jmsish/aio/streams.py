@@ -9,8 +9,8 @@ from io import BytesIO
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from jmsish._streams import LONGEST_PIECE, pieces_of, something
-from jmsish.client.arriving import ArrivingBody
+from jmsish._api.streams import LONGEST_PIECE, pieces_of, something
+from jmsish.client.streams import ArrivingBody
 from jmsish.message import BytesMessage
 
 if TYPE_CHECKING:

@@ -11,16 +11,16 @@ may do.
 
 from __future__ import annotations
 
-from jmsish.broker.broker import Broker
 from jmsish.broker.config import BrokerConfig, ConfigurationError, ListenerConfig
-from jmsish.broker.connection import ServerConnection
-from jmsish.broker.denials import Denials, VhostDenials
-from jmsish.broker.exchanges import Binding
-from jmsish.broker.grants import Grant
-from jmsish.broker.policy import ExchangeSettings, QueueSettings
-from jmsish.broker.users import User, scram_key
-from jmsish.broker.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
-from jmsish.engine.oauth import read_bearer
+from jmsish.broker.config.credentials import User, scram_key
+from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
+from jmsish.broker.exchanges.registry import Binding
+from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
+from jmsish.broker.security.admission import Denials, VhostDenials
+from jmsish.broker.security.permissions import Grant
+from jmsish.broker.server.broker import Broker
+from jmsish.broker.server.connection import ServerConnection
+from jmsish.sasl.oauth import read_bearer
 
 __all__ = [
     "Binding",

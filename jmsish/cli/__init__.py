@@ -1,1 +1,0 @@
-"""The command line: `jmsish demo | broker | send | receive | browse`, also as `python -m jmsish`."""

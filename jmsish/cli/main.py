@@ -12,10 +12,11 @@ import traceback
 from collections.abc import Sequence
 from importlib.metadata import PackageNotFoundError, version
 
-from jmsish.cli import bindings, broker, browse, cert, check, freeze, management, move, receive, send, topology, user
+from jmsish.cli.commands import bindings, broker, browse, cert, check, freeze, management, move, receive, send, user
 from jmsish.cli.demo import command as demo
 from jmsish.cli.doctor import command as doctor
 from jmsish.cli.parsing import CommandError, OneLineParser, UsageError, note
+from jmsish.cli.topology import command as topology
 from jmsish.errors import JMSError
 
 DESCRIPTION = "JMS for Python over AMQP 1.0: a demo, a broker, and tools that talk to any AMQP 1.0 broker."

@@ -1,10 +1,15 @@
-"""Writing received messages: a line each, a JSON object each, or their octets to a file; flushed at once."""
+"""Commands that make many connections, one after the other: what each of them would say in the log is said once.
+
+Writing received messages: a line each, a JSON object each, or their octets to a file; flushed at once.
+"""
 
 from __future__ import annotations
 
 import json
+import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import jmsish
@@ -56,3 +61,28 @@ def writer(*, as_json: bool, file: str | None) -> Write:
     if file is not None:
         return FileWriter(file)
     return write_json if as_json else write_line
+
+
+class _New(logging.Filter):
+    """Lets through what was not said before."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._said: set[str] = set()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        text = record.getMessage()
+        is_new = text not in self._said
+        self._said.add(text)
+        return is_new
+
+
+@contextmanager
+def told_once() -> Iterator[None]:
+    """A broker of a ``failover:`` list that is not reached is a warning of the first connection alone."""
+    log, new = logging.getLogger("jmsish.client"), _New()
+    log.addFilter(new)
+    try:
+        yield
+    finally:
+        log.removeFilter(new)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic
 
-from jmsish.drivers.wakeup import Wakeup
+from jmsish.drivers.threads import Wakeup
 
 __all__ = ["Told", "told_by_signals"]
 

@@ -15,14 +15,13 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.answers import Answer
+from jmsish.client.connection_session import OwnLink
 from jmsish.client.links import OUTCOMES
-from jmsish.client.own_session import OwnLink
-from jmsish.client.procedures import Interrupted, Procedure, fail, settle
+from jmsish.client.operations import Answer, Interrupted, Procedure, fail, settle
+from jmsish.codec import NULL, encode, encode_described, encode_list, encode_map, encode_string
+from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.codec.transactions import ACCEPTED, Source, Target
 from jmsish.destination import wire_name
-from jmsish.engine.outcomes import ACCEPTED, Source, Target
-from jmsish.engine.received import ReceivedMessage
-from jmsish.engine.values import NULL, encode, encode_described, encode_list, encode_map, encode_string
 from jmsish.errors import ConnectionLostError, JMSError, JMSSecurityError
 from jmsish.profiles.shared_access import expiry_of, type_of
 
@@ -30,8 +29,8 @@ if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
     from jmsish.client.consumer import ClientConsumer
     from jmsish.client.producer import ClientProducer
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
+    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.native.link import Link
 
 NODE = "$cbs"
 LIFETIME = 3600

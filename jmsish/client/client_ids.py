@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish.engine.conditions import PeerLimitError
-from jmsish.engine.engine import Engine
+from jmsish.codec.conditions import PeerLimitError
+from jmsish.engine.native.connection import Engine
 from jmsish.errors import InvalidClientIDError
-from jmsish.option_kinds import HALF_CHARACTER
+from jmsish.options.validators import HALF_CHARACTER
 
 
 def check_client_id(client_id: Any) -> str:

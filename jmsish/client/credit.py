@@ -17,17 +17,16 @@ from collections.abc import Hashable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
-from jmsish.client.answers import Answer
-from jmsish.client.procedures import Procedure, settle
-from jmsish.engine.codec import split_header
-from jmsish.engine.streaming import want
+from jmsish.client.operations import Answer, Procedure, settle
+from jmsish.codec.message import split_header
+from jmsish.engine.native.transfers import want
 from jmsish.errors import OperationTimeoutError
 from jmsish.profiles.profile import DRAIN
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
+    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.native.link import Link
 
 DRAIN_PATIENCE = 0.25
 """Seconds until a drain is asked for again, doubling: far above a round trip, far below what a person notices."""

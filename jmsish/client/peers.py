@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from jmsish.profiles import PROFILES, Profile, recognise
 
 if TYPE_CHECKING:
+    from jmsish.codec.performatives import Open
     from jmsish.destination import Prefixes
-    from jmsish.engine.performatives import Open
     from jmsish.options import ConnectionOptions
 
 

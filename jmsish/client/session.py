@@ -4,6 +4,8 @@ Theory of operation.  Before anything is given back, the receivers concerned are
 under way; credit is granted again only when all is given back.  Between the two, the ledger gives back in one pass
 (`ledger.py`).  That is the whole of `cancel`, `recover` and `rollback`; what differs is only which deliveries were
 handed over, and who tells the broker: a disposition, or the discharge of the transaction.
+
+The end of a session: what goes back before it, and who waits no longer behind it.
 """
 
 from __future__ import annotations
@@ -12,15 +14,14 @@ from collections.abc import Hashable, Iterable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
-from jmsish.client.answers import Answer
-from jmsish.client.attaching import join
-from jmsish.client.ending import close_session
-from jmsish.client.ledger import ClientLedger
-from jmsish.client.procedures import Procedure, fail, settle, silenced
-from jmsish.client.transaction import TransactionController
-from jmsish.client.waiting import Waiting, waits_in
-from jmsish.engine.outcomes import AmqpError
+from jmsish.client.consumer import join
+from jmsish.client.delivery_tracker import ClientLedger
+from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
+from jmsish.client.transaction import NONE, TransactionController
+from jmsish.client.waiters import Waiting, waits_in
+from jmsish.codec.transactions import AmqpError
 from jmsish.errors import (
+    ConnectionLostError,
     IllegalStateError,
     JMSError,
     OperationTimeoutError,
@@ -30,13 +31,71 @@ from jmsish.errors import (
 from jmsish.modes import AcknowledgeMode
 
 if TYPE_CHECKING:
-    from jmsish.client.arriving import ArrivingBody
     from jmsish.client.connection import ClientConnection
     from jmsish.client.consumer import ClientConsumer
     from jmsish.client.credit import CreditWindow
     from jmsish.client.producer import ClientProducer
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.session import EngineSession
+    from jmsish.client.streams import ArrivingBody
+    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.native.session import EngineSession
+
+
+def close_session(session: ClientSession) -> Procedure[None]:
+    """Give everything back, roll back what is open, end the AMQP session (docs/transacted-session.md)."""
+    if session.closed:
+        yield from session.until_ended()
+        return
+    session.begin_close()
+    session.closed = True
+    for producer in session.producers:
+        producer.lose_kept(ConnectionLostError("the session was closed while its connection was lost"))
+    if session.failure is None:
+        try:
+            yield from _give_all_back(session)
+        finally:
+            session.engine_session.end()
+            for consumer in [*session.consumers, *session.lingering]:
+                session.connection.subscriptions.leave(consumer)
+        if session.engine_session.engine.mute:
+            settle(session.ended)  # the connection is lost, and the session with it
+        try:
+            yield session.ended, session.connection.close_deadline()
+        finally:
+            _let_go(session)
+    session.connection.sessions.discard(session)
+
+
+def _give_all_back(session: ClientSession) -> Procedure[None]:
+    for producer in list(session.producers):
+        if producer.link is not None:
+            yield from session.connection.outcomes_of(producer.link)
+    session.end_reading()
+    session.ledger.flush_lazy()
+    consumers = [c for c in session.consumers if not c.browsing]
+    try:
+        yield from session.drain(consumers, session.connection.close_deadline())
+        if session.controller is not None and session.controller.state != NONE:
+            yield from session.controller.end()
+    finally:
+        handed_over = session.ledger.take_handed_over()
+        if session.failure is None:
+            session.ledger.give_back(consumers, handed_over)
+        for consumer in session.consumers:
+            consumer.closed = True
+
+
+def _let_go(session: ClientSession) -> None:
+    """Its links went with the session: another close waits for no answer of theirs, and nothing comes to be."""
+    for detached in list(session.leaving):
+        settle(detached)
+    for consumer in [*session.consumers, *session.lingering]:
+        settle(consumer.drained)
+    coming: list[Future[None] | None] = [session.begun]
+    coming += [part.attached for part in (*session.consumers, *session.producers)]
+    if session.controller is not None:
+        coming += [session.controller.attached, session.controller.declaring]
+    for future in coming:
+        fail(future, IllegalStateError("the session was closed"))
 
 
 class ClientSession(Waiting):

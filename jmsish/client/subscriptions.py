@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from jmsish.client.connection_session import OwnLink
 from jmsish.client.links import attaching
-from jmsish.client.own_session import OwnLink
-from jmsish.client.procedures import Interrupted, Procedure
-from jmsish.engine.outcomes import Target
+from jmsish.client.operations import Interrupted, Procedure
+from jmsish.codec.transactions import Target
 from jmsish.errors import IllegalStateError, InvalidDestinationError
 
 if TYPE_CHECKING:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from jmsish.client.connection_session import OwnLink
 from jmsish.client.links import OUTCOMES
-from jmsish.client.own_session import OwnLink
-from jmsish.client.procedures import Interrupted, Procedure
+from jmsish.client.operations import Interrupted, Procedure
+from jmsish.codec.transactions import Source, Target
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic
-from jmsish.engine.outcomes import Source, Target
 from jmsish.errors import IllegalStateError, InvalidDestinationError
 from jmsish.events import TemporaryDestinationRenamed
 from jmsish.profiles.profile import TEMPORARY

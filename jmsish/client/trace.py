@@ -10,11 +10,11 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from jmsish.engine.codec import MESSAGE_ID, delivery_count_of, peek_properties
+from jmsish.codec.message import MESSAGE_ID, delivery_count_of, peek_properties
 
 if TYPE_CHECKING:
     from jmsish.destination import Destination
-    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.native.delivery import Delivery
 
 log = logging.getLogger("jmsish.trace")
 

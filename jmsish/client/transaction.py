@@ -21,12 +21,11 @@ from collections.abc import Hashable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.answers import Answer
 from jmsish.client.links import OUTCOMES
-from jmsish.client.procedures import Interrupted, Procedure, fail, settle
-from jmsish.engine.codec import MESSAGE_ID, peek_properties
-from jmsish.engine.conditions import MESSAGE_SIZE_EXCEEDED
-from jmsish.engine.outcomes import (
+from jmsish.client.operations import Answer, Interrupted, Procedure, fail, settle
+from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
+from jmsish.codec.message import MESSAGE_ID, peek_properties
+from jmsish.codec.transactions import (
     ACCEPTED,
     Accepted,
     AmqpError,
@@ -52,8 +51,8 @@ from jmsish.errors import (
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
-    from jmsish.client.waiting import Waiting
-    from jmsish.engine.link import Link
+    from jmsish.client.waiters import Waiting
+    from jmsish.engine.native.link import Link
 
 NONE, DECLARING, DECLARED, DISCHARGING = range(4)
 

@@ -9,7 +9,7 @@ from time import perf_counter
 from typing import Any
 
 import jmsish
-from jmsish._metadata import ConnectionMetaData
+from jmsish._api.metadata import ConnectionMetaData
 from jmsish.conformance import (  # noqa: F401  # each enters its scenarios into the table
     acknowledging,
     closing,
@@ -26,8 +26,8 @@ from jmsish.conformance import (  # noqa: F401  # each enters its scenarios into
 from jmsish.conformance.stage import QUIET, Difference, Stage
 from jmsish.conformance.table import TABLE, Scenario
 from jmsish.errors import InvalidDestinationError, JMSError, UnsupportedFeatureError
-from jmsish.option_kinds import unknown_name
 from jmsish.options import parse_url
+from jmsish.options.validators import unknown_name
 from jmsish.profiles.profile import TEMPORARY, TOPIC_CONSUMERS
 
 PASS = "pass"

@@ -22,8 +22,8 @@ from queue import SimpleQueue
 from time import time
 from typing import Any
 
-from jmsish.drivers.telling import began
-from jmsish.engine.frame_trace import FrameLine, FrameReader, Saw, watch
+from jmsish.drivers.threads import began
+from jmsish.engine.trace import FrameLine, FrameReader, Saw, watch
 
 __all__ = ["MODES", "begin", "end", "flush", "follow_environment"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from sys import maxsize
 
-from .conditions import RESOURCE_LIMIT_EXCEEDED
+from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 
 __all__ = ["DEFAULT_LIMITS", "SHORTEST_IDLE_TIME_OUT", "Limits"]
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from jmsish.message.base import Message
+from jmsish.message.base import Message, Properties
 from jmsish.message.bodies import ObjectMessage, TextMessage
+from jmsish.message.bytes import BytesMessage
+from jmsish.message.factory import body_to_message, message_from, read_in
 from jmsish.message.foreign import is_message, tell
-from jmsish.message.incoming import body_to_message, message_from, read_in
 from jmsish.message.maps import MapMessage
-from jmsish.message.octets import BytesMessage
-from jmsish.message.properties import Properties
 from jmsish.message.streams import StreamMessage
 
 __all__ = [

@@ -8,9 +8,9 @@ from typing import Any
 from jmsish.errors import MessageFormatError
 from jmsish.message.base import UNREAD, Message
 from jmsish.message.content_types import charset_of
-from jmsish.message.contents import copy_value, fresh
 from jmsish.message.fields import AMQP_VALUE, DATA, JAVA_OBJECT, PICKLED
 from jmsish.message.pickling import pickled, unpickled
+from jmsish.message.values import copy_value, fresh
 
 __all__ = ["ObjectMessage", "TextMessage", "read_body"]
 

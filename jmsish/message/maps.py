@@ -8,9 +8,9 @@ from typing import Any, cast
 from jmsish.errors import MessageFormatError
 from jmsish.message.base import UNREAD, Message
 from jmsish.message.bodies import mismatch, read_body
-from jmsish.message.contents import fresh, item_value
 from jmsish.message.conversions import convert, written
 from jmsish.message.fields import AMQP_VALUE
+from jmsish.message.values import fresh, item_value
 
 __all__ = ["MapMessage"]
 

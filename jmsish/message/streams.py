@@ -8,10 +8,10 @@ from typing import Any, ClassVar, overload
 from jmsish.errors import MessageEOFError, MessageFormatError
 from jmsish.message.base import UNREAD
 from jmsish.message.bodies import mismatch, read_body
-from jmsish.message.contents import check_body_type, fresh, item_value
 from jmsish.message.conversions import convert, written
 from jmsish.message.fields import AMQP_SEQUENCE, AMQP_VALUE
 from jmsish.message.sequential import Sequential, room
+from jmsish.message.values import check_body_type, fresh, item_value
 
 __all__ = ["StreamMessage"]
 

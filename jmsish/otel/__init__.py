@@ -17,7 +17,8 @@ except ImportError as missing:
 
 from jmsish.client.telemetry import watch_all
 from jmsish.message import Message
-from jmsish.otel import blocking, coroutines  # noqa: F401  # each enters its classes
+from jmsish.otel import aio as coroutines  # noqa: F401  # each enters its classes
+from jmsish.otel import sync as blocking  # noqa: F401  # each enters its classes
 from jmsish.otel.telemetry import Telemetry, context_of
 
 __all__ = ["Telemetry", "context_of", "instrument", "process", "uninstrument"]

@@ -17,7 +17,7 @@ from typing import Any
 from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from jmsish.engine.codec import split_header, with_annotations
+from jmsish.codec.message import split_header, with_annotations
 from jmsish.message import Message
 
 PREFIX = "x-opt-"

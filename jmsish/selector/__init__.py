@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from jmsish.selector.conditions import Lookup, selecting
-from jmsish.selector.grammar import parse
+from jmsish.selector.ast import identifiers_of
+from jmsish.selector.compiler import Lookup, selecting
 from jmsish.selector.names import value_of
-from jmsish.selector.tree import identifiers_of
+from jmsish.selector.parser import parse
 
 if TYPE_CHECKING:
     from jmsish.message import Message

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from jmsish.modes import DeliveryMode
-from jmsish.selector.faults import Fault
+from jmsish.selector.errors import Fault
 
 if TYPE_CHECKING:
     from jmsish.message import Message

@@ -10,7 +10,7 @@ import operator
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from jmsish.selector.literals import LONG_MAX, LONG_SIZE
+from jmsish.selector.lexer import LONG_MAX, LONG_SIZE
 
 __all__ = ["ARITHMETIC", "OPERATORS", "compare", "is_number", "negative"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from jmsish._attributes import KnownAttributes
+from jmsish._api.base import KnownAttributes
 
 C = TypeVar("C", bound="Closing")
 

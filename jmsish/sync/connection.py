@@ -10,8 +10,9 @@ from functools import partial
 from time import monotonic
 from typing import Any
 
-from jmsish._credentials import brought_along, check_context, tls_context, token_now
-from jmsish._facade import (
+from jmsish._api.context import Family
+from jmsish._api.credentials import brought_along, check_context, tls_context, token_now
+from jmsish._api.session import (
     ConnectionMetaData,
     EventListener,
     ExceptionListener,
@@ -23,15 +24,13 @@ from jmsish._facade import (
     layers,
     make_core,
 )
-from jmsish._simplified import Family
 from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
-from jmsish.drivers.registry import connect_vm
-from jmsish.drivers.sockets import connect_tcp
-from jmsish.drivers.standby import Connect
-from jmsish.drivers.threaded import ThreadedDriver
-from jmsish.drivers.transport import Nowhere, Transport
-from jmsish.engine.engine import Engine
+from jmsish.drivers.client.threaded import Connect, ThreadedDriver
+from jmsish.drivers.server.registry import connect_vm
+from jmsish.drivers.transports.base import Nowhere, Transport
+from jmsish.drivers.transports.tcp import connect_tcp
+from jmsish.engine.native.connection import Engine
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionTarget, parse_url

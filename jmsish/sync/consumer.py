@@ -6,11 +6,11 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from jmsish._consuming import BodyReader, ConsumerFace
-from jmsish._facade import Duration, check_listener, timeout_of
+from jmsish._api.consumer import BodyReader, ConsumerFace
+from jmsish._api.session import Duration, check_listener, timeout_of
 from jmsish.client.consumer import ClientConsumer
 from jmsish.destination import Destination
-from jmsish.engine.delivery import Delivery
+from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
 from jmsish.sync.closing import Closing

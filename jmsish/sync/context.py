@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from jmsish._facade import Duration, check_destination
-from jmsish._simplified import ContextFace, Family, JMSConsumerFace, JMSProducerFace
+from jmsish._api.context import ContextFace, Family, JMSConsumerFace, JMSProducerFace
+from jmsish._api.session import Duration, check_destination
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish._facade import PATIENCE, back_off
+from jmsish._api.session import PATIENCE, back_off
 from jmsish.client.consumer import ClientConsumer
-from jmsish.drivers.telling import tell_fault
-from jmsish.engine.delivery import Delivery
+from jmsish.drivers.threads import tell_fault
+from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.message import Message
 

@@ -7,10 +7,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from jmsish._facade import CompletionListener, Duration, ProducerFace, forbid_in_completion
-from jmsish._streams import Parts, message_size, pieces_of, size_of_stream
-from jmsish.client.producer import ClientProducer, rejection
-from jmsish.client.sending import StreamedSend
+from jmsish._api.session import CompletionListener, Duration, ProducerFace, forbid_in_completion
+from jmsish._api.streams import Parts, message_size, pieces_of, size_of_stream
+from jmsish.client.producer import ClientProducer, StreamedSend, rejection
 from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.modes import DeliveryMode

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from jmsish._consuming import check_destination, check_queue, new_consumer, selector_of
-from jmsish._facade import SessionFace, forbid_in_completion
+from jmsish._api.consumer import check_destination, check_queue, new_consumer, selector_of
+from jmsish._api.session import SessionFace, forbid_in_completion
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.ledger import ClientLedger
+from jmsish.client.delivery_tracker import ClientLedger
 from jmsish.client.producer import ClientProducer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
-from jmsish.engine.delivery import Delivery
+from jmsish.engine.native.delivery import Delivery
 from jmsish.message import BytesMessage, Message
 from jmsish.modes import AcknowledgeMode
 from jmsish.sync.closing import Closing

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.arriving import ArrivingBody
+from jmsish.client.streams import ArrivingBody
 from jmsish.message import BytesMessage
 
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable
 from statistics import median
 
-from jmsish.broker.broker import Broker
-from jmsish.engine.delivery import Delivery
-from jmsish.engine.outcomes import ACCEPTED, Declare, Discharge, TransactionalState, encode_control
-from jmsish.engine.termini import Coordinator, Source
+from jmsish.broker.server.broker import Broker
+from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.transactions import ACCEPTED, Declare, Discharge, TransactionalState, encode_control
+from jmsish.engine.native.delivery import Delivery
 from tests.bench import report
 from tests.bench.clients.protocol import BATCH, PREFETCH
 from tests.bench.clients.sampling import Sampler

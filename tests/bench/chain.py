@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import jmsish
-from jmsish.cli.management import node
+from jmsish.cli.commands.management import node
 from tests.bench.programs import DEADLINE, Failed, Process, our_broker
 
 PREFIX = "work."

@@ -6,10 +6,10 @@ import time
 from statistics import median
 from typing import Any
 
-from jmsish.broker.broker import Broker
-from jmsish.engine.outcomes import ACCEPTED, RELEASED
-from jmsish.engine.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_behind
-from jmsish.engine.values import NULL, encode_described, encode_int, encode_list, encode_map, encode_string
+from jmsish.broker.server.broker import Broker
+from jmsish.codec import NULL, encode_described, encode_int, encode_list, encode_map, encode_string
+from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_behind
+from jmsish.codec.transactions import ACCEPTED, RELEASED
 from jmsish.message.fields import AMQP_VALUE, GROUP_ID
 from tests.bench.inmemory import TEXT, Peer, payload
 

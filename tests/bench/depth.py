@@ -15,8 +15,8 @@ import tracemalloc
 from statistics import median
 from typing import Any
 
-from jmsish.broker.broker import Broker
-from jmsish.engine.outcomes import MODIFIED_FAILED, RELEASED
+from jmsish.broker.server.broker import Broker
+from jmsish.codec.transactions import MODIFIED_FAILED, RELEASED
 from tests.bench import choosing, report
 from tests.bench.inmemory import Peer, payload
 

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from statistics import median
 from typing import Any, Protocol
 
+from jmsish.codec.termini import Source, Target
+from jmsish.codec.transactions import ACCEPTED
 from jmsish.engine import events
-from jmsish.engine.engine import Engine
-from jmsish.engine.link import Link
-from jmsish.engine.outcomes import ACCEPTED
-from jmsish.engine.termini import Source, Target
+from jmsish.engine.native.connection import Engine
+from jmsish.engine.native.link import Link
 from tests.bench import report
 from tests.bench.inmemory import payload
 

@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import Callable
 
-from tests.wire.frames import AMQP_HEADER, RECEIVER, SENDER, composite, wrap, write
+from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, composite, wrap, write
 
 BEAT = 12.0
 """Seconds between two empty frames of each connection: the broker wants one every thirty."""

@@ -6,15 +6,15 @@ import time
 from collections import deque
 from typing import Any
 
-from jmsish.broker.broker import Broker
+from jmsish.broker.server.broker import Broker
+from jmsish.codec.message import MessageTemplate
+from jmsish.codec.termini import Source, Target
+from jmsish.codec.transactions import ACCEPTED
 from jmsish.destination import Queue
 from jmsish.engine import events
-from jmsish.engine.codec import MessageTemplate
-from jmsish.engine.delivery import Delivery
-from jmsish.engine.engine import Engine
-from jmsish.engine.link import Link
-from jmsish.engine.outcomes import ACCEPTED
-from jmsish.engine.termini import Source, Target
+from jmsish.engine.native.connection import Engine
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
 from jmsish.types import Described, Symbol, ULong
 
 TEXT = "x" * 100

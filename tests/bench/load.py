@@ -21,7 +21,7 @@ from pathlib import Path
 from tests.bench import report
 from tests.bench.herd import BODY, CLOSE, HEARTBEAT, HUGE, Herd, Member, opening, receiver, sender, transfer
 from tests.bench.programs import Process
-from tests.wire.frames import RECEIVER, composite, write
+from tests.support.protocol.frames import RECEIVER, composite, write
 
 MEMORY = 1.5 * (1 << 30)
 FACTOR = 3

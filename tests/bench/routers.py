@@ -252,9 +252,7 @@ def large_ones(options: argparse.Namespace) -> list[dict[str, Any]]:
     found = [large(transport, options) for transport in options.transports]
     if "tcp" in options.transports:
         found.append(large_over_processes(options))
-    print(
-        f"\nOne message of {options.megabytes} MB over {options.most} routers: most held by each router, KB\n"
-    )
+    print(f"\nOne message of {options.megabytes} MB over {options.most} routers: most held by each router, KB\n")
     rows = []
     for each in found:
         good = "✓" if max(each["held"]) < HOLDS else "✗"

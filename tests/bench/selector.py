@@ -17,9 +17,9 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from jmsish import Selector, TextMessage
+from jmsish.codec.message import ReceivedMessage, encode_for_send
+from jmsish.codec.message.selectors import predicate
 from jmsish.destination import Queue
-from jmsish.engine.codec import ReceivedMessage, encode_for_send
-from jmsish.engine.selecting import predicate
 from tests.bench import report
 
 TEXT = "colour = 'red' AND weight > 10"

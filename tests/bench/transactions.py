@@ -12,17 +12,10 @@ import time
 from statistics import median
 from typing import Any
 
-from jmsish.broker.broker import Broker
-from jmsish.engine.link import Link
-from jmsish.engine.outcomes import (
-    ACCEPTED,
-    Coordinator,
-    Declare,
-    Discharge,
-    TransactionalState,
-    encode_control,
-)
-from jmsish.engine.termini import Source
+from jmsish.broker.server.broker import Broker
+from jmsish.codec.termini import Source
+from jmsish.codec.transactions import ACCEPTED, Coordinator, Declare, Discharge, TransactionalState, encode_control
+from jmsish.engine.native.link import Link
 from tests.bench import report
 from tests.bench.depth import allocated
 from tests.bench.inmemory import Peer, payload

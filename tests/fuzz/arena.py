@@ -19,13 +19,13 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
-from jmsish.engine import engine as engine_module
-from jmsish.engine.conditions import INTERNAL_ERROR
-from tests.broker.world import World
+from jmsish.codec.conditions import INTERNAL_ERROR
+from jmsish.engine.native import connection as engine_module
 from tests.fuzz.bystander import Bystander
 from tests.fuzz.inspection import Find, configuration, sweep
 from tests.fuzz.said import Known
 from tests.fuzz.transcript import Step
+from tests.support.broker.world import World
 
 HANG = 30.0
 """Seconds after which one step is taken to have no end."""
@@ -74,8 +74,8 @@ def watched() -> Iterator[None]:
     try:
         with (
             patch.object(engine_module.Engine, "fail", failing),
-            patch("jmsish.broker.coordinator.token_bytes", token),
-            patch("jmsish.broker.router.token_hex", lambda size: token(size).hex()),
+            patch("jmsish.broker.links.coordinator.token_bytes", token),
+            patch("jmsish.broker.nodes.registry.token_hex", lambda size: token(size).hex()),
         ):
             yield
     finally:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from time import thread_time
 from typing import Any
 
-from jmsish.engine.codec import AMQP_VALUE, encode_message
-from jmsish.engine.outcomes import ACCEPTED
-from tests.broker.world import World, body_of, in_transaction
+from jmsish.codec.message import AMQP_VALUE, encode_message
+from jmsish.codec.transactions import ACCEPTED
+from tests.support.broker.world import World, body_of, in_transaction
 
 QUIET: dict[str, dict[str, Any]] = {"quiet": {}, "quiet-copies": {}}
 """Its own queues, whose names nobody says; it publishes to `quiet-topic`, of which one gets the copies."""

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from jmsish.engine.codec import AMQP_VALUE, Header, encode_message
-from jmsish.engine.sections import DATA
+from jmsish.codec.message import AMQP_VALUE, Header, encode_message
+from jmsish.codec.message.sections import DATA
 from jmsish.types import Described, Symbol, UInt, ULong
 from tests.fuzz.said import Asking, Command, Lease, Part, Payload, Said, Txn, say
-from tests.wire.frames import AMQP_HEADER, RECEIVER, SASL_HEADER, SENDER
+from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SASL_HEADER, SENDER
 
 QUEUES = ("q0", "q1", "q2", "small", "drops", "blocks", "groups")
 EXCHANGES = ("direct", "topic", "fanout", "headers", "amq.topic", "chain")

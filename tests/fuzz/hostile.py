@@ -13,15 +13,15 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from jmsish.engine.conditions import INTERNAL_ERROR
-from jmsish.engine.decoding import DecodeError
+from jmsish.codec.conditions import INTERNAL_ERROR
+from jmsish.codec.decoder import DecodeError
 from jmsish.errors import JMSError
 from jmsish.modes import AcknowledgeMode
-from tests.client.rig import Rig, encode
 from tests.fuzz.arena import HANG, Find, watched, where
 from tests.fuzz.mutation import Mutator, spoiled
 from tests.fuzz.said import Known, Part, Said, frame_octets
-from tests.wire.frames import COMPOSITES, Frame, read
+from tests.support.client.rig import Rig, encode
+from tests.support.protocol.frames import COMPOSITES, Frame, read
 
 MODES = (AcknowledgeMode.TRANSACTED, AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT)
 

@@ -14,10 +14,10 @@ from random import Random
 from typing import Any
 from uuid import UUID
 
-from jmsish.engine.values import encode
+from jmsish.codec import encode
 from jmsish.types import Array, Byte, Char, Described, Float, Long, Short, Symbol, Timestamp, UByte, UInt, ULong, UShort
 from tests.fuzz.said import Asking, Command, Known, Part, Said, Txn, frame_octets
-from tests.wire.frames import AMQP_HEADER, COMPOSITES, SASL_HEADER, Raw, wrap
+from tests.support.protocol.frames import AMQP_HEADER, COMPOSITES, SASL_HEADER, Raw, wrap
 
 NUMBERS = (0, 1, 2, 4, 5, 127, 128, 255, 256, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFE, 0xFFFFFFFF)
 LONG_NUMBERS = (2**63 - 1, 2**63, 2**64 - 1)

@@ -12,30 +12,30 @@ from dataclasses import dataclass
 from typing import Any
 
 from jmsish.broker import Broker
+from jmsish.broker.common.topic_trie import matcher
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.intake import address_of, read, subject_of
-from jmsish.broker.management import answer
-from jmsish.broker.patterns import matcher
-from jmsish.broker.slowing import Slowing
-from jmsish.drivers.proxy import ProxyFailure, ProxyTunnel
-from jmsish.drivers.websocket import ClientWebSocket, ServerWebSocket, WebSocketFailure
-from jmsish.engine.codec import AMQP_VALUE, Header, ReceivedMessage, bare_offset, encode_message, split_header
-from jmsish.engine.conditions import INTERNAL_ERROR, Fault
-from jmsish.engine.decoding import DecodeError, decode, decode_plain
-from jmsish.engine.engine import Engine
-from jmsish.engine.mechanisms import Credentials
-from jmsish.engine.oauth import read_bearer
-from jmsish.engine.sasl import SaslClient
-from jmsish.engine.scram import ScramKey, ScramServer, ScramSha256Client
-from jmsish.engine.selecting import predicate
-from jmsish.engine.values import encode
+from jmsish.broker.management.operations import answer
+from jmsish.broker.queues.parser import address_of, read, subject_of
+from jmsish.broker.security.throttle import Slowing
+from jmsish.codec import encode
+from jmsish.codec.conditions import INTERNAL_ERROR, Fault
+from jmsish.codec.decoder import DecodeError, decode, decode_plain
+from jmsish.codec.message import AMQP_VALUE, Header, ReceivedMessage, bare_offset, encode_message, split_header
+from jmsish.codec.message.selectors import predicate
+from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
+from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketFailure
+from jmsish.engine.native.connection import Engine
 from jmsish.errors import InvalidSelectorError, JMSError
-from jmsish.message.incoming import read_in
-from jmsish.option_kinds import Proxy
+from jmsish.message.factory import read_in
 from jmsish.options import parse_url
+from jmsish.options.validators import Proxy
+from jmsish.sasl.mechanisms import Credentials
+from jmsish.sasl.negotiation import SaslClient
+from jmsish.sasl.oauth import read_bearer
+from jmsish.sasl.scram import ScramKey, ScramServer, ScramSha256Client
 from jmsish.selector import Selector
 from jmsish.types import Symbol
-from tests.wire.frames import AMQP_HEADER, RECEIVER, SASL_HEADER, composite, write
+from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SASL_HEADER, composite, write
 
 try:
     import tomllib

@@ -1,6 +1,7 @@
 """What a peer says, as fields that can still be changed: frames before they are octets.
 
-A :class:`Said` is one frame, a :class:`Part` a described list inside one. Values are those of ``tests.wire.frames``:
+A :class:`Said` is one frame, a :class:`Part` a described list inside one. Values are those of
+``tests.support.protocol.frames``:
 plain ones get the type of their field, typed ones and octets (:class:`Raw`) travel as they are. A :class:`Txn` stands
 for the id of a transaction that the broker has declared on the connection, a :class:`Lease` for one it has granted;
 both are known only when the frame is written.
@@ -13,10 +14,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from jmsish.engine.codec import AMQP_VALUE, encode_message
-from jmsish.engine.values import encode, encode_list
+from jmsish.codec import encode, encode_list
+from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.types import Array, Described, Symbol, UByte, UInt, ULong, UShort
-from tests.wire.frames import COMPOSITES, Raw
+from tests.support.protocol.frames import COMPOSITES, Raw
 
 WIRE_TYPES = frozenset({UInt, ULong, UByte, UShort, Symbol, Described, Array})
 NULL = b"\x40"

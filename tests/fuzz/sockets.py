@@ -16,7 +16,7 @@ import jmsish
 from tests.fuzz.conversations import Speaker
 from tests.fuzz.mutation import Mutator, chunks
 from tests.fuzz.said import Known, frame_octets
-from tests.relay import undelayed
+from tests.support.relay import undelayed
 
 PATIENCE = 30.0
 QUIET = "quiet"

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import jmsish
-from tests.scenarios.face import AioFace, Face, Sight, SyncFace
+from tests.support.jms.face import AioFace, Face, Sight, SyncFace
 
 MANAGEMENT = "activemq.management"
 

@@ -1,4 +1,4 @@
-"""What each broker does: the frame-level tests of tests/wire/protocol, run over TCP against several brokers.
+"""What each broker does: the frame-level tests of tests/protocol/broker, run over TCP against several brokers.
 
 `python -m tests.interop.compare` starts Apache Artemis and Qpid Broker-J, runs the tests against each of them and
 against the broker of this package, and writes the tables into docs/brokers.md, between the two comments that it finds
@@ -24,7 +24,7 @@ from tests.interop import brokers, fetch
 from tests.interop.behaviours import EXPECTED, INSTEAD
 
 ROOT = Path(__file__).resolve().parents[2]
-TESTS = ROOT / "tests/wire/protocol"
+TESTS = ROOT / "tests/protocol/broker"
 PAGE = ROOT / "docs/brokers.md"
 BEGIN, END = "<!-- begin: tables of tests/interop/compare.py -->", "<!-- end -->"
 

@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 import pytest
 
 from jmsish import EmbeddedBroker
+from tests.integration.jms.conftest import pytest_pyfunc_call as pytest_pyfunc_call
 from tests.interop import brokers, fetch
-from tests.scenarios.conftest import pytest_pyfunc_call as pytest_pyfunc_call  # scenarios are coroutine functions
 
 T = TypeVar("T")
 

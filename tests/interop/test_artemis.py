@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from tests.house.source import ROOT
+from tests.integration.jms import test_a_seed
 from tests.interop.artemis_view import face_of
-from tests.scenarios import test_a_seed
-from tests.scenarios.face import Face
+from tests.support.docs.source import ROOT
+from tests.support.jms.face import Face
 
 pytestmark = pytest.mark.interop
 

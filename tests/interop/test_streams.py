@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import jmsish
+from tests.integration.jms.test_streams import BODY, SMALL, begun, read_all
 from tests.interop.artemis_view import face_of
-from tests.scenarios.face import Face
-from tests.scenarios.steps import expect, stage
-from tests.scenarios.test_streams import BODY, SMALL, begun, read_all
+from tests.support.jms.face import Face
+from tests.support.jms.steps import expect, stage
 
 pytestmark = pytest.mark.interop
 

@@ -12,9 +12,8 @@ from hypothesis import strategies as st
 
 import jmsish
 from jmsish import AcknowledgeMode, aio
-from tests.effort import in_the_gate
-
-from ..scenarios.steps import seen
+from tests.support.effort import in_the_gate
+from tests.support.jms.steps import seen
 
 timeouts = st.sampled_from([None, 0, 0.0, 0.0001, 0.001, 0.002])
 # A busy machine takes minutes for it, and JMSISH_HYPOTHESIS=explore on any.

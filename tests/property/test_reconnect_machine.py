@@ -11,14 +11,14 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from jmsish.client.answers import Answer
+from jmsish.client.operations import Answer
 from jmsish.client.producer import rejection
 from jmsish.errors import ConnectionLostError, TransactionInDoubtError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
-from tests.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig
-from tests.client.rig import decode, encode
-from tests.client.test_every_cut import bodies, left
-from tests.effort import examples
+from tests.support.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig
+from tests.support.client.rig import decode, encode
+from tests.support.effort import examples
+from tests.unit.client.test_every_cut import bodies, left
 
 SENT, UNKNOWN = "sent", "unknown"
 

@@ -20,13 +20,12 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 import jmsish
 from jmsish import AcknowledgeMode
-from jmsish.drivers.registry import connect_vm
+from jmsish.drivers.server.registry import connect_vm
 from jmsish.testing import VirtualClock
-from tests.effort import in_the_gate
-
-from ..scenarios.cut import cut_in_memory
-from .model import DEAD, LIMIT, LIMITED, Line, Model, Reader, Seat, Sent
-from .wiretap import Wiretap
+from tests.property.model import DEAD, LIMIT, LIMITED, Line, Model, Reader, Seat, Sent
+from tests.property.wiretap import Wiretap
+from tests.support.effort import in_the_gate
+from tests.support.jms.cut import cut_in_memory
 
 QUEUES = ["plain", LIMITED]
 MODES: dict[str, dict[str, Any]] = {

@@ -15,10 +15,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from jmsish.broker import consumers
-from jmsish.broker.order import Entry
-from jmsish.broker.queues import Arrival, History
-from tests.broker.taking import OneQueue, Taker
+from jmsish.broker.queues import dispatch as consumers
+from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.queue import Arrival, History
+from tests.support.broker.taking import OneQueue, Taker
 
 COLOURS = ["red", "blue"]
 READY, HELD, DELAYED, GONE = "ready", "held", "delayed", "gone"

@@ -15,7 +15,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from jmsish.engine.outcomes import (
+from jmsish.codec import encode_binary, encode_described, encode_map, encode_symbol
+from jmsish.codec.transactions import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,
@@ -31,11 +32,10 @@ from jmsish.engine.outcomes import (
     Target,
     encode_control,
 )
-from jmsish.engine.values import encode_binary, encode_described, encode_map, encode_symbol
 from jmsish.types import Described, Symbol, ULong
-from tests.broker.world import ALL_OUTCOMES, World, in_transaction, message
 from tests.property.txmodel import DEAD, HELD, LIMIT, POSTED, TIMEOUT, Control, Hold, Letter, Line, Model, Txn
 from tests.property.txwire import LineEnd, TxWorld, Wire
+from tests.support.broker.world import ALL_OUTCOMES, World, in_transaction, message
 
 OUTCOMES: list[DeliveryState | None] = [
     ACCEPTED, RELEASED, MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE, Modified(), Rejected(), None,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsish.engine.outcomes import ACCEPTED, RELEASED, DeliveryState, Modified, Rejected, Released
+from jmsish.codec.transactions import ACCEPTED, RELEASED, DeliveryState, Modified, Rejected, Released
 
 LIMIT = 3
 """Attempts, on the queue "q"; the queue "p" has no limit."""

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from jmsish.codec.decoder import decode
+from jmsish.codec.transactions import TransactionalState
 from jmsish.engine import events
-from jmsish.engine.decoding import decode
-from jmsish.engine.outcomes import TransactionalState
-from tests.broker.world import Peer, Receiver, World, body_of, count_of
 from tests.property.txmodel import Hold, Line, Model, Txn
+from tests.support.broker.world import Peer, Receiver, World, body_of, count_of
 
 Act = Callable[[], None]
 SMALL_FRAME = 600

@@ -10,19 +10,18 @@ from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
 
-import jmsish.drivers.serving
-import jmsish.drivers.standby
-import jmsish.drivers.threaded
-import jmsish.drivers.transport
+import jmsish.drivers.client.threaded
+import jmsish.drivers.server.driver
+import jmsish.drivers.transports.base
 import jmsish.sync.consumer
 import jmsish.sync.exclusive
 import jmsish.sync.listeners
 
 WHERE: tuple[ModuleType, ...] = (
-    jmsish.drivers.threaded,
-    jmsish.drivers.standby,
-    jmsish.drivers.transport,
-    jmsish.drivers.serving,
+    jmsish.drivers.client.threaded,
+    jmsish.drivers.client.threaded,
+    jmsish.drivers.transports.base,
+    jmsish.drivers.server.driver,
     jmsish.sync.consumer,
     jmsish.sync.exclusive,
     jmsish.sync.listeners,

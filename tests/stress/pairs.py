@@ -24,10 +24,10 @@ from typing import Any
 
 import jmsish
 from jmsish import AcknowledgeMode, aio
-from tests.scenarios.blocking import Blocking, Running, inline
 from tests.stress.books import Books
 from tests.stress.loitering import loitering
 from tests.stress.shuffled_loop import run_shuffled
+from tests.support.jms.blocking import Blocking, Running, inline
 
 QUEUE = "q"
 HUNG = 20

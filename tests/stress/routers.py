@@ -2,9 +2,11 @@
 
     python -m tests.stress.routers --at vm --seeds 1:20 [--kills 50] [--routes] [--gigabyte]
 
-It plays `tests.network.test_chaos`, whose runs in the suite are short: a message is accepted only if somebody received
+It plays `tests.integration.router.test_chaos`, whose runs in the suite are short: a message is accepted only if
+somebody received
 it, each is heard of once, and the network is whole again after each revival, within two seconds if the machine has
-nothing else to do. With `--routes` it plays `tests.network.test_chaos_routes`: of transactions at a broker behind the
+nothing else to do. With `--routes` it plays `tests.integration.router.test_chaos_routes`: of transactions at a broker
+behind the
 routers all that was committed is there once. With `--gigabyte` a message of that size is sent to an edge whose interior
 takes a megabyte, and what the process grows by is told.
 """
@@ -14,8 +16,8 @@ from __future__ import annotations
 import argparse
 import time
 
-from tests.network import test_chaos, test_chaos_routes
-from tests.network.test_memory import BOUND, LIMIT, grown
+from tests.integration.router import test_chaos, test_chaos_routes
+from tests.integration.router.test_memory import BOUND, LIMIT, grown
 
 
 def seeds_of(text: str) -> range:

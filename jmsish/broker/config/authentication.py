@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from jmsish.broker.authentication import AuthenticationConfig
-from jmsish.broker.certificates import COMMON_NAME, IDENTITIES
-from jmsish.broker.config.faults import Table
-from jmsish.broker.policy import near_miss
-from jmsish.engine.oauth import TOKEN_MECHANISMS
-from jmsish.engine.scram import SCRAM_MECHANISMS
+from jmsish.broker.config.errors import Table
+from jmsish.broker.config.settings import near_miss
+from jmsish.broker.security.authentication import COMMON_NAME, IDENTITIES, AuthenticationConfig
+from jmsish.sasl.oauth import TOKEN_MECHANISMS
+from jmsish.sasl.scram import SCRAM_MECHANISMS
 
 AUTHENTICATION_KEYS: Final = ("users_file", "mechanisms", "allow_cleartext", "certificate_identity")
 MECHANISMS: Final = ("EXTERNAL", *TOKEN_MECHANISMS, *SCRAM_MECHANISMS, "PLAIN", "ANONYMOUS")

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jmsish.broker.bindings import EXCHANGE, QUEUE, Binding, understood
-from jmsish.broker.config.faults import Table
-from jmsish.broker.exchanges import PREDECLARED, check_name, check_type
-from jmsish.broker.policy import EXCHANGE_SETTING_NAMES, ExchangeSettings, near_miss
+from jmsish.broker.config.errors import Table
+from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings, near_miss
+from jmsish.broker.exchanges.bindings import EXCHANGE, QUEUE, Binding, understood
+from jmsish.broker.exchanges.registry import PREDECLARED, check_name, check_type
 
 EXCHANGE_KEYS: Final = ("type", *EXCHANGE_SETTING_NAMES)
 BINDING_KEYS: Final = ("exchange", "queue", "key", "arguments", "kind")

@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jmsish.broker.config.faults import Table
-from jmsish.broker.config.network import ROLES, RouterConfig, check_listener_role
+from jmsish.broker.config.errors import Table
+from jmsish.broker.config.router import ROLES, RouterConfig, check_listener_role
 
 TLS_KEYS: Final = ("certificate", "key", "key_password", "client_ca", "require_client_certificate")
 LISTENER_KEYS: Final = ("host", "port", "role", "protocol", "origins", *TLS_KEYS, "allow_insecure")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from jmsish.broker.config.faults import Table
-from jmsish.broker.names import check_queue_name
-from jmsish.broker.policy import QueueSettings
+from jmsish.broker.common.names import check_queue_name
+from jmsish.broker.config.errors import Table
+from jmsish.broker.config.settings import QueueSettings
 
 
 def read_queues(config: Table) -> dict[str, QueueSettings]:

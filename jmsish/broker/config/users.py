@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from jmsish.broker.config.faults import Table
-from jmsish.broker.names import check_text
-from jmsish.broker.users import User
-from jmsish.engine.scram import ScramKey, normalise
+from jmsish.broker.common.names import check_text
+from jmsish.broker.config.credentials import User
+from jmsish.broker.config.errors import Table
+from jmsish.sasl.scram import ScramKey, normalise
 
 SCRAM_KEYS: Final = {"scram_sha_256": "SCRAM-SHA-256", "scram_sha_512": "SCRAM-SHA-512"}
 USER_KEYS: Final = ("password", *SCRAM_KEYS, "certificate")

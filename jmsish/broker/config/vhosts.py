@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from jmsish.broker.access import Access, check_item, check_pattern
-from jmsish.broker.config.faults import Table
-from jmsish.broker.config.limits import LARGEST_SIZE
-from jmsish.broker.hostnames import Hostnames
-from jmsish.broker.names import check_text
-from jmsish.broker.remote_hosts import RemoteHosts, ranges_of
-from jmsish.broker.vhosts import (
+from jmsish.broker.common.names import check_text
+from jmsish.broker.config.acl import Access, Hostnames, RemoteHosts, check_item, check_pattern, ranges_of
+from jmsish.broker.config.errors import Table
+from jmsish.broker.config.policy import LARGEST_SIZE
+from jmsish.broker.config.settings import (
     DEFAULT,
     EVERYBODY,
     IMPLIED_GROUP,

@@ -10,11 +10,12 @@ from dataclasses import asdict
 from typing import Any
 
 import jmsish
-from jmsish._credentials import tls_context
-from jmsish._metadata import ConnectionMetaData
+from jmsish._api.credentials import tls_context
+from jmsish._api.metadata import ConnectionMetaData
 from jmsish.cli.doctor.findings import FAILED, MISSING, OK, SKIPPED, Examination, Finding, Stop
 from jmsish.cli.doctor.stages import Approach
 from jmsish.cli.doctor.trials import TRIALS
+from jmsish.cli.output import told_once
 from jmsish.cli.parsing import (
     add_command,
     add_connection_arguments,
@@ -24,7 +25,6 @@ from jmsish.cli.parsing import (
     url_with_options,
     visible,
 )
-from jmsish.cli.told_once import told_once
 from jmsish.conformance import scorecard
 from jmsish.conformance.stage import Stage
 from jmsish.errors import JMSError, JMSSecurityError, OperationTimeoutError

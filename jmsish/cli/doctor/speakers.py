@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from jmsish.engine.frames import SASL_HEADER, name_foreign_protocol
+from jmsish.codec.frames import SASL_HEADER, name_foreign_protocol
 
 ANSWER = 4096
 """Octets of an answer that are looked at."""

@@ -8,14 +8,14 @@ from collections.abc import Callable
 from errno import ECONNRESET, EPROTO
 from time import perf_counter
 
-from jmsish._facade import layers
+from jmsish._api.session import layers
 from jmsish.cli.doctor.findings import OK, SKIPPED, Examination, Finding, Stop
 from jmsish.cli.doctor.speakers import ADVICE, Speaker, name_of, who_is_there
-from jmsish.drivers.proxy import ProxyFailure, ProxyTunnel
-from jmsish.drivers.tls import sentence
-from jmsish.drivers.websocket import WebSocketCodec, WebSocketFailure
-from jmsish.engine.frames import SASL_FRAME, SASL_HEADER, read_descriptor
-from jmsish.engine.performatives import decode_list
+from jmsish.codec.frames import SASL_FRAME, SASL_HEADER, read_descriptor
+from jmsish.codec.performatives import decode_list
+from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
+from jmsish.drivers.transports.tls import sentence
+from jmsish.drivers.transports.websocket import WebSocketCodec, WebSocketFailure
 from jmsish.options import ConnectionTarget
 
 PORTS = "AMQP 1.0 is usually at 5672, with TLS at 5671"

@@ -18,8 +18,8 @@ import typed
 
 import jmsish
 from jmsish.client.producer import rejection
-from jmsish.engine.composing import encode_message
-from jmsish.engine.sections import Header
+from jmsish.codec.message.encoder import encode_message
+from jmsish.codec.message.sections import Header
 from jmsish.message.fields import AMQP_VALUE
 from jmsish.types import Byte, ULong
 

@@ -1,0 +1,314 @@
+"""The TLS of a listener, made from files, and made anew when they change; connections that are there stay.
+
+TLS around bytes: ciphertext in and out on one side, plain octets on the other, no socket in between.
+
+The standard library's ``ssl`` does the work, over memory. OpenSSL's object may not be read and written by two threads
+at once, and ours are: a lock, a leaf that is held for computing only and never while waiting for a peer.
+
+The TLS of a connection, made from files: what is verified, what is shown, and at least TLS 1.2.
+
+A context that a program gives itself is used as it is.
+"""
+
+from __future__ import annotations
+
+import logging
+import ssl
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from jmsish.drivers.files import Watched
+
+__all__ = ["ALPN", "ServerCertificates", "TlsCodec", "TlsFailure", "client_context", "server_context"]
+
+
+ALPN: Final = "amqp"
+"""What both ends say is spoken inside (RFC 7301), so that one port may serve several protocols."""
+
+
+def client_context(
+    *,
+    ca: str | None = None,
+    certificate: str | None = None,
+    key: str | None = None,
+    key_password: str | None = None,
+    verify: bool = True,
+    verify_host: bool = True,
+    alpn: bool = True,
+) -> ssl.SSLContext:
+    """For a client. ``ValueError`` says which file is not what it should be."""
+    with _told("tls_ca", ca):
+        context = ssl.create_default_context(cafile=ca)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if alpn:
+        context.set_alpn_protocols([ALPN])
+    if not verify or not verify_host:
+        context.check_hostname = False
+    if not verify:
+        context.verify_mode = ssl.CERT_NONE
+    if certificate is not None:
+        _load(context, ("tls_certificate", certificate), ("tls_key", key), _Opener("tls_key_password", key_password))
+    elif key is not None:
+        raise ValueError("tls_key is the key of tls_certificate, which is not given")
+    elif key_password is not None:
+        raise ValueError("tls_key_password opens the key of tls_certificate, which is not given")
+    return context
+
+
+def server_context(
+    certificate: str,
+    key: str | None = None,
+    *,
+    key_password: str | None = None,
+    client_ca: str | None = None,
+    require_client_certificate: bool = False,
+    alpn: bool = True,
+) -> ssl.SSLContext:
+    """For a listener. ``ValueError`` says which file is not what it should be."""
+    if require_client_certificate and client_ca is None:
+        raise ValueError("require_client_certificate needs client_ca: the certificates of those who may issue them")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # OpenSSL before 3 has a client of TLS 1.2 shake hands again as often as it likes, which costs us ten times as much.
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    if alpn:
+        context.set_alpn_protocols([ALPN])
+    _load(context, ("certificate", certificate), ("key", key), _Opener("key_password", key_password))
+    if client_ca is not None:
+        with _told("client_ca", client_ca):
+            context.load_verify_locations(cafile=client_ca)
+        context.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
+    return context
+
+
+class _Opener:
+    """What OpenSSL asks for the password of a key: without it would ask the terminal, and wait there for ever."""
+
+    def __init__(self, name: str, password: str | None) -> None:
+        self.name = name
+        self.was_asked = False
+        self._password = password
+
+    def __call__(self) -> str:
+        self.was_asked = True
+        if self._password is None:
+            raise ValueError(f"the key is encrypted, and there is no {self.name}")
+        return self._password
+
+
+def _load(context: ssl.SSLContext, certificate: tuple[str, str], key: tuple[str, str | None], opener: _Opener) -> None:
+    """A certificate and its key, each as the name of what says where it is, and the file."""
+    with _told(*certificate, key[1], key[0], opener):
+        context.load_cert_chain(certificate[1], key[1], opener)
+
+
+_SAID: Final = {
+    "no start line": "there is no certificate in it (PEM)",
+    "no certificate or crl found": "there is no certificate in it (PEM)",
+    "key values mismatch": "the key is not that of the certificate",
+    "bad decrypt": "the password does not open the key",
+}
+
+
+@contextmanager
+def _told(
+    name: str, path: str | None, key: str | None = None, key_name: str = "", opener: _Opener | None = None
+) -> Iterator[None]:
+    """What goes wrong with a file is told with its name."""
+    where = f"{name}={path!r}" + (f", {key_name}={key!r}" if key is not None else "")
+    try:
+        yield
+    except ssl.SSLError as error:
+        reason = (error.reason or "").replace("_", " ").lower()
+        said = _SAID.get(reason, reason)
+        if not reason or reason == "pem lib":  # OpenSSL says no more of what it cannot read
+            said = f"there is no certificate {'with its key ' if key_name else ''}in it (PEM)"
+            if opener is not None and opener.was_asked:
+                said = "the password does not open the key"
+        raise ValueError(f"{where}: {said}") from error
+    except OSError as error:
+        raise ValueError(f"{where}: {error.strerror or error}") from error
+    except ValueError as error:
+        raise ValueError(f"{where}: {error}") from None
+
+
+class TlsFailure(Exception):
+    """The handshake or a record failed; the text says why in one line."""
+
+
+class TlsCodec:
+    """The TLS of one connection.
+
+    Feed :meth:`receive` with what came from the socket; write what :meth:`take` gives to it after every call.
+    """
+
+    ended = False
+    """The peer has said ``close_notify``: what comes behind it is to be ignored (RFC 8446, 6.1), and its socket may
+    stay open until it has heard ours."""
+    is_secure = True
+    unread = False
+    """Never: all that is complete is given at once."""
+
+    def __init__(
+        self, context: ssl.SSLContext, *, server_side: bool = False, server_hostname: str | None = None
+    ) -> None:
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        # The dot of a name that is whole is in no certificate, and SNI is without it (RFC 6066, 3).
+        name = server_hostname.removesuffix(".") if server_hostname is not None else None
+        self._object = context.wrap_bio(self._incoming, self._outgoing, server_side, name)
+        self._lock = threading.Lock()
+        self._first = True
+        self.established = False
+
+    def start(self) -> None:
+        """Begin the handshake (the client speaks first)."""
+        self.receive(b"")
+
+    def receive(self, data: bytes) -> bytes:
+        """Take ciphertext and give the plain octets that it completes. Raises :class:`TlsFailure`."""
+        try:
+            with self._lock:
+                if data:
+                    self._incoming.write(data)
+                return self._read() if self.established or self._shake() else b""
+        except ssl.SSLError as error:
+            raise TlsFailure(sentence(error, data if self._first else b"")) from error
+        finally:
+            self._first = self._first and not data
+
+    def _shake(self) -> bool:
+        try:
+            self._object.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        self.established = True
+        return True
+
+    def _read(self) -> bytes:
+        parts = []
+        while True:
+            try:
+                part = self._object.read(1 << 16)
+            except ssl.SSLWantReadError:
+                break
+            except ssl.SSLZeroReturnError:
+                part = b""
+            if not part:
+                self.ended = True
+                break
+            parts.append(part)
+        return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    def send(self, data: bytes) -> None:
+        """Encrypt; the ciphertext is in :meth:`take`."""
+        try:
+            with self._lock:
+                sent = self._object.write(data)
+                while sent < len(data):
+                    sent += self._object.write(memoryview(data)[sent:])
+        except ssl.SSLError as error:
+            raise TlsFailure(sentence(error, b"")) from error
+
+    def close(self) -> None:
+        """Say ``close_notify``; the peer's answer is not waited for."""
+        with self._lock:
+            try:
+                self._object.unwrap()
+            except (ssl.SSLError, ValueError):
+                pass  # it wants the peer's answer, or the handshake was never done
+
+    def take(self) -> bytes:
+        """What is to be written to the socket."""
+        with self._lock:
+            return self._outgoing.read()
+
+    @property
+    def has_output(self) -> bool:
+        return self._outgoing.pending > 0
+
+    def peer_certificate(self) -> Mapping[str, Any] | None:
+        """What the context has verified of the peer's certificate, if it showed one."""
+        return self._object.getpeercert() or None
+
+
+def sentence(error: ssl.SSLError, first: bytes) -> str:
+    """What went wrong, in words: OpenSSL's own speak of versions when the peer does not speak TLS at all."""
+    if first.startswith(b"AMQP"):
+        return "the peer speaks AMQP without TLS"
+    if first.startswith((b"HTTP/", b"GET ", b"POST ", b"PUT ", b"HEAD ", b"OPTIONS ", b"CONNECT ")):
+        return "the peer speaks HTTP without TLS"
+    if first and first[0] not in (0x14, 0x15, 0x16, 0x17):  # the content types of TLS records (RFC 8446, 5.1)
+        return "the peer does not speak TLS"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"the certificate was not accepted: {error.verify_message}"
+    _, alert, said = (error.reason or "").partition("_ALERT_")
+    if alert:
+        text = said.replace("_", " ").lower()
+        return f"the peer {'did not accept the certificate' if said in _ABOUT_CERTIFICATES else 'ended it'}: {text}"
+    return (error.reason or str(error)).replace("_", " ").lower()
+
+
+_ABOUT_CERTIFICATES: Final = frozenset({
+    "BAD_CERTIFICATE", "UNSUPPORTED_CERTIFICATE", "CERTIFICATE_REVOKED", "CERTIFICATE_EXPIRED", "CERTIFICATE_UNKNOWN",
+    "UNKNOWN_CA", "CERTIFICATE_REQUIRED",
+})  # fmt: skip
+"""Alerts (RFC 8446, 6.2) by which a peer refuses the certificate that it was shown, or that there was none."""
+
+
+_log = logging.getLogger("jmsish.broker")
+
+
+class ServerCertificates:
+    """Gives the context for the next connection. See :func:`~jmsish.drivers.transports.tls.server_context`."""
+
+    def __init__(
+        self,
+        certificate: str,
+        key: str | None = None,
+        *,
+        key_password: str | None = None,
+        client_ca: str | None = None,
+        require_client_certificate: bool = False,
+        alpn: bool = True,
+    ) -> None:
+        self.certificate = certificate
+        self.demands_certificate = require_client_certificate
+        self._key = key
+        self._key_password = key_password
+        self._client_ca = client_ca
+        self._alpn = alpn
+        self._watched = Watched(certificate, key, client_ca)
+        self._context = self._make()
+
+    def _make(self) -> ssl.SSLContext:
+        return server_context(
+            self.certificate,
+            self._key,
+            key_password=self._key_password,
+            client_ca=self._client_ca,
+            require_client_certificate=self.demands_certificate,
+            alpn=self._alpn,
+        )
+
+    def __call__(self) -> ssl.SSLContext:
+        """The context of what the files hold now; the one before, with a warning, where they hold nothing of use.
+
+        They are looked at for each connection: a certificate and its key are two files, so a pair that does not fit may
+        be half of a change, whose other half comes.
+        """
+        if self._watched.changed():
+            try:
+                self._context = self._make()
+            except ValueError as error:
+                _log.warning("the certificate before is shown on, for the new one is no good: %s", error)
+            else:
+                _log.info("the certificate %s is read anew", self.certificate)
+        return self._context
+
+    def reload(self) -> None:
+        """Read the files now, changed or not. ``ValueError`` says what is wrong with them; then the old ones stay."""
+        self._watched.changed()
+        self._context = self._make()

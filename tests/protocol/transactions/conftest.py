@@ -1,0 +1,10 @@
+from __future__ import annotations
+
+import pytest
+
+from tests.support.transactions.scene import Scene
+
+
+@pytest.fixture
+def scene() -> Scene:
+    return Scene()

@@ -1,0 +1,262 @@
+"""Freezes at random, against a model: nothing lost, nothing doubled, no half of a change, all in order, nobody left.
+
+Publishers send by two exchanges, in transactions or not, settled or not; holders freeze them, one in the other, and let
+them go, fail, run out of time or vanish; others bind, delete queues and subscribe meanwhile.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+
+from jmsish.broker.exchanges.freeze import Freeze
+from jmsish.codec.transactions import ACCEPTED, Discharge
+from jmsish.errors import FreezeReentryError
+from tests.support.broker.frozen import Play
+from tests.support.broker.pubsub import subscriber
+from tests.support.broker.world import in_transaction
+from tests.support.effort import examples
+
+SETS = {"old": ("a1", "a2"), "new": ("b1", "b2")}
+"""The exchanges are bound to all queues of one set: a change is from one set to the other."""
+EXCHANGES = ("x", "y")
+OWNERS = ("one", "two")
+
+
+class Freezing(RuleBasedStateMachine):
+    def __init__(self) -> None:
+        super().__init__()
+        self.play = Play()
+        self.play.queues(*SETS["old"], *SETS["new"])
+        self.bound = dict.fromkeys(EXCHANGES, "old")
+        for name in EXCHANGES:
+            self.play.exchange(name, "fanout")
+            for queue in SETS["old"]:
+                self.play.bind(name, queue, "")
+        self.peers = [self.play.connect() for _ in range(2)]
+        self.senders = {
+            (who, name): self.play.publisher(name, peer) for who, peer in enumerate(self.peers) for name in EXCHANGES
+        }
+        self.controllers = [peer.controller() for peer in self.peers]
+        self.txns: list[bytes | None] = [None, None]
+        self.begun = [0, 0]
+        self.sent: dict[str, int] = {}
+        self.settled: set[str] = set()
+        self.answers: dict[str, list[Any]] = {}
+        self.commits: list[tuple[list[Any], list[str]]] = []
+        self.posted: list[list[str]] = [[], []]
+        self.rolled_back: set[str] = set()
+        self.holds: dict[str, list[Freeze]] = {owner: [] for owner in OWNERS}
+        self.staged: dict[Freeze, str | None] = {}
+        self.extra = 0
+        self.subscribers: list[Any] = []
+
+    # --- publishers
+
+    @rule(who=st.integers(0, 1), name=st.sampled_from(EXCHANGES), settled=st.booleans(), txn=st.booleans())
+    def publish(self, who: int, name: str, settled: bool, txn: bool) -> None:
+        # Transactions may commit in another order than they began: each is a line of its own.
+        line = f"{name}{who}t{self.begun[who]}" if txn else f"{name}{who}"
+        number = self.sent.get(line, 0)
+        self.sent[line] = number + 1
+        body = f"{line}:{number}"
+        state = None
+        if txn:
+            current = self.txns[who]
+            if current is None:
+                current = self.txns[who] = self.controllers[who].declare()
+            state = in_transaction(current)
+            self.posted[who].append(body)
+        (self.answers[body],) = self.senders[who, name].send(body, state=state, settled=settled)
+        if settled:
+            self.settled.add(body)
+
+    @rule(who=st.integers(0, 1), fail=st.booleans())
+    def discharge(self, who: int, fail: bool) -> None:
+        txn = self.txns[who]
+        if txn is None:
+            return
+        bodies, self.posted[who] = self.posted[who], []
+        self.txns[who] = None
+        self.begun[who] += 1
+        answers = self.controllers[who].command(Discharge(txn, fail))
+        if fail:
+            self.rolled_back.update(bodies)
+            assert answers == [ACCEPTED]
+        else:
+            self.commits.append((answers, bodies))
+
+    # --- holders
+
+    @rule(
+        owner=st.sampled_from(OWNERS),
+        names=st.sampled_from([("x",), ("y",), ("x", "y")]),
+        timeout=st.sampled_from([None, 0, 3]),
+        limit=st.sampled_from([5, 50]),
+    )
+    def freeze(self, owner: str, names: tuple[str, ...], timeout: float | None, limit: float) -> None:
+        mine = self.holds[owner]
+        if mine and not mine[-1].granted.done():
+            return  # it waits
+        # Of those that ran out of time nothing is held any more: what is inside, and of which, goes by those that hold.
+        outer = next((freeze for freeze in mine if freeze.is_held), None)
+        if outer is not None and not set(names) <= set(outer.names):
+            return  # inner ones that take more are tested by themselves
+        freeze = self.play.freeze(*names, owner=owner, timeout=timeout, max_hold=limit)
+        mine.append(freeze)
+        self.staged[freeze] = None
+
+    @rule(owner=st.sampled_from(OWNERS))
+    def swap(self, owner: str) -> None:
+        mine = self.holds[owner]
+        if not mine or not mine[-1].is_held:
+            return
+        freeze = mine[-1]
+        for name in freeze.names:
+            changes = freeze.hold_of(name).changes
+            at = {bound.binding.queue for bound in changes.table}
+            now = "old" if set(SETS["old"]) <= at else "new"
+            other = "new" if now == "old" else "old"
+            for queue in SETS[now]:
+                self.play.stage(freeze, queue, "", exchange=name, remove=True)
+            for queue in SETS[other]:
+                self.play.stage(freeze, queue, "", exchange=name)
+
+    @rule(owner=st.sampled_from(OWNERS), commit=st.booleans())
+    def end(self, owner: str, commit: bool) -> None:
+        mine = self.holds[owner]
+        if not mine:
+            return
+        freeze = mine.pop()
+        if freeze.is_held:
+            self.play.thaw(freeze, commit=commit)
+        else:
+            self.play.freezes.cancel(freeze)
+            self.play.run()
+
+    @rule(owner=st.sampled_from(OWNERS))
+    def vanish(self, owner: str) -> None:
+        self.holds[owner] = []
+        self.play.freezes.lost(owner)
+        self.play.run()
+
+    @rule(seconds=st.sampled_from([1, 4, 60]))
+    def wait(self, seconds: float) -> None:
+        self.play.let_time_pass(seconds)
+
+    # --- others
+
+    @rule(name=st.sampled_from(EXCHANGES), timeout=st.sampled_from([None, 2]))
+    def rebind(self, name: str, timeout: float | None) -> None:
+        def swap() -> None:
+            bound = {queue for queue, _ in self.play.bound(name)}
+            now, other = ("old", "new") if set(SETS["old"]) <= bound else ("new", "old")
+            add, remove = [(queue, "") for queue in SETS[other]], [(queue, "") for queue in SETS[now]]
+            self.play.broker.exchange(name).rebind(add=add, remove=remove)
+
+        self.play.write(swap, exchange=name, timeout=timeout)
+        self.play.run()
+
+    @rule(name=st.sampled_from(EXCHANGES))
+    def a_queue_comes_and_goes(self, name: str) -> None:
+        self.extra += 1
+        queue = f"extra{self.extra}"
+        self.play.queues(queue)
+        self.play.binds(queue, "", exchange=name)
+        self.play.run()
+        self.play.broker.delete_queue(queue)
+        self.play.run()
+
+    @rule(name=st.sampled_from(EXCHANGES), stays=st.booleans())
+    def subscribe(self, name: str, stays: bool) -> None:
+        receiver = subscriber(self.play.connect(), topic=name, credit=0)
+        if stays:
+            self.subscribers.append(receiver)
+        else:
+            receiver.detach()
+            assert receiver.detached
+
+    @precondition(lambda self: self.subscribers)
+    @rule()
+    def unsubscribe(self) -> None:
+        receiver = self.subscribers.pop()
+        receiver.detach()
+        assert receiver.detached
+
+    # --- what holds
+
+    @invariant()
+    def both_queues_of_a_set_have_the_same(self) -> None:
+        for queues in SETS.values():
+            first, second = (self.play.bodies(queue) for queue in queues)
+            assert first == second
+
+    @invariant()
+    def nothing_is_doubled(self) -> None:
+        bodies = self.arrived()
+        assert len(bodies) == len(set(bodies))
+
+    @invariant()
+    def each_line_is_in_order(self) -> None:
+        for queues in SETS.values():
+            bodies = self.play.bodies(queues[0])
+            for line in self.sent:
+                mine = [int(body.partition(":")[2]) for body in bodies if body.startswith(f"{line}:")]
+                assert mine == sorted(mine)
+
+    @invariant()
+    def an_open_gate_keeps_nobody(self) -> None:
+        for name in EXCHANGES:
+            gate = self.play.gate(name)
+            held = any(freeze.is_held and name in freeze.names for mine in self.holds.values() for freeze in mine)
+            waits = any(not freeze.granted.done() for mine in self.holds.values() for freeze in mine)
+            if not (held or waits):
+                assert not gate.closed and gate.waiting == 0
+
+    def arrived(self) -> list[str]:
+        return [body for queues in SETS.values() for body in self.play.bodies(queues[0])]
+
+    def teardown(self) -> None:
+        for owner in OWNERS:
+            self.play.freezes.lost(owner)
+        self.play.run()
+        assert self.play.all_open()
+        for who in range(2):
+            if self.txns[who] is not None:
+                self.discharge(who, False)
+        for answers, _ in self.commits:
+            assert answers == [ACCEPTED]
+        everything = {f"{line}:{number}" for line, count in self.sent.items() for number in range(count)}
+        assert set(self.arrived()) == everything - self.rolled_back
+        for body in everything:
+            if body not in self.settled:
+                assert self.answers[body], body
+        self.both_queues_of_a_set_have_the_same()
+        self.nothing_is_doubled()
+        self.each_line_is_in_order()
+
+
+TestFreezing = Freezing.TestCase
+TestFreezing.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
+
+
+def test_a_hold_that_ran_out_does_not_make_the_next_one_an_inner_one() -> None:
+    """Found by the machine: of (x, y) nothing is held any more, so y, then x, against (x, y) would wait in a ring."""
+    play = Play()
+    for name in EXCHANGES:
+        play.exchange(name, "fanout")
+    lapsed = play.held("x", "y", owner="one", max_hold=4)
+    play.let_time_pass(4)
+    assert not lapsed.is_held
+    play.held("y", owner="one", max_hold=5)
+    other = play.freeze("x", "y", owner="two", max_hold=5)
+    assert not other.granted.done()
+    with pytest.raises(FreezeReentryError, match="both would wait for ever"):
+        play.freeze("x", owner="one", max_hold=5)
+    play.freezes.lost("one")
+    play.run()
+    assert other.is_held
