@@ -21,6 +21,7 @@ from importlib import import_module
 from typing import Any
 
 from jmsish._api.session import ConnectionMetaData
+from jmsish._logging import install_log_escaping as _install_log_escaping
 from jmsish._version import VERSION as __version__
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.embedded import Binding, EmbeddedBroker
@@ -92,3 +93,6 @@ def __getattr__(name: str) -> Any:
     if name in _ON_REQUEST:
         return import_module(f"jmsish.{name}")
     raise AttributeError(f"module 'jmsish' has no attribute {name!r}")
+
+
+_install_log_escaping()

@@ -1,0 +1,35 @@
+"""Escapes control characters, so that a name chosen by a peer cannot forge a log line or control a terminal."""
+
+from __future__ import annotations
+
+import logging
+import re
+
+_LOGGERS = ("jmsish.broker", "jmsish.client", "jmsish.drivers", "jmsish.frames", "jmsish.trace")
+# C0 and C1 controls, line separators and bidirectional overrides.
+_CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+
+
+def escape_controls(text: str, keep: str = "") -> str:
+    """Replace control characters, except those in ``keep``, with escapes that are also valid in a JSON string."""
+    return _CONTROLS.sub(lambda match: match[0] if match[0] in keep else f"\\u{ord(match[0]):04x}", text)
+
+
+def install_log_escaping() -> None:
+    """Add the escaping filter to each of the library's loggers; filters are not inherited from a parent."""
+    for name in _LOGGERS:
+        logging.getLogger(name).addFilter(_escape_record)
+
+
+def _escape_record(record: logging.LogRecord) -> bool:
+    try:
+        message = record.getMessage()
+    except Exception:  # the handler reports formatting errors; a filter would raise them in the caller
+        return True
+    if _CONTROLS.search(message):
+        record.msg, record.args = escape_controls(message), ()
+    if record.exc_info:
+        traceback = logging.Formatter().formatException(record.exc_info)
+        if (escaped := escape_controls(traceback, keep="\n\t")) != traceback:
+            record.exc_text = escaped
+    return True
