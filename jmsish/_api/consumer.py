@@ -65,7 +65,10 @@ def new_consumer(
     session.check()
     check_destination(destination)
     default = session.connection.options.prefetch_for(
-        topic=destination.is_topic, durable=subscription is not None and subscription.durable, browser=browsing
+        topic=destination.is_topic,
+        durable=subscription is not None and subscription.durable,
+        browser=browsing,
+        default=session.connection.profile.default_prefetch,
     )
     return ClientConsumer(
         session,

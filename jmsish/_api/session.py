@@ -368,7 +368,7 @@ class ProducerFace(ProducerSettings):
             if not callable(on_completion):
                 raise TypeError(f"on_completion is a callable or None, not {type(on_completion).__name__}")
             return Completion(on_completion, message, self._core.session)
-        if mode is DeliveryMode.PERSISTENT and self._core.session.controller is None:
+        if mode in self._core.blocking_modes:
             return Answer()
         return None
 

@@ -68,7 +68,7 @@ class MessageProducer(ProducerFace, Closing):
             if driver.wire is not None and driver.wire.paused:
                 await self._room_for(core, payload)
             context = None
-            if on_completion is not None or (mode is DeliveryMode.PERSISTENT and session._core.controller is None):
+            if on_completion is not None or mode in core.blocking_modes:
                 context = self._context(message, mode, on_completion)
             driver.core.now = driver.time()
             if core.post(payload, context):

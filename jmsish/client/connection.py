@@ -397,7 +397,7 @@ class ClientConnection(Continuity):
             if not settled:
                 if outcome is None:
                     continue
-                session.disposition(delivery, outcome, True)
+                session.disposition(delivery, state, True)
             self.resolve(delivery, outcome)
 
     # -- failure ---------------------------------------------------------------------------------------------------

@@ -180,6 +180,7 @@ class ClientConsumer(CreditWindow, Reattaching, Waiting):
         self.subscription = subscription
         self.origin = subscription or (self if destination.is_topic else destination)
         self.reader = Reader()
+        self.include_unreadable = False
         self.by_priority = session.connection.options.local_priority and not browsing
         """The buffer is ordered by priority, not by arrival."""
         self.attached: Future[None] = Answer()

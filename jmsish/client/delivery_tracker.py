@@ -34,7 +34,7 @@ from jmsish.codec.transactions import (
     Rejected,
 )
 from jmsish.errors import MessageFormatError
-from jmsish.message import read_in
+from jmsish.message import BytesMessage, read_in
 from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import MODIFIED
 
@@ -112,6 +112,9 @@ class ClientLedger:
                     return True
                 outcome = OUTCOMES_OF_POLICY[connection.options.redelivery_outcome]
         except (DecodeError, MessageFormatError) as fault:
+            if consumer.include_unreadable and delivery.stream is None:
+                delivery.context = BytesMessage(bytes(delivery.payload))
+                return True
             self._report_unreadable(consumer, delivery, fault)
         self.dispose(delivery, ACCEPTED if consumer.browsing else outcome)
         consumer.replenish()

@@ -136,7 +136,7 @@ class Reconnection:
             return
         found = [place for entry in listed if (place := self._place_of(entry)) is not None]
         if found:
-            kept = self.places if action == "ADD" else []
+            kept = self.places if action == "ADD" else [self.current]
             self.places = list({place.url: place for place in [*found, *kept][::-1]}.values())[::-1]
             _log.debug("the brokers to connect to are now %s", ", ".join(place.url for place in self.places))
 

@@ -20,7 +20,7 @@ from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
 from jmsish.client.reattach import Reattaching, elsewhere
 from jmsish.client.waiters import waits_to_send
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED, EngineStateError
-from jmsish.codec.transactions import Accepted, AmqpError, Modified, Rejected, Released
+from jmsish.codec.transactions import ACCEPTED, Accepted, AmqpError, Modified, Rejected, Released
 from jmsish.engine.native.transfers import OutgoingStream
 from jmsish.errors import (
     ConnectionLostError,
@@ -33,6 +33,7 @@ from jmsish.errors import (
     error_for,
 )
 from jmsish.events import LinkReattached
+from jmsish.modes import DeliveryMode
 from jmsish.profiles.profile import DELAY
 
 if TYPE_CHECKING:
@@ -90,6 +91,12 @@ class ClientProducer(Reattaching):
         """What goes first once the link is there again: sends that a loss left unwritten, or unheard."""
         self.coming: Link | None = None
         """The link as long as it is only there for these."""
+        self.blocking_modes: tuple[DeliveryMode, ...] = ()
+        """The delivery modes for which a send waits for the broker's outcome."""
+        if session.connection.options.force_sync_send:
+            self.blocking_modes = tuple(DeliveryMode)
+        elif session.controller is None:
+            self.blocking_modes = (DeliveryMode.PERSISTENT,)
         self.numbered = 0
         """How many messages got their id by it: ids end with this number."""
         self.closed = False
@@ -122,8 +129,13 @@ class ClientProducer(Reattaching):
             return False
         controller.sent += 1
         controller.last_sent = payload
-        link.send(payload, state=controller.posting, settled=True)
-        self.told(context)
+        if controller.presettles:
+            link.send(payload, state=controller.posting, settled=True)
+            self.told(context)
+        else:
+            controller.unconfirmed.add(link.send(payload, state=controller.posting, context=context))
+            if type(context) is Completion:
+                self.expect(context)
         return True
 
     @property
@@ -148,7 +160,7 @@ class ClientProducer(Reattaching):
         if isinstance(context, Completion):
             self.session.connection.completed(context, None)
         elif context is not None:
-            settle(context, None)
+            settle(context, ACCEPTED)
 
     def send(self, payload: bytes, context: Future[Any] | Completion | None) -> Procedure[None]:
         """Send, waiting for what it needs: a transaction, then credit (at most `send_timeout` seconds).
@@ -279,7 +291,9 @@ class ClientProducer(Reattaching):
         self.link = self.link or self.coming
         if self.link is not None and self.link.attached:
             if self.session.controller is not None and self.link.delivery_count:
-                self.session.controller.spoil(f"the broker detached the producer of {self.destination or 'anything'}")
+                reason = f" ({error.description or error.condition})" if error else ""
+                name = self.destination or "anything"
+                self.session.controller.spoil(f"the broker detached the producer of {name}{reason}")
             self.link.detach(closed=True)
         if not self.closed and self.failure is None and self.comes_again(error):
             self._attach_again()
@@ -472,7 +486,7 @@ class StreamedSend:
         if controller is not None:
             controller.sent += 1
             state = controller.posting
-        settled = controller is not None
+        settled = controller is not None and controller.presettles
         self.stream = OutgoingStream(link, state=state, settled=settled, context=self._early)
 
     @property
@@ -504,7 +518,10 @@ class StreamedSend:
 
     def _hand_over(self, stream: OutgoingStream) -> None:
         """The message is whole: its outcome is for whoever sends it."""
-        if self._session.controller is None:
+        controller = self._session.controller
+        if controller is None or not controller.presettles:
+            if controller is not None:
+                controller.unconfirmed.add(stream.delivery)
             stream.delivery.context = self._context
             if isinstance(self._context, Completion):
                 self._producer.expect(self._context)

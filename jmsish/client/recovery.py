@@ -126,7 +126,7 @@ def _interrupt_transaction(
 def _interrupt_sends(session: ClientSession, cause: JMSError) -> int:
     """Keep what was not written, and what may be sent twice; of the rest tell those who wait that nobody knows."""
     connection = session.connection
-    again = connection.options.resend_in_flight
+    again = connection.options.resend_in_flight and session.controller is None
     unconfirmed = 0
     unwritten = list(_unwritten(session))
     in_flight = [each for each in session.engine_session.outgoing.values() if each not in unwritten]
@@ -134,11 +134,13 @@ def _interrupt_sends(session: ClientSession, cause: JMSError) -> int:
         if not isinstance(delivery.link.context, ClientProducer):
             continue  # what was said to the coordinator
         if delivery.context is None:
-            unconfirmed += 1
+            unconfirmed += session.controller is None
         elif not (again and _keep(delivery)):
             connection.resolve(delivery, unknown_outcome(cause))
     for delivery in unwritten:
-        if isinstance(delivery.link.context, ClientProducer) and session.controller is None and not _keep(delivery):
+        if isinstance(delivery.link.context, ClientProducer) and (
+            session.controller is not None or not _keep(delivery)
+        ):
             connection.resolve(delivery, cause)
     return unconfirmed
 

@@ -36,6 +36,10 @@ class Outcomes:
         """Tell whoever sent `delivery` how it ended; `outcome` may be the error that took the answer away."""
         context = delivery.context
         delivery.context = None
+        producer = delivery.link.context
+        controller = producer.session.controller if isinstance(producer, ClientProducer) else None
+        if controller is not None:
+            controller.on_send_outcome(delivery, outcome if isinstance(outcome, JMSError) else rejection(outcome))
         if isinstance(context, Future):
             if isinstance(outcome, BaseException):
                 fail(context, outcome)
@@ -45,7 +49,7 @@ class Outcomes:
             error = outcome if isinstance(outcome, JMSError) else rejection(outcome)
             if context is not None:
                 self.complete(delivery.link.context.pending, context, error)
-            elif error is not None and self.failure is None:
+            elif error is not None and self.failure is None and controller is None:
                 self.report(error)
         if self._settling:
             self._check_settled(delivery.link)

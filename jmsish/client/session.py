@@ -373,6 +373,7 @@ class ClientSession(Waiting):
         cancelled = self._cancelled_at_commit() if controller.broken is None else []
         try:
             yield from self.drain(cancelled, self.connection.request_deadline())
+            yield from controller.wait_for_sends()
             self.check()
         except BaseException:
             self.ledger.give_back(cancelled)
@@ -398,7 +399,10 @@ class ClientSession(Waiting):
         yield from controller.discharge(failed=spoiled is not None)
         if spoiled is not None:
             raise TransactionRolledBackError(
-                f"the transaction was rolled back: {spoiled}", scope="transaction"
+                f"the transaction was rolled back: {spoiled}",
+                scope="transaction",
+                condition=spoiled.condition,
+                description=spoiled.description,
             ) from spoiled
         self._tell("committed")
 

@@ -52,6 +52,7 @@ from jmsish.errors import (
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
     from jmsish.client.waiters import Waiting
+    from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
 NONE, DECLARING, DECLARED, DISCHARGING = range(4)
@@ -88,6 +89,9 @@ class TransactionController:
         self.broken: JMSError | None = None
         self.spoiled: JMSError | None = None
         """Why what was sent and received by a link in the transaction may not have got there."""
+        self.presettles = False
+        self.unconfirmed: set[Delivery] = set()
+        self._confirmed: Future[None] | None = None
         self.orphaned = False
         """The connection was lost in a transaction that the application has not ended yet."""
         self._unsent: deque[tuple[bytes, Future[Any]]] = deque()
@@ -102,6 +106,10 @@ class TransactionController:
         """Attach the control link and declare the first transaction behind it; done when the link is granted."""
         connection = self.session.connection
         name = connection.unique_name("coordinator")
+        is_router = connection.remote is not None and "router-id" in (connection.remote.properties or {})
+        self.presettles = connection.profile.fails_commit_after_rejected_send and not (
+            is_router or connection.options.force_sync_send
+        )
         if self.attached.done():
             self.attached = Answer()
         attached = self.attached
@@ -249,7 +257,26 @@ class TransactionController:
         error.__cause__ = cause
         return error
 
+    def on_send_outcome(self, delivery: Delivery, error: JMSError | None) -> None:
+        """Record the outcome of a send. A send that was not accepted makes the commit fail."""
+        if delivery in self.unconfirmed:
+            self.unconfirmed.remove(delivery)
+            self.spoiled = self.spoiled or error
+            if not self.unconfirmed:
+                settle(self._confirmed)
+
+    def wait_for_sends(self) -> Procedure[None]:
+        """Wait until the broker has accepted or rejected every send in the transaction."""
+        if self.unconfirmed and self.spoiled is None:
+            self._confirmed = Answer()
+            try:
+                yield self._confirmed, self.session.connection.request_deadline()
+            except OperationTimeoutError as error:
+                self.spoiled = self.spoiled or error
+
     def _forget(self) -> None:
+        self.unconfirmed.clear()
+        settle(self._confirmed)
         self.state = NONE
         self.accepted = self.posting = self.spoiled = None
         self.retired = {}

@@ -118,11 +118,15 @@ _PREFETCH = count(0, 0xFFFF)
 _OUTCOMES = ("accepted", "rejected", "released", "modified_failed", "modified_failed_undeliverable")
 
 
+class _DefaultPrefetch(int):
+    """Marks a prefetch that the application did not set, so that a broker profile may lower it."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class ConnectionOptions(SecurityOptions):
     """All that can be chosen about a connection. Durations are seconds or ``timedelta``; ``None`` waits for ever."""
 
-    prefetch: int = _option(1000, _PREFETCH)
+    prefetch: int = _option(_DefaultPrefetch(1000), _PREFETCH)
     """How many messages the broker may send a consumer ahead of its ``receive``; 0 asks for each one."""
     queue_prefetch: int | None = _option(None, count(0, 0xFFFF, optional=True))
     """The same for consumers of queues; ``None``: as ``prefetch``."""
@@ -132,6 +136,12 @@ class ConnectionOptions(SecurityOptions):
     """The same for durable consumers of topics; ``None``: as ``prefetch``."""
     browser_prefetch: int | None = _option(None, count(0, 0xFFFF, optional=True))
     """The same for browsers; ``None``: as ``prefetch``."""
+    prefetch_bytes: int | None = _option(16 << 20, count(1, (1 << 63) - 1, optional=True))
+    """The approximate number of bytes that each consumer may prefetch; ``None`` limits only the message count."""
+    force_sync_send: bool = _option(False, FLAG)
+    """Whether non-persistent and transacted sends also wait for the broker to accept the message."""
+    rabbitmq_stream_offset: str = _option("next", choice("first", "last", "next"))
+    """Where a new consumer of a RabbitMQ stream starts: the first message, the last chunk, or the next message."""
     cancel_on_commit: str = _option("auto", choice("auto", "always", "never"))
     """Whether a commit gives back what its consumers have buffered unread: ``"auto"`` when another consumer of the
     session has the same queue, ``"always"``, or ``"never"``."""
@@ -187,14 +197,18 @@ class ConnectionOptions(SecurityOptions):
     populate_user_id: bool = _option(False, FLAG)
     """Whether sent messages carry the user name as ``JMSXUserID``."""
 
-    def prefetch_for(self, *, topic: bool = False, durable: bool = False, browser: bool = False) -> int:
-        """The prefetch of a consumer of this sort."""
+    def prefetch_for(
+        self, *, topic: bool = False, durable: bool = False, browser: bool = False, default: int | None = None
+    ) -> int:
+        """Return the prefetch for a type of consumer, or ``default``, if given, when no prefetch option is set."""
         chosen = self.queue_prefetch
         if browser:
             chosen = self.browser_prefetch
         elif topic:
             chosen = self.durable_topic_prefetch if durable else self.topic_prefetch
-        return self.prefetch if chosen is None else chosen
+        if chosen is not None:
+            return chosen
+        return default if default is not None and isinstance(self.prefetch, _DefaultPrefetch) else int(self.prefetch)
 
 
 _MILLISECONDS = seconds(optional=True, per_second=1000)
@@ -213,6 +227,7 @@ QPID_NAMES: Mapping[str, tuple[str, Callable[[str, str], Any]]] = {
     "jms.prefetchPolicy.topicPrefetch": ("topic_prefetch", _SHORTEST.read),
     "jms.prefetchPolicy.durableTopicPrefetch": ("durable_topic_prefetch", _SHORTEST.read),
     "jms.prefetchPolicy.queueBrowserPrefetch": ("browser_prefetch", _SHORTEST.read),
+    "jms.forceSyncSend": ("force_sync_send", FLAG.read),
     "jms.localMessagePriority": ("local_priority", FLAG.read),
     "jms.connectTimeout": ("connect_timeout", _MILLISECONDS.read),
     "transport.connectTimeout": ("connect_timeout", _MILLISECONDS.read),
@@ -261,7 +276,7 @@ WITHOUT_EFFECT = frozenset(
 
 
 _NOT_OFFERED = re.compile(
-    r"""jms\.(forceSyncSend|forceAsyncSend|localMessageExpiry|validatePropertyNames|receiveLocalOnly|tracing
+    r"""jms\.(forceAsyncSend|localMessageExpiry|validatePropertyNames|receiveLocalOnly|tracing
         |receiveNoWaitLocalOnly|awaitClientID|presettlePolicy\..*
         |messageIDPolicy\..*|deserializationPolicy\..*)
     |amqp\.(saslLayer|drainTimeout|channelMax|allowNonSecureRedirects)
@@ -400,8 +415,9 @@ def parse_url(
     if not isinstance(url, str):
         raise TypeError(f"a URL is a str, not {type(url).__name__}")
     if is_connection_string(url):
-        host, name, key = read_connection_string(url)
-        url, username, password = f"amqps://{host}", username or name, password or key
+        parsed = read_connection_string(url)
+        url, username, password = parsed.url, username or parsed.key_name, password or parsed.key
+        options = {**parsed.options, **options}
     reconnect = {name: options.pop(name) for name in _FAILOVER_FIELDS if name in options}
     if options:
         make_options(options)

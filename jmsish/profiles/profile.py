@@ -91,6 +91,10 @@ class Profile:
     share_names: str | None = None
     """How the link of a shared subscription is called, where it is not as in the mapping (M62): a format of ``name``
     and ``topic``."""
+    fails_commit_after_rejected_send: bool = False
+    """The broker fails a commit if it rejected a pre-settled send, so the client need not wait for each outcome."""
+    default_prefetch: int | None = None
+    """The prefetch to use if the application sets none, or None for the usual default."""
 
     def require(self, feature: str) -> None:
         """Raise `UnsupportedFeatureError`, in a plain sentence, where the broker lacks the feature."""

@@ -10,17 +10,20 @@ import base64
 import binascii
 import hmac
 import json
+import re
 from dataclasses import dataclass, field
 from hashlib import sha256
-from urllib.parse import parse_qs, quote_plus, urlsplit
+from typing import Any
+from urllib.parse import parse_qs, quote_plus
 
-__all__ = ["AccessKey", "expiry_of", "is_connection_string", "read_connection_string", "type_of"]
+__all__ = ["AccessKey", "ConnectionString", "expiry_of", "is_connection_string", "read_connection_string", "type_of"]
 
 SAS_TOKEN = "servicebus.windows.net:sastoken"
 WEB_TOKEN = "jwt"
 """The types of tokens that the node ``$cbs`` takes."""
 
 _SIGNATURE = "SharedAccessSignature "
+_ENDPOINT = re.compile(r"\w+://(?P<authority>([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?)(/.*)?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,20 +62,48 @@ def expiry_of(token: str) -> int | None:
     return int(expiry) if isinstance(expiry, (int, float)) and not isinstance(expiry, bool) else None
 
 
+@dataclass(frozen=True, slots=True)
+class ConnectionString:
+    """The URL, credentials and connection options that a connection string stands for."""
+
+    url: str
+    key_name: str | None
+    key: str | None = field(repr=False)
+    options: dict[str, Any]
+
+
 def is_connection_string(text: str) -> bool:
-    return text.partition("=")[0].strip().lower() in ("endpoint", "sharedaccesskeyname", "sharedaccesskey")
+    """Return whether `text` starts with a connection string field rather than a URL scheme."""
+    name = text.partition("=")[0].strip().lower()
+    return name in ("endpoint", "entitypath", "usedevelopmentemulator") or name.startswith("sharedaccess")
 
 
-def read_connection_string(text: str) -> tuple[str, str, str]:
-    """Host, key name and key. `ValueError` says what is missing, and shows no key."""
+def read_connection_string(text: str) -> ConnectionString:
+    """Parse a connection string.
+
+    Raises:
+        ValueError: A field is missing or invalid. The message never includes a field's value.
+    """
     fields: dict[str, str] = {}
     for part in filter(None, text.split(";")):
         name, _, value = part.partition("=")
         fields[name.strip().lower()] = value.strip()
-    for wanted in ("Endpoint", "SharedAccessKeyName", "SharedAccessKey"):
-        if not fields.get(wanted.lower()):
-            raise ValueError(f"the connection string has no {wanted}")
-    host = urlsplit(fields["endpoint"]).hostname
-    if not host:
-        raise ValueError(f"the Endpoint of the connection string is no sb://HOST/: {fields['endpoint']!r}")
-    return host, fields["sharedaccesskeyname"], fields["sharedaccesskey"]
+    signature = fields.get("sharedaccesssignature")
+    if signature and fields.get("sharedaccesskey"):
+        raise ValueError("the connection string has both SharedAccessKey and SharedAccessSignature: remove one")
+    for required in ("Endpoint",) if signature else ("Endpoint", "SharedAccessKeyName", "SharedAccessKey"):
+        if not fields.get(required.lower()):
+            raise ValueError(f"the connection string has no {required}")
+    endpoint = _ENDPOINT.fullmatch(fields["endpoint"])
+    if endpoint is None:
+        raise ValueError("invalid Endpoint in the connection string: expected sb://HOST/ or sb://HOST:PORT/")
+    scheme = "amqps"
+    options: dict[str, Any] = {}
+    if fields.get("usedevelopmentemulator", "").lower() == "true":
+        # The emulator has no TLS, and its host name does not identify it as Service Bus.
+        scheme = "amqp"
+        options.update(profile="servicebus", cbs=True)
+    if signature:
+        options.update(cbs=True, token=lambda: signature)
+    url = f"{scheme}://{endpoint['authority'].lower()}"
+    return ConnectionString(url, fields.get("sharedaccesskeyname"), fields.get("sharedaccesskey"), options)

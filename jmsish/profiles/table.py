@@ -33,7 +33,7 @@ _IN_ORDER = "{} gives messages in the order of their arrival, whatever their pri
 
 _ALL = (
     UNKNOWN,
-    Profile(name="jmsish", title="jmsish's own broker"),
+    Profile(name="jmsish", title="jmsish's own broker", fails_commit_after_rejected_send=True),
     Profile(
         name="artemis",
         title="Apache Artemis",

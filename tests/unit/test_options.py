@@ -43,7 +43,7 @@ def test_defaults_are_as_their_checks_leave_them(kind: type) -> None:
     """A default is not checked when options are made."""
     for field in dataclasses.fields(kind):
         kept = field.metadata["kind"].check(field.name, field.default)
-        assert (type(kept), kept) == (type(field.default), field.default)
+        assert isinstance(field.default, type(kept)) and kept == field.default
 
 
 def test_options_are_frozen_and_keywords_only() -> None:
@@ -155,7 +155,7 @@ WRONG_PARAMETERS = [
     ("jms.sendTimeout=soon", "not a number"),
     ("jms.token=x", "only as a keyword"),
     ("jms.clock=x", "only as a keyword"),
-    ("jms.forceSyncSend=true", "of Qpid JMS has no counterpart"),
+    ("jms.forceAsyncSend=true", "of Qpid JMS has no counterpart"),
     ("transport.trustStoreLocation=x", "TLS is set up by the options jms.tls_"),
     ("failover.maxReconnectAttempts=3", "is no failover URL"),
 ]

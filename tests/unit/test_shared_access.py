@@ -26,7 +26,8 @@ def test_a_connection_string_is_a_url_with_a_user_and_a_password() -> None:
 
 def test_its_order_and_spelling_do_not_matter_and_more_may_be_in_it() -> None:
     text = "SharedAccessKey=k=;EntityPath=q;endpoint=sb://h.servicebus.windows.net;SharedAccessKeyName=n"
-    assert read_connection_string(text) == ("h.servicebus.windows.net", "n", "k=")
+    parsed = read_connection_string(text)
+    assert (parsed.url, parsed.key_name, parsed.key) == ("amqps://h.servicebus.windows.net", "n", "k=")
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,7 @@ def test_its_order_and_spelling_do_not_matter_and_more_may_be_in_it() -> None:
         ("Endpoint=sb://h/;SharedAccessKeyName=n", "has no SharedAccessKey"),
         ("Endpoint=sb://h/;SharedAccessKey=sesame", "has no SharedAccessKeyName"),
         ("SharedAccessKeyName=n;SharedAccessKey=sesame", "has no Endpoint"),
-        ("Endpoint=h;SharedAccessKeyName=n;SharedAccessKey=sesame", "is no sb://HOST/"),
+        ("Endpoint=h;SharedAccessKeyName=n;SharedAccessKey=sesame", "expected sb://HOST/"),
     ],
 )
 def test_what_is_missing_is_named_and_no_key_shown(text: str, missing: str) -> None:
@@ -91,3 +92,15 @@ def test_a_list_of_brokers_has_its_token_when_one_is_reached() -> None:
 def test_cbs_needs_something_to_make_tokens_of() -> None:
     with pytest.raises(ValueError, match="cbs needs token, or user name and password"):
         make_core(parse_url("amqps://h", cbs=True), None)
+
+
+def test_emulator_keeps_its_port_and_uses_no_tls():
+    target = parse_url("Endpoint=sb://localhost:9;SharedAccessKeyName=n;SharedAccessKey=k;UseDevelopmentEmulator=true")
+    assert (target.port, target.is_secure, target.options.profile) == (9, False, "servicebus")
+
+
+def test_signature_is_used_as_the_token():
+    target = parse_url("Endpoint=sb://h:444/;SharedAccessSignature=SharedAccessSignature sr=q&sig=sesame&se=9")
+    assert (target.port, target.is_secure, target.options.cbs) == (444, True, True)
+    assert target.options.token() == "SharedAccessSignature sr=q&sig=sesame&se=9"
+    assert "sesame" not in repr(target)

@@ -254,7 +254,7 @@ def test_m52_a_transacted_send_carries_its_transaction() -> None:
     peer.pump()
     (delivery,) = peer.posted
     assert isinstance(delivery.remote_state, TransactionalState) and delivery.remote_state.txn_id == b"txn-1"
-    assert delivery.remote_settled
+    assert not delivery.remote_settled
     peer.run(session.commit())
 
 

@@ -207,7 +207,7 @@ LIST: dict[Any, Any] = {Symbol("failover-server-list"): [entry("x", port=UShort(
 
 @pytest.mark.parametrize(
     ("action", "hosts"),
-    [("REPLACE", ["x:1", "y:2"]), ("ADD", ["x:1", "y:2", "a:5672"]), ("IGNORE", ["a:5672"])],
+    [("REPLACE", ["x:1", "y:2", "a:5672"]), ("ADD", ["x:1", "y:2", "a:5672"]), ("IGNORE", ["a:5672"])],
 )
 def test_m39_hosts_that_a_broker_names(action: str, hosts: list[str]) -> None:
     """They replace those of the URL, join them, or are ignored, as the option says."""
@@ -232,7 +232,7 @@ def test_a_list_that_says_nothing_changes_nothing(named: Any) -> None:
 def test_credentials_and_options_go_along_to_a_host_that_was_learned() -> None:
     plan = Reconnection(parse_url("failover:(amqps://u:p@a?jms.prefetch=3)"))
     plan.learned({"failover-server-list": [entry("x", hostname="shop")]})
-    (place,) = plan.places
+    place, _ = plan.places
     assert (place.url, place.username, place.password, place.options.prefetch) == ("amqps://x:5671", "u", "p", 3)
     assert place.options.vhost == "shop"
 

@@ -1,0 +1,94 @@
+"""A commit succeeds only if the broker accepted every send in the transaction."""
+
+import pytest
+
+import jmsish
+from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, Rejected, TransactionalState
+from tests.support.protocol.peer import Peer, message
+
+FULL = Rejected(AmqpError("amqp:resource-limit-exceeded", "queue is full"))
+
+
+class LenientPeer(Peer):
+    """Answers sends with `outcome` (None: never) and commits regardless, like ActiveMQ Classic."""
+
+    outcome = ACCEPTED
+
+    def _delivered(self, link, delivery):
+        if link in self.coordinators:
+            super()._delivered(link, delivery)
+        elif self.outcome is not None and not delivery.remote_settled:
+            link.session.disposition(delivery, self.outcome, True)
+
+
+def send_one(peer, outcome):
+    session = peer.session()
+    producer = peer.producer(session)
+    peer.told()
+    peer.outcome = outcome
+    assert producer.post(message(1), None)
+    return session, producer
+
+
+@pytest.mark.parametrize("properties", [None, {"product": "ActiveMQ"}, {"product": "jmsish", "router-id": "a"}])
+@pytest.mark.parametrize("outcome", [FULL, TransactionalState(b"txn-1", FULL)])
+def test_rejected_send_rolls_back_with_the_broker_reason(properties, outcome):
+    peer = LenientPeer(properties=properties)
+    session, producer = send_one(peer, outcome)
+    with pytest.raises(jmsish.TransactionRolledBackError) as raised:
+        peer.run(session.commit())
+    assert (raised.value.condition, raised.value.description) == ("amqp:resource-limit-exceeded", "queue is full")
+    assert peer.told() == ["transfer", "rollback", "declare"]
+    peer.outcome = ACCEPTED
+    assert producer.post(message(2), None)
+    peer.run(session.commit())
+    assert peer.told() == ["transfer", "commit", "declare"]
+
+
+@pytest.mark.parametrize("outcome", [RELEASED, None])
+def test_released_or_unanswered_send_rolls_back(outcome):
+    peer = LenientPeer()
+    session, _ = send_one(peer, outcome)
+    with pytest.raises(jmsish.TransactionRolledBackError):
+        peer.run(session.commit())
+    assert peer.told() == ["transfer", "rollback", "declare"]
+
+
+def test_rejection_counts_after_the_producer_has_closed():
+    peer = LenientPeer()
+    session, producer = send_one(peer, FULL)
+    peer.run(producer.close())
+    with pytest.raises(jmsish.TransactionRolledBackError, match="queue is full"):
+        peer.run(session.commit())
+
+
+def test_rejection_after_a_rollback_does_not_affect_the_next_transaction():
+    peer = LenientPeer()
+    session, producer = send_one(peer, FULL)
+    peer.run(session.rollback())
+    peer.outcome = ACCEPTED
+    assert producer.post(message(2), None)
+    peer.run(session.commit())
+    assert peer.told()[-2:] == ["commit", "declare"]
+
+
+def test_bundled_broker_gets_presettled_sends():
+    peer = LenientPeer(properties={"product": "jmsish"})
+    session, _ = send_one(peer, None)
+    peer.run(session.commit())
+    assert peer.told() == ["transfer", "commit", "declare"]
+
+
+@pytest.mark.parametrize("transacted", [False, True])
+def test_force_sync_send_raises_from_send(transacted):
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(f"{broker.url}?jms.forceSyncSend=true") as connection:
+        broker.declare_queue("q", max_octets=1000)
+        session = connection.create_session(transacted=transacted)
+        producer = session.create_producer()
+        producer.delivery_mode = jmsish.DeliveryMode.NON_PERSISTENT
+        producer.send("kept", destination=jmsish.Queue("q"))
+        with pytest.raises(jmsish.SendRejectedError):
+            producer.send(bytes(2000), destination=jmsish.Queue("q"))
+        if transacted:
+            with pytest.raises(jmsish.TransactionRolledBackError):
+                session.commit()
