@@ -1,1 +1,1 @@
-"""Clients and a broker not written here, against ours; see `README.md` in this folder."""
+"""Tests against third-party clients and brokers. See README.md in this folder."""

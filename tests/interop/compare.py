@@ -1,8 +1,6 @@
-"""What each broker does: the frame-level tests of tests/protocol/broker, run over TCP against several brokers.
+"""Run the frame-level tests of tests/protocol/broker against several brokers and write the results to the manual.
 
-`python -m tests.interop.compare` starts Apache Artemis and Qpid Broker-J, runs the tests against each of them and
-against the broker of this package, and writes the tables into docs/brokers.md, between the two comments that it finds
-there. Only a failure at our own broker makes the run fail: what others do is what the page tells.
+Only a failure of the bundled broker fails the run. The differences of other brokers go into the tables.
 """
 
 from __future__ import annotations
@@ -17,66 +15,62 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from xml.etree import ElementTree
 
 from jmsish import EmbeddedBroker
 from tests.interop import brokers, fetch
-from tests.interop.behaviours import EXPECTED, INSTEAD
+from tests.interop.comparison_texts import EXPECTED, INSTEAD
+from tests.interop.support import ROOT, page_containing
 
-ROOT = Path(__file__).resolve().parents[2]
 TESTS = ROOT / "tests/protocol/broker"
-PAGE = ROOT / "docs/brokers.md"
 BEGIN, END = "<!-- begin: tables of tests/interop/compare.py -->", "<!-- end -->"
 
-OURS = "jmsish"
+BUNDLED = "jmsish"
 AREAS = {
     "transactions": "Transactions",
     "receiving": "Receiving and outcomes",
     "posting": "Sending",
-    "pieces": "Messages of several frames",
+    "pieces": "Multi-frame messages",
     "anonymous": "The anonymous relay",
     "flow": "Credit, drain and windows",
     "nodes": "Temporary destinations",
     "attach": "Links",
     "connection": "Connections and sessions",
-    "habits": "Other ways to say the same",
+    "habits": "Pipelining and alternative encodings",
 }
-YES, NOT_TRIED = "yes", "–"
+YES, NOT_TESTED = "yes", "–"
 
 
 @contextmanager
-def _jmsish(folder: Path) -> Iterator[str]:
+def _jmsish(folder: Path) -> Iterator[Any]:
     with EmbeddedBroker() as broker:
-        listener = broker.listen()
-        yield f"{listener.host}:{listener.port}"
+        yield broker.listen()
 
 
-BROKERS: dict[str, Callable[[Path], AbstractContextManager[str]]] = {
-    OURS: _jmsish,
-    f"Artemis {fetch.ARTEMIS}": brokers.artemis,
-    f"Broker-J {fetch.BROKER_J}": brokers.broker_j,
+BROKERS: dict[str, Callable[[Path], AbstractContextManager[Any]]] = {
+    BUNDLED: _jmsish,
+    brokers.Artemis.title: lambda folder: brokers.Artemis(folder, "--disable-persistence"),
+    brokers.BrokerJ.title: brokers.BrokerJ,
 }
 
 
 @dataclass(frozen=True)
 class Case:
-    """What became of one run of a test: `words` is `yes`, or what the broker does or lacks instead."""
+    """The result of one test case. `summary` is "yes", or describes what the broker did instead."""
 
     area: str
     test: str
     parameters: str
-    words: str
+    summary: str
     failed: bool
 
 
-# -- running -----------------------------------------------------------------------------------------------------------
-
-
 def run(target: str, folder: Path) -> list[Case]:
-    """All tests against the broker at `target`."""
+    """Run all tests against the broker at `target` (host:port)."""
     report = folder / "report.xml"
     files = [str(TESTS / f"test_{area}.py") for area in AREAS]
-    # Twice verbose: what was got and what was wanted are written out, not cut.
+    # With -vv, pytest does not truncate the compared values.
     command = [sys.executable, "-m", "pytest", "-vv", "-p", "no:cacheprovider", "--tb=no", f"--junitxml={report}"]
     environment = {**os.environ, "JMSISH_WIRE_TARGET": target}
     subprocess.run([*command, *files], cwd=ROOT, env=environment, timeout=1800, stdout=subprocess.DEVNULL)
@@ -87,49 +81,47 @@ def _case(element: ElementTree.Element) -> Case:
     area = element.attrib["classname"].rpartition(".test_")[2]
     test, _, parameters = element.attrib["name"].removeprefix("test_").removesuffix("]").partition("[")
     parameters = re.sub(r"^socket-?", "", parameters)
-    words, failed = YES, False
+    summary, failed = YES, False
     for child in element:
         if child.tag == "skipped":
-            words = _skipped(child.attrib.get("message", ""))
+            summary = _skipped(child.attrib.get("message", ""))
         elif child.tag in ("failure", "error"):
-            words, failed = INSTEAD.get(test) or instead(child.attrib.get("message", "")), True
-    return Case(area, test, parameters, words, failed)
+            summary, failed = INSTEAD.get(test) or summarise_failure(child.attrib.get("message", "")), True
+    return Case(area, test, parameters, summary, failed)
 
 
 def _skipped(reason: str) -> str:
     missing = re.search(r"this broker has (no .*)", reason)
-    return missing[1] if missing else NOT_TRIED
+    return missing[1] if missing else NOT_TESTED
 
-
-# -- words -------------------------------------------------------------------------------------------------------------
 
 FRAME = r"(?:\[\d+\] )?(?P<frame>[a-z-]+)\((?P<fields>.*)"
-WORDS: list[tuple[str, Callable[[re.Match[str]], str]]] = [
-    (r".* expected, and nothing came", lambda found: "says nothing"),
-    (r".* expected, and the line ended", lambda found: "ends the line without a word"),
-    (r".* expected, not silence", lambda found: "keeps the line open"),
+SUMMARIES: list[tuple[str, Callable[[re.Match[str]], str]]] = [
+    (r".* expected, and nothing came", lambda found: "no response"),
+    (r".* expected, and the line ended", lambda found: "closes the socket silently"),
+    (r".* expected, not silence", lambda found: "keeps the socket open"),
     (r"(?:source|target) of \[\d+\] attach.* should be Ellipsis", lambda found: "refuses the attach"),
-    (rf"(?P<field>\w+) of {FRAME} should be .*", lambda found: _frame(found, f", another `{found['field']}`")),
+    (rf"(?P<field>\w+) of {FRAME} should be .*", lambda found: _frame(found, f" with a different `{found['field']}`")),
     (rf".* expected, not {FRAME}", lambda found: _frame(found)),
     (r".* expected, not (?P<condition>amqp:[\w:-]+): .*", lambda found: f"`{found['condition']}`"),
-    (r".* expected, not header.*", lambda found: "answers the header only"),
+    (r".* expected, not header.*", lambda found: "sends only the header"),
     (r".*answered \[\d+\] (?P<frame>[a-z-]+)\((?P<fields>.*)", lambda found: _frame(found)),
     (r"no answer to the control message .*", lambda found: "settles the message before it answers the discharge"),
-    (r"(?:TimeoutError|.*[Tt]imeout).*", lambda found: "reads no further"),
+    (r"(?:TimeoutError|.*[Tt]imeout).*", lambda found: "stops reading"),
     (r"assert \(*'(?P<outcome>\w+)', (?P<condition>[^)]*)\).* == .*", lambda found: _outcome(found)),
     (r"assert \(*'(?P<outcome>accepted|rejected)' == .*", lambda found: f"*{found['outcome']}*"),
-    (r"assert \[(?P<got>.*)\] == \[(?P<wanted>.*)\]", lambda found: _left(found)),
+    (r"assert \[(?P<got>.*)\] == \[(?P<wanted>.*)\]", lambda found: _queue_contents(found)),
 ]
 STATES = ("accepted", "rejected", "released", "modified", "declared")
 
 
-def instead(message: str) -> str:
-    """A few words for what a broker did in place of what was expected."""
+def summarise_failure(message: str) -> str:
+    """Summarise a failure message in a few words."""
     line = re.sub(r"^(AssertionError: |Failed: )?(wire\.\w+-\d+: )?", "", message.split("\n")[0])
-    for pattern, words in WORDS:
+    for pattern, summary in SUMMARIES:
         if found := re.fullmatch(pattern, line):
-            return words(found).replace("|", "\\|")
-    return "does otherwise"
+            return summary(found).replace("|", "\\|")
+    return "differs"
 
 
 def _outcome(found: re.Match[str]) -> str:
@@ -137,8 +129,8 @@ def _outcome(found: re.Match[str]) -> str:
     return f"*{found['outcome']}*" + (f" with `{condition}`" if condition != "None" else "")
 
 
-def _left(found: re.Match[str]) -> str:
-    """What is on the queue in the end."""
+def _queue_contents(found: re.Match[str]) -> str:
+    """Describe the final contents of the queue."""
     got, wanted = (", ".join(name[:8] for name in re.findall(r"'(\w+)'", found[side])) for side in ("got", "wanted"))
     return f"{got or 'nothing'} on the queue, not {wanted or 'nothing'}"
 
@@ -153,53 +145,50 @@ def _frame(found: re.Match[str], detail: str = "") -> str:
     return f"`{frame}`{detail}"
 
 
-# -- the page ----------------------------------------------------------------------------------------------------------
+def format_tables(results: dict[str, list[Case]]) -> str:
+    """Format the results as Markdown, with one section per area."""
+    return "\n".join(line for area in AREAS for line in _area(area, results))
 
 
-def tables(seen: dict[str, list[Case]]) -> str:
-    """Markdown of everything: an area at a time, what differs first."""
-    return "\n".join(line for area in AREAS for line in _area(area, seen))
-
-
-def _area(area: str, seen: dict[str, list[Case]]) -> Iterator[str]:
-    rows = {test: [_cell(seen[name], area, test) for name in seen] for test in _tests(area)}
-    # What is tried nowhere, or nowhere else, says nothing of a difference.
-    tried = {test: cells for test, cells in rows.items() if YES in cells and set(cells[1:]) != {NOT_TRIED}}
-    alike = [label for test, label in _tests(area).items() if set(tried.get(test, [])) == {YES}]
+def _area(area: str, results: dict[str, list[Case]]) -> Iterator[str]:
+    rows = {test: [_cell(results[name], area, test) for name in results] for test in _tests(area)}
+    # A test that ran on no other broker shows no difference.
+    tried = {test: cells for test, cells in rows.items() if YES in cells and set(cells[1:]) != {NOT_TESTED}}
+    identical = [label for test, label in _tests(area).items() if set(tried.get(test, [])) == {YES}]
     yield f"### {AREAS[area]}\n"
     differing = {test: cells for test, cells in tried.items() if set(cells) != {YES}}
     if differing:
-        yield f"| what | {' | '.join(seen)} |"
-        yield "|---" * (len(seen) + 1) + "|"
+        yield f"| Behaviour | {' | '.join(results)} |"
+        yield "|---" * (len(results) + 1) + "|"
         for test, cells in differing.items():
             yield f"| {_tests(area)[test]} | {' | '.join(cells)} |"
         yield ""
-    if alike:
-        yield f"Alike: {'; '.join(alike)}.\n"
+    if identical:
+        yield f"The same on all: {'; '.join(identical)}.\n"
 
 
 def _cell(cases: list[Case], area: str, test: str) -> str:
-    """One cell for all runs of a test with different parameters."""
-    words: dict[str, list[str]] = {}
+    """Combine the results of all parameters of a test."""
+    summary: dict[str, list[str]] = {}
     for case in cases:
         if (case.area, case.test) == (area, test):
-            words.setdefault(case.words, []).append(case.parameters)
-    if len(words) > 1:
-        words.pop(NOT_TRIED, None)
-    if len(words) <= 1:
-        return next(iter(words), NOT_TRIED)
-    good = [YES] if words.pop(YES, None) else []
-    return "; but ".join([*good, "; ".join(said + _which(names) for said, names in words.items())])
+            summary.setdefault(case.summary, []).append(case.parameters)
+    if len(summary) > 1:
+        summary.pop(NOT_TESTED, None)
+    if len(summary) <= 1:
+        return next(iter(summary), NOT_TESTED)
+    good = [YES] if summary.pop(YES, None) else []
+    return "; but ".join([*good, "; ".join(text + _parameter_list(names) for text, names in summary.items())])
 
 
-def _which(parameters: list[str]) -> str:
-    """The cases meant, where their names are words."""
+def _parameter_list(parameters: list[str]) -> str:
+    """List the parameter ids if they are readable."""
     named = ", ".join(parameters)
     return f" ({named})" if re.fullmatch(r"[a-z-]+(, [a-z-]+)*", named) else ""
 
 
 def _tests(area: str) -> dict[str, str]:
-    """The tests of an area and what a yes means."""
+    """Return the row label of each test in an area."""
     found = {}
     for node in ast.parse((TESTS / f"test_{area}.py").read_text(encoding="utf-8")).body:
         if isinstance(node, ast.FunctionDef) and node.name.startswith("test_"):
@@ -209,19 +198,19 @@ def _tests(area: str) -> dict[str, str]:
 
 
 def main() -> int:
-    seen = {}
+    results = {}
     for name, start in BROKERS.items():
         print(f"== {name}", flush=True)
         with tempfile.TemporaryDirectory(prefix="jmsish-compare-", ignore_cleanup_errors=True) as folder:
-            with start(Path(folder)) as target:
-                seen[name] = run(target, Path(folder))
-    page = PAGE.read_text(encoding="utf-8")
-    before, _, rest = page.partition(BEGIN)
+            with start(Path(folder)) as server:
+                results[name] = run(f"127.0.0.1:{server.port}", Path(folder))
+    page = page_containing(BEGIN)
+    before, _, rest = page.read_text(encoding="utf-8").partition(BEGIN)
     _, _, after = rest.partition(END)
-    PAGE.write_text(f"{before}{BEGIN}\n\n{tables(seen)}\n{END}{after}", encoding="utf-8")
-    wrong = [case for case in seen[OURS] if case.failed]
-    print(*(f"{OURS}: {case}" for case in wrong), sep="\n")
-    return 1 if wrong else 0
+    page.write_text(f"{before}{BEGIN}\n\n{format_tables(results)}\n{END}{after}", encoding="utf-8")
+    failures = [case for case in results[BUNDLED] if case.failed]
+    print(*(f"{BUNDLED}: {case}" for case in failures), sep="\n")
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

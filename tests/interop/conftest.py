@@ -1,82 +1,122 @@
-"""A broker of ours on a TCP port, a broker not ours, and the rule that in CI nothing here may be skipped."""
-
-from __future__ import annotations
+"""Broker fixtures, and the rules for skipping and distributing the interoperability tests."""
 
 import os
-from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from jmsish import EmbeddedBroker
 from tests.integration.jms.conftest import pytest_pyfunc_call as pytest_pyfunc_call
-from tests.interop import brokers, fetch
-
-T = TypeVar("T")
-
-
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Iterator[None]:
-    outcome: Any = yield
-    report = outcome.get_result()
-    if report.skipped and os.environ.get("JMSISH_CI") == "1" and not hasattr(report, "wasxfail"):
-        report.outcome = "failed"
-        report.longrepr = f"skipped where JMSISH_CI=1 wants everything run: {call.excinfo and call.excinfo.value}"
+from tests.interop import fetch
+from tests.interop.brokers import SERVERS
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Where tests run in several processes, those of peers run in one, so that each foreign broker is started once.
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    """Skip a test whose prerequisites are missing. With JMSISH_CI=1, fail every test that would be skipped."""
+    report = yield
+    if os.environ.get("JMSISH_CI") == "1":
+        if report.skipped and not hasattr(report, "wasxfail"):
+            report.outcome = "failed"
+            report.longrepr = f"skipped although JMSISH_CI=1: {call.excinfo and call.excinfo.value}"
+    elif call.excinfo is not None and call.excinfo.errisinstance(fetch.Missing):
+        report.outcome = "skipped"
+        report.longrepr = (str(item.path), item.location[1] + 1, str(call.excinfo.value))
+    return report
 
-    And each has the time for what is downloaded, compiled and started at its first use.
-    """
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config, items):
+    """Put all tests of a broker in one xdist group, so that it starts once. Deselect slow tests unless requested."""
+    deselected = []
     for item in items:
-        if "/tests/interop/" in item.path.as_posix():
-            item.add_marker(pytest.mark.xdist_group("peers"))
-            if item.get_closest_marker("timeout") is None:
-                item.add_marker(pytest.mark.timeout(300))
+        if Path(__file__).parent not in item.path.parents:
+            continue
+        item.add_marker(pytest.mark.interop)
+        item.add_marker(pytest.mark.timeout(900))  # The first test of a peer also downloads and compiles it.
+        if (name := _broker_name(item)) is not None:
+            item.add_marker(pytest.mark.xdist_group(name))
+        if item.get_closest_marker("slow") and os.environ.get("JMSISH_INTEROP") != "all":
+            deselected.append(item)
+    if deselected:
+        config.hook.pytest_deselected(items=deselected)
+        items[:] = [item for item in items if item not in deselected]
+    return (yield)
+
+
+def _broker_name(item):
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    name = parameters.get("server") or parameters.get("broker_url")
+    if name is not None:
+        return name.partition(":")[0]
+    return "artemis" if "artemis" in item.fixturenames else None
 
 
 @pytest.fixture(autouse=True, scope="session")
-def _wanted() -> None:
+def _skip_if_disabled():
     if os.environ.get("JMSISH_INTEROP") == "0":
         pytest.skip("JMSISH_INTEROP=0")
 
 
-def need(what: Callable[..., T], *arguments: Any) -> T:
-    """What `what` finds or downloads; the test is skipped, with the reason, where it is not to be had."""
-    try:
-        return what(*arguments)
-    except fetch.Missing as missing:
-        pytest.skip(str(missing))
+@pytest.fixture(scope="session")
+def get_server(tmp_path_factory):
+    """A function that returns a running broker by name. Brokers start on first use and are shared by all tests."""
+    servers, errors = {}, {}
+
+    def get(name):
+        if name in errors:
+            raise errors[name]
+        if name not in servers:
+            try:
+                servers[name] = stack.enter_context(SERVERS[name](tmp_path_factory.mktemp(name)))
+            except Exception as error:
+                errors[name] = error
+                raise
+        servers[name].start()  # A failed test may have left it killed.
+        return servers[name]
+
+    with ExitStack() as stack:
+        yield get
 
 
 @pytest.fixture
-def broker() -> Iterator[EmbeddedBroker]:
+def server(request, get_server):
+    """The broker selected by `support.on_brokers`."""
+    name, _, queue_type = request.param.partition(":")
+    server = get_server(name)
+    if name == "rabbitmq":
+        server.queue_type = queue_type or "quorum"
+    return server
+
+
+@pytest.fixture(scope="session")
+def artemis(get_server):
+    """The URL of Artemis."""
+    return get_server("artemis").url
+
+
+@pytest.fixture(scope="module", params=["bundled", "artemis"])
+def broker_url(request, get_server):
+    """The URL of an embedded broker, then that of Artemis."""
+    if request.param == "artemis":
+        yield get_server("artemis").url
+    else:
+        with EmbeddedBroker() as broker:
+            yield broker.listen().url
+
+
+@pytest.fixture
+def broker():
     with EmbeddedBroker() as broker:
         yield broker
 
 
-@pytest.fixture
-def url(request: pytest.FixtureRequest) -> str:
-    """Where the peers go: a broker of ours, fresh for each test, or the one that JMSISH_INTEROP_URL names."""
-    if other := os.environ.get("JMSISH_INTEROP_URL"):
-        return other
-    broker: EmbeddedBroker = request.getfixturevalue("broker")
-    return broker.listen().url
-
-
-@pytest.fixture(scope="session")
-def artemis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of an Apache Artemis without persistence."""
-    need(fetch.artemis)
-    with brokers.artemis(tmp_path_factory.mktemp("artemis")) as target:
-        yield f"amqp://{target}"
-
-
-@pytest.fixture(scope="session")
-def broker_j(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a Qpid Broker-J that makes queues on first use."""
-    need(fetch.broker_j)
-    with brokers.broker_j(tmp_path_factory.mktemp("broker-j")) as target:
-        yield f"amqp://{target}"
+@pytest.fixture(scope="module")
+def url():
+    """The broker for third-party clients: JMSISH_INTEROP_URL, or an embedded broker shared by the module."""
+    if external := os.environ.get("JMSISH_INTEROP_URL"):
+        yield external
+    else:
+        with EmbeddedBroker() as broker:
+            yield broker.listen().url

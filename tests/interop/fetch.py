@@ -1,4 +1,4 @@
-"""What the peers need: looked for on the machine, downloaded once, kept in a cache of the user's."""
+"""Locate or download the third-party clients and brokers. Downloads are kept in the user's cache directory."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ import importlib.util
 import os
 import shutil
 import subprocess
+import sys
 import tarfile
 import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 RHEA = "rhea@3.0.5"
@@ -17,6 +20,7 @@ QPID_JMS = "2.10.0"
 ARTEMIS = "2.40.0"
 BROKER_J = "9.2.1"
 CLASSIC = "6.1.6"
+RABBITMQ = "4.2.5"
 GO_AMQP = "github.com/Azure/go-amqp"
 GO_AMQP_VERSION = "v1.7.0"
 
@@ -29,13 +33,17 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 </project>
 """
 DEPENDENCY = "    <dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
-QUIET = "org.slf4j:slf4j-nop:2.0.17"
-JMS_2 = "1.13.0"
-"""The last Qpid JMS whose package is javax.jms."""
+NO_LOGGING = "org.slf4j:slf4j-nop:2.0.17"
+QPID_JMS_JAVAX = "1.13.0"
+"""The Qpid JMS release for JORAM, which needs the javax.jms package."""
+
+JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx512m"]
+"""Favour start-up time over throughput."""
+JAVA = ["java", *JVM_OPTIONS]
 
 
 class Missing(Exception):
-    """Something that a peer needs is not on this machine; the text says what."""
+    """A prerequisite is not installed and cannot be downloaded."""
 
 
 def cache(*parts: str) -> Path:
@@ -45,11 +53,24 @@ def cache(*parts: str) -> Path:
     return folder
 
 
-def program(name: str, wanted_for: str) -> str:
-    found = shutil.which(name)
-    if found is None:
-        raise Missing(f"{wanted_for} needs {name}, which is not installed")
-    return found
+@contextmanager
+def _locked_cache(name: str) -> Iterator[Path]:
+    """Lock a cache folder, so that parallel test processes do not install into it at the same time."""
+    if sys.platform == "win32":
+        raise Missing("the interoperability tests need a POSIX system")
+    import fcntl
+
+    folder = cache(name)
+    with (folder / ".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield folder
+
+
+def program(name: str, needed_by: str) -> str:
+    path = shutil.which(name)
+    if path is None:
+        raise Missing(f"{needed_by} needs {name}, which is not installed")
+    return path
 
 
 def proton() -> None:
@@ -63,68 +84,50 @@ def stomp() -> None:
 
 
 def rhea() -> Path:
-    """The folder that NODE_PATH must name."""
+    """Install rhea and ws (Node has no WebSocket before version 22), and return the value for NODE_PATH."""
     program("node", "rhea")
     npm = program("npm", "rhea")
-    folder = cache(RHEA)
-    if not (folder / "node_modules/rhea/package.json").exists():
-        (folder / "package.json").write_text('{"private": true}\n')
-        _run([npm, "install", "--no-audit", "--no-fund", "--no-save", "--prefix", str(folder), RHEA], folder)
-    return folder / "node_modules"
-
-
-def rhea_websocket() -> Path:
-    """As :func:`rhea`, with a WebSocket for it: Node has one of its own only from version 22 on."""
-    modules = rhea()
-    if not (modules / "ws/package.json").exists():
-        folder = modules.parent
-        _run(
-            [
-                program("npm", "ws"),
-                "install",
-                "--no-audit",
-                "--no-fund",
-                "--no-save",
-                "--prefix",
-                str(folder),
-                RHEA,
-                WS,
-            ],
-            folder,
-        )
+    with _locked_cache(RHEA) as folder:
+        modules = folder / "node_modules"
+        if not all((modules / name / "package.json").exists() for name in ("rhea", "ws")):
+            (folder / "package.json").write_text('{"private": true}\n')
+            _run([npm, "install", "--no-audit", "--no-fund", "--no-save", "--prefix", str(folder), RHEA, WS], folder)
     return modules
 
 
 def qpid_jms(source: Path) -> str:
-    """The class path with Qpid JMS and the compiled `source` on it."""
-    return _java(f"qpid-jms-{QPID_JMS}", [f"org.apache.qpid:qpid-jms-client:{QPID_JMS}", QUIET], source)
+    """Compile `source` against Qpid JMS and return the class path."""
+    return _java(f"qpid-jms-{QPID_JMS}", [f"org.apache.qpid:qpid-jms-client:{QPID_JMS}", NO_LOGGING], source)
 
 
 def joram(source: Path) -> str:
-    """The class path with the JORAM conformance tests, what runs them, Qpid JMS and the compiled `source` on it."""
-    artifacts = ["org.fusesource.joram-jms-tests:joram-jms-tests:1.0", f"org.apache.qpid:qpid-jms-client:{JMS_2}"]
+    """Compile `source` and return a class path with the JORAM tests, JUnit and Qpid JMS."""
+    artifacts = [
+        "org.fusesource.joram-jms-tests:joram-jms-tests:1.0",
+        f"org.apache.qpid:qpid-jms-client:{QPID_JMS_JAVAX}",
+    ]
     artifacts += ["org.junit.platform:junit-platform-console:1.11.4", "org.junit.vintage:junit-vintage-engine:5.11.4"]
-    artifacts += [QUIET]
+    artifacts += [NO_LOGGING]
     return _java("joram-jms-tests-1.0", artifacts, source)
 
 
 def _java(name: str, artifacts: list[str], source: Path) -> str:
-    """The class path with these artifacts of Maven Central and the compiled `source` on it."""
+    """Compile `source` against the Maven artifacts and return the class path."""
     program("java", name)
     javac = program("javac", name)
-    folder = cache(name)
-    listing, pom = folder / "classpath.txt", folder / "pom.xml"
-    wanted = POM.format("\n".join(DEPENDENCY.format(*artifact.split(":")) for artifact in artifacts))
-    if not _resolved(listing) or pom.read_text() != wanted:
-        pom.write_text(wanted)
-        _maven(folder, "dependency:build-classpath", f"-Dmdep.outputFile={listing}")
-    path = listing.read_text().strip()
-    classes = folder / hashlib.sha256(source.read_bytes()).hexdigest()[:16]
-    if not classes.exists():
-        partial = classes.with_suffix(".partial")
-        shutil.rmtree(partial, ignore_errors=True)
-        _run([javac, "-nowarn", "-Xlint:none", "-cp", path, "-d", str(partial), str(source.resolve())], folder)
-        partial.rename(classes)
+    with _locked_cache(name) as folder:
+        listing, pom = folder / "classpath.txt", folder / "pom.xml"
+        project = POM.format("\n".join(DEPENDENCY.format(*artifact.split(":")) for artifact in artifacts))
+        if not _resolved(listing) or pom.read_text() != project:
+            pom.write_text(project)
+            _maven(folder, "dependency:build-classpath", f"-Dmdep.outputFile={listing}")
+        path = listing.read_text().strip()
+        classes = folder / hashlib.sha256(source.read_bytes()).hexdigest()[:16]
+        if not classes.exists():
+            partial = classes.with_suffix(".partial")
+            shutil.rmtree(partial, ignore_errors=True)
+            _run([javac, "-nowarn", "-Xlint:none", "-cp", path, "-d", str(partial), str(source.resolve())], folder)
+            partial.rename(classes)
     return os.pathsep.join([str(classes), path])
 
 
@@ -133,69 +136,84 @@ def _resolved(listing: Path) -> bool:
 
 
 def artemis() -> Path:
-    """The home of an unpacked Artemis."""
+    """Unpack Artemis and return its home directory."""
     program("java", "Apache Artemis")
-    folder = cache(f"artemis-{ARTEMIS}")
-    home = folder / f"apache-artemis-{ARTEMIS}"
-    if not home.exists():
-        artifact = f"org.apache.activemq:apache-artemis:{ARTEMIS}:zip:bin"
-        _maven(folder, "dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}")
-        archive = folder / f"apache-artemis-{ARTEMIS}-bin.zip"
-        with zipfile.ZipFile(archive) as packed:
-            packed.extractall(folder / "partial")
-        (folder / "partial" / home.name / "bin/artemis").chmod(0o755)
-        (folder / "partial" / home.name).rename(home)
-        archive.unlink()
+    with _locked_cache(f"artemis-{ARTEMIS}") as folder:
+        home = folder / f"apache-artemis-{ARTEMIS}"
+        if not home.exists():
+            artifact = f"org.apache.activemq:apache-artemis:{ARTEMIS}:zip:bin"
+            _maven(folder, "dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}")
+            archive = folder / f"apache-artemis-{ARTEMIS}-bin.zip"
+            with zipfile.ZipFile(archive) as packed:
+                packed.extractall(folder / "partial")
+            (folder / "partial" / home.name / "bin/artemis").chmod(0o755)
+            (folder / "partial" / home.name).rename(home)
+            archive.unlink()
     return home
 
 
 def broker_j() -> Path:
-    """The home of an unpacked Qpid Broker-J."""
+    """Unpack Qpid Broker-J and return its home directory."""
     program("java", "Qpid Broker-J")
-    folder = cache(f"broker-j-{BROKER_J}")
-    home = folder / "qpid-broker" / BROKER_J
-    if not home.exists():
-        artifact = f"org.apache.qpid:apache-qpid-broker-j:{BROKER_J}:tar.gz:bin"
-        _maven(folder, "dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}")
-        archive = folder / f"apache-qpid-broker-j-{BROKER_J}-bin.tar.gz"
-        partial = folder / "partial"
-        with tarfile.open(archive) as packed:
-            # Early 3.10 and 3.11 have no filters yet; the archive is Maven Central's, by its checksum.
-            packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
-            packed.extractall(partial)
-        home.parent.mkdir(exist_ok=True)
-        (partial / "qpid-broker" / BROKER_J).rename(home)
-        shutil.rmtree(partial)
-        archive.unlink()
+    with _locked_cache(f"broker-j-{BROKER_J}") as folder:
+        home = folder / "qpid-broker" / BROKER_J
+        if not home.exists():
+            artifact = f"org.apache.qpid:apache-qpid-broker-j:{BROKER_J}:tar.gz:bin"
+            _maven(folder, "dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}")
+            archive = folder / f"apache-qpid-broker-j-{BROKER_J}-bin.tar.gz"
+            partial = folder / "partial"
+            with tarfile.open(archive) as packed:
+                # Early Python 3.10 and 3.11 have no extraction filters. Maven has verified the checksum.
+                packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
+                packed.extractall(partial)
+            home.parent.mkdir(exist_ok=True)
+            (partial / "qpid-broker" / BROKER_J).rename(home)
+            shutil.rmtree(partial)
+            archive.unlink()
     return home
 
 
 def classic(source: Path) -> str:
-    """The class path with ActiveMQ Classic and the compiled `source` on it."""
-    names = ("activemq-broker", "activemq-amqp", "activemq-kahadb-store")
-    return _java(f"activemq-{CLASSIC}", [*(f"org.apache.activemq:{name}:{CLASSIC}" for name in names), QUIET], source)
+    """Compile `source` against ActiveMQ Classic and return the class path."""
+    names = ("activemq-broker", "activemq-amqp", "activemq-jaas", "activemq-kahadb-store")
+    return _java(
+        f"activemq-{CLASSIC}", [*(f"org.apache.activemq:{name}:{CLASSIC}" for name in names), NO_LOGGING], source
+    )
 
 
 def rabbitmq() -> Path:
-    """The program that starts RabbitMQ, of the package rabbitmq-server; not the one on the PATH, which changes user."""
+    """Install RabbitMQ 4 and Erlang from conda-forge and return the environment's prefix."""
+    with _locked_cache(f"rabbitmq-{RABBITMQ}") as folder:
+        # A conda environment cannot be renamed into place, so a marker file shows that it is complete.
+        prefix, marker = folder / "env", folder / "installed"
+        if not marker.exists():
+            command = [program("micromamba", "RabbitMQ 4"), "create", "--yes", "--quiet", "--prefix", str(prefix)]
+            shutil.rmtree(prefix, ignore_errors=True)
+            _run([*command, "--override-channels", "-c", "conda-forge", f"rabbitmq-server={RABBITMQ}"], folder)
+            marker.touch()
+    return prefix
+
+
+def rabbitmq_3() -> Path:
+    """Return the start script of Debian's RabbitMQ. The wrapper on the PATH is unsuitable because it switches user."""
     server = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
     if not server.exists():
-        raise Missing("RabbitMQ is not installed (apt-get install rabbitmq-server)")
+        raise Missing("RabbitMQ 3 is not installed (apt-get install rabbitmq-server)")
     return server
 
 
 def go_amqp() -> Path:
-    """go-amqp's own tests, as a program."""
-    usual = Path("/usr/local/go/bin/go")  # Where Go's own installer puts it; not always on the PATH.
-    go = str(usual) if usual.exists() else program("go", "go-amqp")
-    folder = cache(f"go-amqp-{GO_AMQP_VERSION}")
-    tests = folder / "go-amqp.test"
-    if not tests.exists():
-        (folder / "go.mod").write_text("module interop\n")
-        partial = folder / "partial.test"
-        _run([go, "get", "-t", f"{GO_AMQP}@{GO_AMQP_VERSION}"], folder)
-        _run([go, "test", "-c", "-o", str(partial), GO_AMQP], folder)
-        partial.rename(tests)
+    """Compile the tests of go-amqp and return the executable."""
+    default = Path("/usr/local/go/bin/go")  # Go's installer does not add this to the PATH.
+    go = str(default) if default.exists() else program("go", "go-amqp")
+    with _locked_cache(f"go-amqp-{GO_AMQP_VERSION}") as folder:
+        tests = folder / "go-amqp.test"
+        if not tests.exists():
+            (folder / "go.mod").write_text("module interop\n")
+            partial = folder / "partial.test"
+            _run([go, "get", "-t", f"{GO_AMQP}@{GO_AMQP_VERSION}"], folder)
+            _run([go, "test", "-c", "-o", str(partial), GO_AMQP], folder)
+            partial.rename(tests)
     return tests
 
 
@@ -204,6 +222,8 @@ def _maven(folder: Path, *arguments: str) -> None:
 
 
 def _run(command: list[str], folder: Path) -> None:
-    done = subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600)
-    if done.returncode:
-        raise Missing(f"{Path(command[0]).name} {command[1]} failed: {done.stdout.strip()[-600:]}")
+    result = subprocess.run(
+        command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600
+    )
+    if result.returncode:
+        raise Missing(f"{Path(command[0]).name} {command[1]} failed: {result.stdout.strip()[-600:]}")

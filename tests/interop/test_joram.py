@@ -1,4 +1,4 @@
-"""JORAM's conformance tests of JMS 1.1, by Qpid JMS against our broker: 196 of 196."""
+"""The JORAM JMS 1.1 conformance tests, run with Qpid JMS against the bundled broker."""
 
 from __future__ import annotations
 
@@ -13,11 +13,8 @@ import pytest
 
 from jmsish import EmbeddedBroker
 from tests.interop import fetch
-from tests.interop.conftest import need
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]  # The first class of them waits for all.
-
-ADMINISTRATION = Path(__file__).parent / "peers/JoramAdmin.java"
+ADMIN_SOURCE = Path(__file__).parent / "peers/JoramAdmin.java"
 PACKAGE = "org.objectweb.jtests.jms.conform"
 TESTS = {
     "connection.ConnectionTest": 7,
@@ -39,13 +36,13 @@ TESTS = {
     "session.UnifiedSessionTest": 8,
     "topic.TemporaryTopicTest": 1,
 }
-"""Class by class, how many there are."""
+"""The number of tests in each class."""
 
-ASKED = "jms.requestTimeout=10000&jms.sendTimeout=10000"
+URL_OPTIONS = "jms.requestTimeout=10000&jms.sendTimeout=10000"
 
 
 @dataclass
-class Verdicts:
+class Results:
     passed: list[str] = field(default_factory=list)
     failed: dict[str, str] = field(default_factory=dict)
 
@@ -60,40 +57,40 @@ def address() -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def verdicts(address: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdicts]:
-    """What one run of all of them says, by class: one broker, one virtual machine."""
-    classes = need(fetch.joram, ADMINISTRATION)
+def results(address: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Results]:
+    """The results by class, from a single JVM."""
+    classes = fetch.joram(ADMIN_SOURCE)
     folder = tmp_path_factory.mktemp("joram")
     (folder / "provider.properties").write_text("jms.provider.admin.class=JoramAdmin\n")
-    command = ["java", "-XX:+UseSerialGC", "-Xshare:auto", f"-Djmsish.url={address}?{ASKED}"]
+    command = [*fetch.JAVA, f"-Djmsish.url={address}?{URL_OPTIONS}"]
     command += ["-cp", os.pathsep.join([str(folder), classes]), "org.junit.platform.console.ConsoleLauncher", "execute"]
     command += [f"--select-class={PACKAGE}.{name}" for name in TESTS]
     command += ["--disable-banner", "--details=none", f"--reports-dir={folder}"]
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=400)
+    process = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=400)
     report = folder / "TEST-junit-vintage.xml"
-    assert report.exists(), done.stdout[-3000:]
+    assert report.exists(), process.stdout[-3000:]
     return _read(report)
 
 
-def _read(report: Path) -> dict[str, Verdicts]:
-    verdicts = {name: Verdicts() for name in TESTS}
+def _read(report: Path) -> dict[str, Results]:
+    results = {name: Results() for name in TESTS}
     for case in ElementTree.parse(report).iter("testcase"):
-        of_class = verdicts[case.get("classname", "").removeprefix(f"{PACKAGE}.")]
+        class_results = results[case.get("classname", "").removeprefix(f"{PACKAGE}.")]
         name = case.get("name", "")
-        trouble = next((child for child in case if child.tag in ("failure", "error", "skipped")), None)
-        if trouble is None:
-            of_class.passed.append(name)
+        failure = next((child for child in case if child.tag in ("failure", "error", "skipped")), None)
+        if failure is None:
+            class_results.passed.append(name)
         else:
-            of_class.failed[name] = (trouble.text or trouble.tag)[:1500]
-    return verdicts
+            class_results.failed[name] = (failure.text or failure.tag)[:1500]
+    return results
 
 
-def test_these_are_all() -> None:
+def test_all_196_tests_are_listed() -> None:
     assert sum(TESTS.values()) == 196
 
 
 @pytest.mark.parametrize("name", TESTS)
-def test_joram(verdicts: dict[str, Verdicts], name: str) -> None:
-    failed = verdicts[name].failed
-    assert not failed, "".join(f"\n{test}: {trouble}" for test, trouble in failed.items())
-    assert len(verdicts[name].passed) == TESTS[name]
+def test_joram(results: dict[str, Results], name: str) -> None:
+    failed = results[name].failed
+    assert not failed, "".join(f"\n{test}: {failure}" for test, failure in failed.items())
+    assert len(results[name].passed) == TESTS[name]

@@ -10,8 +10,6 @@ import jmsish
 from jmsish import conformance
 from jmsish.profiles import PROFILES
 
-pytestmark = pytest.mark.interop
-
 COMPARED = [
     "redelivery-*", "commit-*", "rollback-*", "recover-*", "acknowledge-*", "closing-*", "outcome-*", "priority-*",
     "selector-*", "browse-*", "temporary-001", "expiry-*", "delay-*",

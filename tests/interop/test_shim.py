@@ -1,7 +1,4 @@
-"""The shim for the Apache Qpid interoperability test, against itself: what one process sends, another shows.
-
-Run with the suite itself it stands beside the shims of other clients: see `README.md` in this folder.
-"""
+"""Run the shim for the Apache Qpid interoperability test against itself: one process sends and another receives."""
 
 from __future__ import annotations
 
@@ -16,9 +13,6 @@ from typing import Any
 import pytest
 
 from tests.interop import fetch
-from tests.interop.conftest import need
-
-pytestmark = pytest.mark.interop
 
 SHIM = Path(__file__).parent / "shim"
 
@@ -77,7 +71,7 @@ COMPOUND: dict[str, list[Any]] = {
 }
 
 JMS: dict[str, list[tuple[str, Any, str, Any]]] = {
-    # What is sent, and what is shown: a text message is no string, and so on.
+    # Sent type and value, then reported type and value.
     "string": [("string", "Grüße", "text", "Grüße"), ("string", "", "text", "")],
     "binary": [("binary", "00ff", "bytes", "00ff"), ("binary", "", "bytes", "")],
     "null": [("null", None, "null", None)],
@@ -98,34 +92,36 @@ PROPERTIES = {
 
 
 class Shim:
-    """The program, at one queue of a broker."""
+    """Runs the shim against one queue."""
 
     def __init__(self, url: str) -> None:
         self.queue = f"qit.{uuid.uuid4().hex[:12]}"
-        self.where = ["--broker", url, "--queue", self.queue]
+        self.location = ["--broker", url, "--queue", self.queue]
 
     def run(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [str(SHIM / "shim.sh"), command, *self.where, *arguments],
+            [str(SHIM / "shim.sh"), command, *self.location, *arguments],
             capture_output=True,
             text=True,
             timeout=60,
             env={**os.environ, "JMSISH_PYTHON": sys.executable},
         )
 
-    def say(self, command: str, *arguments: str) -> Any:
-        done = self.run(command, *arguments)
-        assert done.returncode == 0, done.stderr[-3000:] + done.stdout[-1000:]
-        return json.loads(done.stdout)
+    def run_json(self, command: str, *arguments: str) -> Any:
+        process = self.run(command, *arguments)
+        assert process.returncode == 0, process.stderr[-3000:] + process.stdout[-1000:]
+        return json.loads(process.stdout)
 
     def send(self, kind: str, entries: list[dict[str, Any]], *arguments: str) -> None:
-        said = self.say("send", "--type", kind, "--count", str(len(entries)), "--data", json.dumps(entries), *arguments)
-        assert said == {"messages": entries, "stats": {"sent": len(entries)}}
+        report = self.run_json(
+            "send", "--type", kind, "--count", str(len(entries)), "--data", json.dumps(entries), *arguments
+        )
+        assert report == {"messages": entries, "stats": {"sent": len(entries)}}
 
     def receive(self, count: int) -> list[dict[str, Any]]:
-        said = self.say("receive", "--count", str(count), "--timeout", "20")
-        assert said["stats"] == {"received": count}
-        messages: list[dict[str, Any]] = said["messages"]
+        report = self.run_json("receive", "--count", str(count), "--timeout", "20")
+        assert report["stats"] == {"received": count}
+        messages: list[dict[str, Any]] = report["messages"]
         return messages
 
 
@@ -142,7 +138,7 @@ def bare(message: dict[str, Any]) -> dict[str, Any]:
     return {key: message[key] for key in ("index", "type", "value")}
 
 
-def test_it_says_what_it_is() -> None:
+def test_manifest() -> None:
     assert json.loads((SHIM / "shim.json").read_text()) == {
         "name": "Python (jmsish)",
         "type": "amqp",
@@ -191,33 +187,35 @@ def test_headers_and_properties(shim: Shim, mode: list[str]) -> None:
 
 
 def test_message_header(shim: Shim) -> None:
-    wanted = {"durable": False, "priority": 7, "ttl": 300_000, "first_acquirer": True}
-    shim.send("string", entries_of([("string", "x")]), "--message-header", json.dumps(wanted))
+    header = {"durable": False, "priority": 7, "ttl": 300_000, "first_acquirer": True}
+    shim.send("string", entries_of([("string", "x")]), "--message-header", json.dumps(header))
     (message,) = shim.receive(1)
-    left = message["message_header"]["ttl"]
-    assert 0 < left <= wanted["ttl"]
-    assert message["message_header"] == {**wanted, "ttl": left, "delivery_count": 0}
+    remaining = message["message_header"]["ttl"]
+    assert 0 < remaining <= header["ttl"]
+    assert message["message_header"] == {**header, "ttl": remaining, "delivery_count": 0}
 
 
 @pytest.mark.parametrize("kind", ["binary", "array", "map", "described"])
 def test_large_bodies(shim: Shim, kind: str) -> None:
-    sized = ["--size", "200000"] if kind in ("binary", "string") else ["--elements", "24", "--element-size", "9000"]
-    what = ["--large-content", kind, "--seed", "42", *sized]
-    assert shim.say("send", *what)["sent"] is True
-    assert shim.say("receive", *what)["match"] is True
+    size_options = (
+        ["--size", "200000"] if kind in ("binary", "string") else ["--elements", "24", "--element-size", "9000"]
+    )
+    arguments = ["--large-content", kind, "--seed", "42", *size_options]
+    assert shim.run_json("send", *arguments)["sent"] is True
+    assert shim.run_json("receive", *arguments)["match"] is True
 
 
-def test_another_body_than_expected_is_said_to_differ(shim: Shim) -> None:
-    shim.say("send", "--large-content", "string", "--seed", "42", "--size", "1000")
-    done = shim.run("receive", "--large-content", "string", "--seed", "43", "--size", "1000")
-    assert done.returncode == 1
-    said = json.loads(done.stdout)
-    assert said["match"] is False and said["first_mismatch_offset"] < 1000
+def test_body_mismatch_is_reported(shim: Shim) -> None:
+    shim.run_json("send", "--large-content", "string", "--seed", "42", "--size", "1000")
+    process = shim.run("receive", "--large-content", "string", "--seed", "43", "--size", "1000")
+    assert process.returncode == 1
+    report = json.loads(process.stdout)
+    assert report["match"] is False and report["first_mismatch_offset"] < 1000
 
 
-def test_no_body_is_null_and_an_empty_one_is_not(shim: Shim, url: str) -> None:
-    """Proton writes no section for None, and an amqp-value for octets."""
-    need(fetch.proton)
+def test_missing_body_differs_from_empty_body(shim: Shim, url: str) -> None:
+    """Proton writes no body section for None, and an amqp-value section for bytes."""
+    fetch.proton()
     from proton.utils import BlockingConnection
 
     from tests.interop.peers.proton_blocking import fill
@@ -228,5 +226,5 @@ def test_no_body_is_null_and_an_empty_one_is_not(shim: Shim, url: str) -> None:
     assert [(message["type"], message["value"]) for message in shim.receive(2)] == [("null", None), ("binary", "")]
 
 
-def test_what_does_not_come_is_not_there(shim: Shim) -> None:
-    assert shim.say("receive", "--timeout", "0")["messages"] == []
+def test_receive_from_empty_queue(shim: Shim) -> None:
+    assert shim.run_json("receive", "--timeout", "0")["messages"] == []

@@ -1,4 +1,4 @@
-"""stomp.py on one side of Artemis, jmsish on the other: texts and octets, both ways."""
+"""Text and bytes messages between stomp.py and jmsish, through Artemis."""
 
 from __future__ import annotations
 
@@ -12,28 +12,25 @@ import pytest
 
 import jmsish
 from tests.interop import fetch
-from tests.interop.conftest import need
 
-pytestmark = pytest.mark.interop
-
-PATIENCE = 20.0
+TIMEOUT = 20.0
 TEXTS = {"plain": "order 7", "empty": "", "unicode": "Grüße, 世界, 🎉", "lines": "one\ntwo\n\n", "long": "ä" * 70_000}
-OCTETS = {"empty": b"", "every": bytes(range(256)), "zeros": bytes(5), "long": bytes(range(256)) * 300}
+BINARIES = {"empty": b"", "every": bytes(range(256)), "zeros": bytes(5), "long": bytes(range(256)) * 300}
 QUEUE = {"destination-type": "ANYCAST"}
-"""What tells Artemis that a queue is meant, and not a topic."""
+"""Selects a queue instead of a topic."""
 
 
 class Peer:
     """stomp.py, connected to a broker."""
 
-    def __init__(self, url: str, *, octets: bool) -> None:
+    def __init__(self, url: str, *, binary: bool) -> None:
         import stomp
 
         peer = self
         address = urlsplit(url)
-        # Artemis takes a frame with a content-length for octets, and one without for a text.
+        # Artemis treats a frame with a content-length header as bytes, and one without as text.
         self.connection: Any = stomp.Connection12(
-            [(address.hostname, address.port)], auto_content_length=octets, auto_decode=not octets
+            [(address.hostname, address.port)], auto_content_length=binary, auto_decode=not binary
         )
 
         class Listener(stomp.ConnectionListener):  # type: ignore[misc]
@@ -50,7 +47,7 @@ class Peer:
 
     def receive(self, name: str) -> Any:
         self.connection.subscribe(name, id="1", headers={"subscription-type": "ANYCAST"})
-        return self.frames.get(timeout=PATIENCE)
+        return self.frames.get(timeout=TIMEOUT)
 
     def close(self) -> None:
         self.connection.disconnect()
@@ -62,17 +59,17 @@ def name() -> str:
 
 
 @pytest.fixture
-def texts(artemis: str) -> Iterator[Peer]:
-    need(fetch.stomp)
-    peer = Peer(artemis, octets=False)
+def text_peer(artemis: str) -> Iterator[Peer]:
+    fetch.stomp()
+    peer = Peer(artemis, binary=False)
     yield peer
     peer.close()
 
 
 @pytest.fixture
-def octets(artemis: str) -> Iterator[Peer]:
-    need(fetch.stomp)
-    peer = Peer(artemis, octets=True)
+def binary(artemis: str) -> Iterator[Peer]:
+    fetch.stomp()
+    peer = Peer(artemis, binary=True)
     yield peer
     peer.close()
 
@@ -83,40 +80,40 @@ def session(artemis: str) -> Iterator[jmsish.Session]:
         yield connection.create_session()
 
 
-def received(session: jmsish.Session, name: str) -> jmsish.Message:
-    message = session.create_consumer(session.create_queue(name)).receive(timeout=PATIENCE)
+def receive(session: jmsish.Session, name: str) -> jmsish.Message:
+    message = session.create_consumer(session.create_queue(name)).receive(timeout=TIMEOUT)
     assert message is not None
     return message
 
 
 @pytest.mark.parametrize("case", TEXTS)
-def test_a_text_from_stomp(texts: Peer, session: jmsish.Session, name: str, case: str) -> None:
-    texts.send(name, TEXTS[case], colour="red")
-    message = received(session, name)
+def test_text_from_stomp(text_peer: Peer, session: jmsish.Session, name: str, case: str) -> None:
+    text_peer.send(name, TEXTS[case], colour="red")
+    message = receive(session, name)
     assert type(message) is jmsish.TextMessage
     assert message.body == TEXTS[case]
     assert message.properties["colour"] == "red"
 
 
 @pytest.mark.parametrize("case", TEXTS)
-def test_a_text_to_stomp(texts: Peer, session: jmsish.Session, name: str, case: str) -> None:
+def test_text_to_stomp(text_peer: Peer, session: jmsish.Session, name: str, case: str) -> None:
     session.create_producer(session.create_queue(name)).send(TEXTS[case], properties={"colour": "red"})
-    frame = texts.receive(name)
+    frame = text_peer.receive(name)
     assert frame.body == TEXTS[case]
     assert frame.headers["colour"] == "red"
 
 
-# Of an empty body stomp.py never writes the length, so it is a text to the broker.
-@pytest.mark.parametrize("case", [case for case in OCTETS if case != "empty"])
-def test_octets_from_stomp(octets: Peer, session: jmsish.Session, name: str, case: str) -> None:
-    octets.send(name, OCTETS[case])
-    message = received(session, name)
+# stomp.py omits content-length for an empty body, which makes it a text message.
+@pytest.mark.parametrize("case", [case for case in BINARIES if case != "empty"])
+def test_bytes_from_stomp(binary: Peer, session: jmsish.Session, name: str, case: str) -> None:
+    binary.send(name, BINARIES[case])
+    message = receive(session, name)
     assert type(message) is jmsish.BytesMessage
-    assert message.body == OCTETS[case]
+    assert message.body == BINARIES[case]
 
 
-@pytest.mark.parametrize("case", OCTETS)
-def test_octets_to_stomp(octets: Peer, session: jmsish.Session, name: str, case: str) -> None:
-    session.create_producer(session.create_queue(name)).send(OCTETS[case])
-    frame = octets.receive(name)
-    assert (frame.body or b"") == OCTETS[case]
+@pytest.mark.parametrize("case", BINARIES)
+def test_bytes_to_stomp(binary: Peer, session: jmsish.Session, name: str, case: str) -> None:
+    session.create_producer(session.create_queue(name)).send(BINARIES[case])
+    frame = binary.receive(name)
+    assert (frame.body or b"") == BINARIES[case]

@@ -1,4 +1,4 @@
-"""AMQP over WebSocket with others: their clients at our broker, our clients at a server that is not ours."""
+"""AMQP over WebSocket: rhea as a client of the bundled broker, and as a server for jmsish."""
 
 from __future__ import annotations
 
@@ -12,25 +12,19 @@ import pytest
 import jmsish
 from jmsish import EmbeddedBroker, aio
 from tests.interop import fetch
-from tests.interop.test_peers import ALL, EXPECTED, PEERS, need, queue
-
-__all__ = ["queue"]
-
-RHEA = next(peer for peer in ALL if peer.name == "rhea")
+from tests.interop.clients import EXPECTED, RHEA
+from tests.interop.support import PEERS
 
 
-@pytest.mark.interop
 @pytest.mark.parametrize("scenario", ["outcomes", "large"])
-def test_rhea_at_our_broker(scenario: str, queue: str) -> None:
-    need(fetch.rhea_websocket)
+def test_rhea_client(scenario: str) -> None:
     with EmbeddedBroker() as broker:
-        assert RHEA.run(broker.listen(protocol="ws").url, scenario, queue) == EXPECTED[scenario]
+        assert RHEA.run(broker.listen(protocol="ws").url, scenario, "orders") == EXPECTED[scenario]
 
 
 @pytest.fixture
-def server() -> Iterator[str]:
-    need(fetch.rhea_websocket)
-    environment = {**os.environ, "NODE_PATH": str(fetch.cache(fetch.RHEA) / "node_modules")}
+def rhea_url() -> Iterator[str]:
+    environment = {**os.environ, "NODE_PATH": str(fetch.rhea())}
     command = ["node", str(PEERS / "rhea_websocket_server.js")]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
         assert process.stdout is not None
@@ -41,9 +35,8 @@ def server() -> Iterator[str]:
 BODIES = ["m1", "x" * 300_000, "m3"]
 
 
-@pytest.mark.interop
-def test_our_client_at_a_server_of_others(server: str) -> None:
-    with jmsish.connect(server) as connection, connection.create_session() as session:
+def test_sync_api_with_rhea_server(rhea_url: str) -> None:
+    with jmsish.connect(rhea_url) as connection, connection.create_session() as session:
         orders = session.create_queue("orders")
         producer = session.create_producer(orders)
         for body in BODIES:
@@ -53,10 +46,9 @@ def test_our_client_at_a_server_of_others(server: str) -> None:
         assert [message.body for message in received if message] == BODIES
 
 
-@pytest.mark.interop
-def test_our_asyncio_client_at_a_server_of_others(server: str) -> None:
-    async def talk() -> list[object]:
-        async with aio.connect(server) as connection, await connection.create_session() as session:
+def test_asyncio_api_with_rhea_server(rhea_url: str) -> None:
+    async def exchange() -> list[object]:
+        async with aio.connect(rhea_url) as connection, await connection.create_session() as session:
             orders = session.create_queue("orders")
             producer = await session.create_producer(orders)
             for body in BODIES:
@@ -65,4 +57,4 @@ def test_our_asyncio_client_at_a_server_of_others(server: str) -> None:
             received = [await consumer.receive(timeout=30) for _ in BODIES]
             return [message.body for message in received if message]
 
-    assert asyncio.run(talk()) == BODIES
+    assert asyncio.run(exchange()) == BODIES

@@ -1,14 +1,11 @@
-"""Traffic that a broker is killed under, and the account of what became of each message.
+"""Transacted traffic for crash tests, with a record of every message.
 
-A producer sends numbered messages in transactions of `BATCH`; a consumer takes them in transactions. Whatever fails,
-they begin anew, on a new connection where the old one is gone. Each commit has one of three ends, and each promises
-something:
+A producer and a consumer work in transactions of `BATCH` messages and retry after any error. A commit ends in one of
+three ways:
 
-* it succeeded: what was sent in it arrives, once; what was taken in it does not come again;
-* it raised, or was never called: nothing that was sent in it arrives; what was taken comes again;
-* it is in doubt: one of the two, and for the whole batch.
-
-`Account.faults` holds the books against what arrived.
+- Success: the sent messages arrive exactly once, and the received ones are not redelivered.
+- Failure: no sent message arrives, and the received ones are redelivered.
+- In doubt: one of the above holds for the whole batch.
 """
 
 from __future__ import annotations
@@ -23,57 +20,57 @@ from typing import Any
 import jmsish
 
 BATCH = 5
-LIMITS = {"connect_timeout": 20, "request_timeout": 20, "close_timeout": 5, "send_timeout": 20}
-BETWEEN_ATTEMPTS = 0.3
-"""Seconds, so that a broker that starts is left some of the processor."""
-PATIENCE = 60.0
-"""Seconds to get back to a broker that was killed, or to hear from it."""
+TIMEOUTS = {"connect_timeout": 20, "request_timeout": 20, "close_timeout": 5, "send_timeout": 20}
+RETRY_DELAY = 0.3
+"""Seconds between attempts, which leaves CPU time to a starting broker."""
+RECONNECT_TIMEOUT = 60.0
+"""Seconds allowed for reconnecting."""
 
 
-class Gone(Exception):
-    """The broker did not come back."""
+class RecoveryTimeout(Exception):
+    """The broker did not recover in time."""
 
 
 @dataclass
-class Account:
-    """What was promised, and what arrived."""
+class CommitLog:
+    """The result of every commit, by message number."""
 
     sent: set[int] = field(default_factory=set)
     not_sent: set[int] = field(default_factory=set)
     sent_in_doubt: list[frozenset[int]] = field(default_factory=list)
-    taken: Counter[int] = field(default_factory=Counter)
-    taken_in_doubt: list[frozenset[int]] = field(default_factory=list)
+    consumed: Counter[int] = field(default_factory=Counter)
+    consumed_in_doubt: list[frozenset[int]] = field(default_factory=list)
     interruptions: Counter[str] = field(default_factory=Counter)
-    """How often each kind of error was met."""
+    """Error counts by exception type."""
     failure: BaseException | None = None
-    """What ended a worker that should have gone on."""
+    """The unexpected exception that ended a worker."""
 
-    def faults(self) -> list[str]:
-        """Sentences about what was promised and did not hold; to be asked when the queue is empty."""
-        doubtful = Counter(number for batch in self.taken_in_doubt for number in batch)
-        arrived = set(self.taken) | set(doubtful)
-        found = [f"{number} was sent, and did not arrive" for number in sorted(self.sent - arrived)]
-        found += [f"{number} was never sent, and arrived" for number in sorted(self.not_sent & arrived)]
-        # A batch in doubt may have been taken: then it is not to come again; but that cannot be told from outside.
-        found += [f"{number} was taken {times} times" for number, times in self.taken.items() if times > 1]
+    def violations(self) -> list[str]:
+        """Describe each broken guarantee. Call this once the queue is empty."""
+        in_doubt = Counter(number for batch in self.consumed_in_doubt for number in batch)
+        arrived = set(self.consumed) | set(in_doubt)
+        found = [f"{number} was lost" for number in sorted(self.sent - arrived)]
+        found += [f"{number} arrived although its commit failed" for number in sorted(self.not_sent & arrived)]
+        # A duplicate after an in-doubt commit looks like a legitimate redelivery, so it is not counted.
+        found += [f"{number} was consumed {times} times" for number, times in self.consumed.items() if times > 1]
         for batch in self.sent_in_doubt:
             if batch & arrived not in (frozenset(), batch):
-                found.append(f"of a commit in doubt a part arrived: {sorted(batch & arrived)} of {sorted(batch)}")
+                found.append(f"partial commit: {sorted(batch & arrived)} of {sorted(batch)} arrived")
         if self.failure is not None:
-            found.append(f"a worker ended: {type(self.failure).__name__}: {self.failure}")
+            found.append(f"a worker failed: {type(self.failure).__name__}: {self.failure}")
         return found
 
-    def met(self, error: jmsish.JMSError) -> None:
-        """Something failed; whoever met it pauses for a moment, as an application would."""
+    def record_error(self, error: jmsish.JMSError) -> None:
+        """Count the error and pause, as an application would."""
         self.interruptions[type(error).__name__] += 1
-        threading.Event().wait(BETWEEN_ATTEMPTS)
+        threading.Event().wait(RETRY_DELAY)
 
 
 class Load:
-    """The two workers, each with a connection of its own."""
+    """Runs the producer and the consumer on separate connections."""
 
     def __init__(self, url: str, queue: str) -> None:
-        self.account = Account()
+        self.log = CommitLog()
         self._url = url
         self._queue = queue
         self._stopping = threading.Event()
@@ -83,7 +80,7 @@ class Load:
 
     def __enter__(self) -> Load:
         for work in (self._produce, self._consume):
-            thread = threading.Thread(target=self._guarded, args=(work,), name=work.__name__, daemon=True)
+            thread = threading.Thread(target=self._run_worker, args=(work,), name=work.__name__, daemon=True)
             thread.start()
             self._threads.append(thread)
         return self
@@ -91,31 +88,31 @@ class Load:
     def __exit__(self, *_: object) -> None:
         self._stopping.set()
         for thread in self._threads:
-            thread.join(2 * PATIENCE)
+            thread.join(2 * RECONNECT_TIMEOUT)
             assert not thread.is_alive(), f"{thread.name} hangs"
 
-    def flows(self, messages: int) -> None:
-        """Waits until so many messages more have been taken for good. Raises `Gone` where none come any more."""
-        wanted = self._total() + messages
+    def wait_for(self, messages: int) -> None:
+        """Wait until `messages` more messages have been consumed and committed."""
+        goal = self._total() + messages
         with self._progress:
-            ok = self._progress.wait_for(lambda: self._total() >= wanted or self.account.failure, 2 * PATIENCE)
-        if not ok or self.account.failure is not None:
-            raise Gone(f"{self._total()} messages of {wanted} came: {self.account.failure or 'silence'}")
+            ok = self._progress.wait_for(lambda: self._total() >= goal or self.log.failure, 2 * RECONNECT_TIMEOUT)
+        if not ok or self.log.failure is not None:
+            raise RecoveryTimeout(f"consumed {self._total()} of {goal} messages: {self.log.failure or 'timed out'}")
 
     def _total(self) -> int:
-        return sum(self.account.taken.values())
+        return sum(self.log.consumed.values())
 
-    def _guarded(self, work: Callable[[], None]) -> None:
+    def _run_worker(self, work: Callable[[], None]) -> None:
         try:
             work()
         except BaseException as error:
             with self._progress:
-                self.account.failure = error
+                self.log.failure = error
                 self._progress.notify_all()
 
     def _produce(self) -> None:
-        worker = Worker(self._url, self._queue, self.account, sends=True)
-        account = self.account
+        worker = Worker(self._url, self._queue, self.log, sends=True)
+        log = self.log
         while not self._stopping.is_set():
             batch = frozenset(range(self._next, self._next + BATCH))
             self._next += BATCH
@@ -124,19 +121,19 @@ class Load:
                 for number in sorted(batch):
                     worker.producer.send(f"{number}")
                 session.commit()
-                account.sent |= batch
+                log.sent |= batch
             except jmsish.TransactionInDoubtError as error:
-                account.sent_in_doubt.append(batch)
-                account.met(error)
+                log.sent_in_doubt.append(batch)
+                log.record_error(error)
             except jmsish.JMSError as error:
-                account.not_sent |= batch
-                account.met(error)
+                log.not_sent |= batch
+                log.record_error(error)
         worker.close()
 
     def _consume(self) -> None:
-        """Until the producer has ended and the queue is empty."""
-        worker = Worker(self._url, self._queue, self.account, sends=False)
-        account = self.account
+        """Consume until the producer has stopped and the queue is empty."""
+        worker = Worker(self._url, self._queue, self.log, sends=False)
+        log = self.log
         while True:
             batch: set[int] = set()
             try:
@@ -149,14 +146,14 @@ class Load:
                     batch.add(int(message.body))
                 session.commit()
             except jmsish.TransactionInDoubtError as error:
-                account.taken_in_doubt.append(frozenset(batch))
-                account.met(error)
+                log.consumed_in_doubt.append(frozenset(batch))
+                log.record_error(error)
                 continue
             except jmsish.JMSError as error:
-                account.met(error)
+                log.record_error(error)
                 continue
             with self._progress:
-                account.taken.update(batch)
+                log.consumed.update(batch)
                 self._progress.notify_all()
             if last and not batch:
                 break
@@ -164,36 +161,36 @@ class Load:
 
 
 class Worker:
-    """A transacted session that sends or receives, and is made anew when its connection is gone."""
+    """A transacted session with a producer or a consumer, reopened after a connection failure."""
 
-    def __init__(self, url: str, queue: str, account: Account, *, sends: bool) -> None:
+    def __init__(self, url: str, queue: str, log: CommitLog, *, sends: bool) -> None:
         self._url = url
         self._sends = sends
         self._pause = threading.Event()
         self._queue = queue
-        self._account = account
+        self._log = log
         self._connection: Any = None
         self._session: Any = None
         self.producer: Any = None
         self.consumer: Any = None
 
     def session(self) -> jmsish.Session:
-        """A session with a producer and a consumer, the same as long as it works."""
-        deadline = monotonic() + PATIENCE
+        """Return the session, reconnecting first if it is closed."""
+        deadline = monotonic() + RECONNECT_TIMEOUT
         while self._session is None or self._session.is_closed:
             try:
                 self._open()
             except jmsish.JMSError as error:
                 self.close()
                 if monotonic() > deadline:
-                    raise Gone(str(error)) from error
-                self._pause.wait(BETWEEN_ATTEMPTS)
+                    raise RecoveryTimeout(str(error)) from error
+                self._pause.wait(RETRY_DELAY)
         session: jmsish.Session = self._session
         return session
 
     def _open(self) -> None:
         self.close()
-        self._connection = jmsish.connect(self._url, **LIMITS)
+        self._connection = jmsish.connect(self._url, **TIMEOUTS)
         self._session = self._connection.create_session(transacted=True)
         queue = self._session.create_queue(self._queue)
         if self._sends:
@@ -207,4 +204,4 @@ class Worker:
             try:
                 connection.close()
             except jmsish.JMSError as error:
-                self._account.met(error)
+                self._log.record_error(error)

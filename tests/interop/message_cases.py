@@ -1,6 +1,6 @@
-"""The matrix of messages that go to Java and come back: what is sent, and how both sides show what they have.
+"""One message for every type of body, property, header and id, and a language-neutral description of a message.
 
-`show` says of a message of ours what `peers/MatrixPeer.java` says of one of Java's, so that the two can be compared.
+`describe` produces the same JSON as `peers/MatrixPeer.java`, so that the two sides can be compared.
 """
 
 from __future__ import annotations
@@ -16,30 +16,28 @@ import jmsish
 from jmsish import Byte, Char, Double, Float, Int, Long, Short
 from jmsish.types import Decimal32, Decimal64, Decimal128, Symbol, Timestamp, UByte, UInt, ULong, UShort
 
-Shown = dict[str, Any]
-Make = Callable[[jmsish.Session], jmsish.Message]
+Description = dict[str, Any]
+MessageFactory = Callable[[jmsish.Session], jmsish.Message]
 
 
 @dataclass
 class Case:
-    """A message of ours, and how it is sent; `properties` and `headers` are set before."""
+    """A message and the options with which it is sent."""
 
     name: str
-    make: Make = lambda session: session.create_text_message("")
+    create: MessageFactory = lambda session: session.create_text_message("")
     properties: Mapping[str, Any] = field(default_factory=dict)
     headers: Mapping[str, Any] = field(default_factory=dict)
     options: Mapping[str, Any] = field(default_factory=dict)
 
     def message(self, session: jmsish.Session) -> jmsish.Message:
-        message = self.make(session)
+        message = self.create(session)
         message.properties["case"] = self.name
         message.properties.update(self.properties)
         for name, value in self.headers.items():
             setattr(message, name, value)
         return message
 
-
-# ---------------------------------------------------------------------------------------------------- what is sent
 
 TEXTS = {
     "plain": "order 7",
@@ -48,7 +46,7 @@ TEXTS = {
     "unicode": "Grüße, 世界, 🎉, \u0000 and \uffff",
     "long": "ä" * 70_000,
 }
-OCTETS = {"empty": b"", "every": bytes(range(256)), "long": bytes(range(256)) * 300}
+BINARIES = {"empty": b"", "every": bytes(range(256)), "long": bytes(range(256)) * 300}
 
 PROPERTIES: dict[str, Any] = {
     "true": True,
@@ -75,7 +73,7 @@ PROPERTIES: dict[str, Any] = {
     "string-empty": "",
     "none": None,
 }
-"""Each type that a property can have; bodies of maps and streams have two more."""
+"""Every property type. Map and stream bodies also allow char and bytes."""
 
 ITEMS: dict[str, Any] = {**PROPERTIES, "char": Char("ß"), "octets": b"\x00\xff", "octets-empty": b""}
 
@@ -110,7 +108,7 @@ CORRELATIONS: dict[str, Any] = {
     "binary": "ID:AMQP_BINARY:00FF10",
     "binary-empty": "ID:AMQP_BINARY:",
 }
-"""Forms that a correlation id can have, by the texts that mean them."""
+"""Every AMQP type of correlation id, in its JMS string form."""
 
 REPLIES: dict[str, jmsish.Destination] = {
     "queue": jmsish.Queue("answers, all of them"),
@@ -123,8 +121,8 @@ REPLIES: dict[str, jmsish.Destination] = {
 def _bodies() -> Iterator[Case]:
     for name, text in TEXTS.items():
         yield Case(f"text-{name}", lambda session, text=text: session.create_text_message(text))  # type: ignore[misc]
-    for name, octets in OCTETS.items():
-        yield Case(f"bytes-{name}", lambda session, octets=octets: session.create_bytes_message(octets))  # type: ignore[misc]
+    for name, data in BINARIES.items():
+        yield Case(f"bytes-{name}", lambda session, data=data: session.create_bytes_message(data))  # type: ignore[misc]
     yield Case("map", lambda session: session.create_map_message(ITEMS))
     yield Case("map-empty", lambda session: session.create_map_message())
     yield Case("stream", lambda session: session.create_stream_message(list(ITEMS.values())))
@@ -159,9 +157,7 @@ def cases() -> list[Case]:
     return [*_bodies(), *properties, *_headers()]
 
 
-# ---------------------------------------------------------------------------------------------------- what is shown
-
-CLASSES: dict[type, str] = {
+JAVA_CLASSES: dict[type, str] = {
     bool: "Boolean",
     Byte: "Byte",
     Short: "Short",
@@ -184,7 +180,7 @@ CLASSES: dict[type, str] = {
     Decimal64: "Decimal64",
     Decimal128: "Decimal128",
 }
-"""What Java calls the type that a value of ours travels as."""
+"""The Java class that corresponds to each Python type."""
 
 
 def _value(value: Any) -> Any:
@@ -195,9 +191,9 @@ def _value(value: Any) -> Any:
     if isinstance(value, list):
         return ["List", [_value(item) for item in value]]
     if type(value) is int:
-        # A plain int is an int where it fits, else a long.
+        # A plain int is encoded as an AMQP int if it fits, otherwise as a long.
         return ["Integer" if -(2**31) <= value < 2**31 else "Long", str(value)]
-    return [CLASSES[type(value)], _scalar(value)]
+    return [JAVA_CLASSES[type(value)], _scalar(value)]
 
 
 def _scalar(value: Any) -> str:
@@ -220,16 +216,16 @@ def _destination(destination: jmsish.Destination | None) -> Any:
     return None if destination is None else [type(destination).__name__, destination.name]
 
 
-def _correlation_octets(message: jmsish.Message) -> str | None:
+def _correlation_bytes(message: jmsish.Message) -> str | None:
     try:
-        octets = message.jms_correlation_id_bytes
+        data = message.jms_correlation_id_bytes
     except jmsish.JMSError:
         return None
-    return None if octets is None else octets.hex()
+    return None if data is None else data.hex()
 
 
-def show(message: jmsish.Message) -> Shown:
-    """All that a message of ours says, in Java's words."""
+def describe(message: jmsish.Message) -> Description:
+    """Describe a message using Java's type names."""
     properties = {name: _value(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
     return {
         "type": type(message).__name__,
@@ -237,7 +233,7 @@ def show(message: jmsish.Message) -> Shown:
         "properties": properties,
         "message_id": message.jms_message_id,
         "correlation_id": message.jms_correlation_id,
-        "correlation_octets": _correlation_octets(message),
+        "correlation_octets": _correlation_bytes(message),
         "reply_to": _destination(message.jms_reply_to),
         "destination": _destination(message.jms_destination),
         "delivery_mode": int(message.jms_delivery_mode),

@@ -1,4 +1,4 @@
-"""Messages of a client that knows nothing of JMS: we read them as Qpid JMS does, and lose no form of an id."""
+"""jmsish reads messages without JMS annotations as Qpid JMS does, and preserves the AMQP type of an id."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -17,14 +16,10 @@ from jmsish import EmbeddedBroker
 from jmsish.message import fields
 from jmsish.message.headers import field as amqp_field
 from tests.interop import fetch
-from tests.interop.conftest import need
-from tests.interop.matrix import show
+from tests.interop.message_cases import describe
+from tests.interop.support import PEERS, TIMEOUT
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(300)]
-
-PEER = Path(__file__).parent / "peers/MatrixPeer.java"
 UNIQUE = UUID("12345678-1234-5678-1234-567812345678")
-PATIENCE = 30.0
 
 
 IDS: dict[str, tuple[Any, str]] = {
@@ -35,9 +30,9 @@ IDS: dict[str, tuple[Any, str]] = {
     "ulong": (2**64 - 1, f"ID:AMQP_ULONG:{2**64 - 1}"),
     "binary": (b"\x00\xff\x10", "ID:AMQP_BINARY:00FF10"),
 }
-"""Ids as they stand in a message, and how JMS writes them."""
+"""Each AMQP message id and its JMS string form."""
 
-# The body; whether it is in the section that fits it (data, sequence) or a value; its content type; what it is to JMS.
+# Body, Proton's `inferred` flag (data or sequence section instead of a value), content type, JMS message type.
 BODIES: dict[str, tuple[Any, bool, str | None, str]] = {
     "value-string": ("text", False, None, "TextMessage"),
     "nothing": (None, False, None, "BytesMessage"),  # Proton writes no section.
@@ -57,18 +52,18 @@ BODIES: dict[str, tuple[Any, bool, str | None, str]] = {
 
 
 @dataclass
-class Seen:
+class Results:
     java: dict[str, Any] = field(default_factory=dict)
-    here: dict[str, jmsish.Message] = field(default_factory=dict)
-    answers: dict[str, jmsish.Message] = field(default_factory=dict)
+    python: dict[str, jmsish.Message] = field(default_factory=dict)
+    replies: dict[str, jmsish.Message] = field(default_factory=dict)
 
 
 def _messages() -> Iterator[Any]:
     from proton import Message, ulong
 
-    for name, (identity, _) in IDS.items():
-        marked = ulong(identity) if isinstance(identity, int) else identity
-        yield Message("x", id=marked, properties={"case": f"id-{name}"})
+    for name, (amqp_id, _) in IDS.items():
+        typed_id = ulong(amqp_id) if isinstance(amqp_id, int) else amqp_id
+        yield Message("x", id=typed_id, properties={"case": f"id-{name}"})
     for name, (body, inferred, content_type, _) in BODIES.items():
         message = Message(body, inferred=inferred, id="ID:1", properties={"case": f"body-{name}"})
         if content_type is not None:
@@ -81,7 +76,7 @@ def _send(url: str, addresses: list[str]) -> None:
 
     from tests.interop.peers.proton_blocking import QueueNode
 
-    connection = BlockingConnection(url, timeout=PATIENCE)
+    connection = BlockingConnection(url, timeout=TIMEOUT)
     for address in addresses:
         sender = connection.create_sender(address, options=QueueNode())
         for message in _messages():
@@ -89,57 +84,54 @@ def _send(url: str, addresses: list[str]) -> None:
     connection.close()
 
 
-def _read(session: jmsish.Session, queue: str, seen: dict[str, jmsish.Message]) -> None:
+def _read(session: jmsish.Session, queue: str, results: dict[str, jmsish.Message]) -> None:
     consumer = session.create_consumer(session.create_queue(queue))
     for _ in range(len(IDS) + len(BODIES)):
-        came = consumer.receive(timeout=PATIENCE)
-        assert came is not None, f"only {list(seen)} came"
-        seen[came.properties["case"]] = came
+        received = consumer.receive(timeout=TIMEOUT)
+        assert received is not None, f"received only {list(results)}"
+        results[received.properties["case"]] = received
 
 
 @pytest.fixture(scope="module")
-def seen() -> Iterator[Seen]:
-    need(fetch.proton)
-    classes = need(fetch.qpid_jms, PEER)
-    seen = Seen()
+def results() -> Iterator[Results]:
+    fetch.proton()
+    classes = fetch.qpid_jms(PEERS / "MatrixPeer.java")
+    results = Results()
     with EmbeddedBroker() as broker:
         url = broker.listen().url
         _send(url, ["there", "here"])
         with jmsish.connect(url) as connection:
             session = connection.create_session()
             session.create_producer(session.create_queue("there")).send("", properties={"case": "last"})
-            command = ["java", "-XX:TieredStopAtLevel=1", "-cp", classes, "MatrixPeer", url, "there", "back"]
-            done = subprocess.run(command, capture_output=True, text=True, timeout=100)
-            assert done.returncode == 0, done.stderr[-3000:]
-            seen.java = {line["case"]: line for line in map(json.loads, done.stdout.splitlines())}
-            _read(session, "here", seen.here)
-            _read(session, "back", seen.answers)
-            yield seen
+            command = [*fetch.JAVA, "-cp", classes, "MatrixPeer", url, "there", "back"]
+            process = subprocess.run(command, capture_output=True, text=True, timeout=100)
+            assert process.returncode == 0, process.stderr[-3000:]
+            results.java = {line["case"]: line for line in map(json.loads, process.stdout.splitlines())}
+            _read(session, "here", results.python)
+            _read(session, "back", results.replies)
+            yield results
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_a_body_without_annotation_is_what_it_is_in_java(seen: Seen, name: str) -> None:
-    """M4 to M8: by the section, and the content type."""
-    came = seen.java[f"body-{name}"]["came"]
-    here = show(seen.here[f"body-{name}"])
-    assert here["type"] == came["type"] == BODIES[name][3]
-    assert here["body"] == came["body"]
+def test_message_type_and_body_match_qpid_jms(results: Results, name: str) -> None:
+    received = results.java[f"body-{name}"]["came"]
+    python = describe(results.python[f"body-{name}"])
+    assert python["type"] == received["type"] == BODIES[name][3]
+    assert python["body"] == received["body"]
 
 
 @pytest.mark.parametrize("name", IDS)
-def test_an_id_is_written_as_in_java(seen: Seen, name: str) -> None:
-    """M19: each form of a message id has a text of its own."""
-    identity, text = IDS[name]
-    here = seen.here[f"id-{name}"]
-    assert here.jms_message_id == seen.java[f"id-{name}"]["came"]["message_id"] == text
-    assert amqp_field(here, fields.MESSAGE_ID) == identity
+def test_message_id_matches_qpid_jms(results: Results, name: str) -> None:
+    amqp_id, text = IDS[name]
+    python = results.python[f"id-{name}"]
+    assert python.jms_message_id == results.java[f"id-{name}"]["came"]["message_id"] == text
+    assert amqp_field(python, fields.MESSAGE_ID) == amqp_id
 
 
 @pytest.mark.parametrize("name", IDS)
-def test_an_id_survives_as_the_correlation_id_of_an_answer(seen: Seen, name: str) -> None:
-    """M20: what Java writes as the correlation id of its answer is the id of the request again, in its own type."""
-    identity, text = IDS[name]
-    answer = seen.answers[f"id-{name}"]
-    assert answer.jms_correlation_id in (text, identity)
-    came = amqp_field(answer, fields.CORRELATION_ID)
-    assert came == identity and isinstance(came, type(identity))
+def test_reply_correlation_id_keeps_the_amqp_type(results: Results, name: str) -> None:
+    amqp_id, text = IDS[name]
+    reply = results.replies[f"id-{name}"]
+    assert reply.jms_correlation_id in (text, amqp_id)
+    received = amqp_field(reply, fields.CORRELATION_ID)
+    assert received == amqp_id and isinstance(received, type(amqp_id))

@@ -1,0 +1,68 @@
+"""Apache Qpid Broker-J."""
+
+from __future__ import annotations
+
+import json
+
+from tests.interop import fetch
+from tests.interop.brokers.base import CAPACITY, Server
+
+
+def _create_on_demand(pattern: str, **attributes: object) -> dict[str, object]:
+    return {
+        "pattern": pattern,
+        "nodeType": "queue",
+        "createdOnPublish": "true",
+        "createdOnConsume": "true",
+        "attributes": {"durable": "true", **attributes},
+    }
+
+
+class BrokerJ(Server):
+    """Broker-J with a Derby store and queues created on demand."""
+
+    name = profile = "broker-j"
+    title = f"Broker-J {fetch.BROKER_J}"
+    ready_marker = "BRK-1004"
+
+    def configure(self) -> None:
+        virtual_host = {
+            "type": "DERBY",
+            "storePath": "${qpid.work_dir}/derby",
+            "nodeAutoCreationPolicies": [
+                _create_on_demand("full[.].*", overflowPolicy="REJECT", maximumQueueDepthMessages=CAPACITY),
+                _create_on_demand("(?!full[.]|missing[.]).*"),
+            ],
+        }
+        forbid = {"objectType": "EXCHANGE", "operation": "PUBLISH", "attributes": {"ROUTING_KEY": "forbidden.*"}}
+        rules = [
+            {"identity": "ALL", "outcome": "DENY", **forbid},
+            {"identity": "ALL", "outcome": "ALLOW", "objectType": "ALL", "operation": "ALL", "attributes": {}},
+        ]
+        port = {
+            "name": "AMQP",
+            "type": "AMQP",
+            "bindingAddress": "127.0.0.1",
+            "port": self.port,
+            "protocols": ["AMQP_1_0"],
+            "authenticationProvider": "anonymous",
+            "virtualhostaliases": [
+                {"name": name, "type": name} for name in ("nameAlias", "defaultAlias", "hostnameAlias")
+            ],
+        }
+        node = {"name": "default", "type": "JSON", "defaultVirtualHostNode": "true"}
+        config = {
+            "name": "Broker",
+            "modelVersion": "9.1",
+            "context": {"store.filesystem.maxUsagePercent": "100"},
+            "authenticationproviders": [{"name": "anonymous", "type": "Anonymous"}],
+            "accesscontrolproviders": [{"name": "rules", "type": "RuleBased", "rules": rules}],
+            "ports": [port],
+            "virtualhostnodes": [{**node, "virtualHostInitialConfiguration": json.dumps(virtual_host)}],
+        }
+        (self.folder / "config.json").write_text(json.dumps(config))
+
+    def command(self) -> list[str]:
+        command = [*fetch.JAVA, f"-DQPID_WORK={self.folder}", "-cp", f"{fetch.broker_j()}/lib/*"]
+        command += ["org.apache.qpid.server.Main", "--config-property", f"qpid.work_dir={self.folder}"]
+        return [*command, "--store-type", "JSON", "--initial-config-path", str(self.folder / "config.json")]

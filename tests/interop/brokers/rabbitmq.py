@@ -1,0 +1,162 @@
+"""RabbitMQ 4, standalone or clustered, and RabbitMQ 3 with its AMQP 1.0 plugin."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import jmsish
+from tests.interop import fetch
+from tests.interop.brokers.base import CAPACITY, START_TIMEOUT, Server, free_port
+
+# Bind Erlang distribution to loopback, and stop idle schedulers from busy-waiting.
+_ERLANG_OPTIONS = "-kernel inet_dist_use_interface {127,0,0,1} +S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none"
+
+
+class _Node(Server):
+    """A RabbitMQ node. Unless it joins the cluster of `seed`, it runs its own Erlang port mapper (epmd)."""
+
+    ready_marker = "Server startup complete"
+    transactions = False
+
+    def __init__(self, folder: Path, *, seed: _Node | None = None) -> None:
+        super().__init__(folder)
+        self.node_name = f"rabbit{self.port}@localhost"
+        self._seed = seed or self
+        self._distribution_port, self._epmd_port = free_port(), free_port()
+        self._epmd: subprocess.Popen[bytes] | None = None
+
+    def __exit__(self, *_: object) -> None:
+        super().__exit__()
+        if self._epmd is not None:
+            self._epmd.kill()
+            self._epmd.wait()
+
+    def environment(self) -> dict[str, str]:
+        return {
+            "HOME": str(self._seed.folder),  # Holds the Erlang cookie, which the nodes of a cluster share.
+            "LANG": "C.UTF-8",
+            "ERL_EPMD_ADDRESS": "127.0.0.1",
+            "ERL_EPMD_PORT": str(self._seed._epmd_port),
+            "RABBITMQ_NODENAME": self.node_name,
+            "RABBITMQ_DIST_PORT": str(self._distribution_port),
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": _ERLANG_OPTIONS,
+            "ERL_AFLAGS": _ERLANG_OPTIONS,  # For rabbitmqctl and the helper VMs that a node starts.
+            "RABBITMQ_MNESIA_BASE": str(self.folder / "data"),
+            "RABBITMQ_LOG_BASE": str(self.folder / "log"),
+            "RABBITMQ_CONFIG_FILE": str(self.folder / "rabbitmq.conf"),
+            "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "enabled_plugins"),
+        }
+
+    def _write_config(self, plugin: str, *settings: str) -> None:
+        lines = [f"listeners.tcp.1 = 127.0.0.1:{self.port}", "log.console = true", "log.file = false", *settings]
+        (self.folder / "rabbitmq.conf").write_text("\n".join(lines) + "\n")
+        (self.folder / "enabled_plugins").write_text(f"[{plugin}].\n")
+
+    def _start_epmd(self, program: str | Path) -> None:
+        """Start epmd first, because a node that finds none starts a daemon that outlives the tests."""
+        command = [program, "-address", "127.0.0.1", "-port", str(self._epmd_port)]
+        self._epmd = subprocess.Popen(command, stderr=subprocess.DEVNULL)
+        while self._epmd.poll() is None:
+            with socket.socket() as probe:
+                if probe.connect_ex(("127.0.0.1", self._epmd_port)) == 0:
+                    return
+            time.sleep(0.02)
+        raise RuntimeError(f"epmd exited with status {self._epmd.returncode}")
+
+
+class RabbitMQ(_Node):
+    """RabbitMQ 4 with the management API. As by default, queues have no dead-letter exchange."""
+
+    name = profile = "rabbitmq"
+    title = f"RabbitMQ {fetch.RABBITMQ}"
+    queue_prefix = "/queues/"
+    queue_type = "quorum"
+    """The type of the queues declared from now on: `classic`, `quorum` or `stream`."""
+
+    def configure(self) -> None:
+        self._http_port = free_port()
+        self._write_config(
+            "rabbitmq_management",
+            "management.tcp.ip = 127.0.0.1",
+            f"management.tcp.port = {self._http_port}",
+            # Sends to queues are authorised against the default exchange, so they cannot be forbidden per queue.
+            "default_permissions.write = ^(?!forbidden).*",
+            "default_permissions.configure = .*",
+            "default_permissions.read = .*",
+        )
+        if self._seed is self:
+            self._start_epmd(fetch.rabbitmq() / "bin/epmd")
+
+    def command(self) -> list[str]:
+        return [str(fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmq-server")]
+
+    def environment(self) -> dict[str, str]:
+        return {**super().environment(), "PATH": f"{fetch.rabbitmq() / 'bin'}{os.pathsep}{os.environ['PATH']}"}
+
+    def create_queue(self, behaviour: str = "plain") -> jmsish.Queue:
+        queue = super().create_queue(behaviour)
+        if behaviour != "forbidden":
+            return queue
+        self.manage("PUT", f"exchanges/%2F/{queue.name}", {"type": "fanout"})
+        return jmsish.Queue(f"/exchanges/{queue.name}")
+
+    def declare_queue(self, name: str, *, limited: bool = False, vhost: str = "/", **options: object) -> None:
+        """Declare a durable queue. An option such as `delivery_limit` becomes the argument `x-delivery-limit`."""
+        options.setdefault("queue_type", self.queue_type)
+        if limited:
+            options.update(max_length=CAPACITY, overflow="reject-publish")
+        arguments = {"x-" + key.replace("_", "-"): value for key, value in options.items()}
+        path = f"queues/{quote(vhost, safe='')}/{quote(name, safe='')}"
+        self.manage("PUT", path, {"durable": True, "arguments": arguments})
+
+    def manage(self, method: str, path: str, body: object = None) -> Any:
+        """Call the HTTP management API and return the decoded response."""
+        credentials = base64.b64encode(b"guest:guest").decode()
+        headers = {"Authorization": f"Basic {credentials}", "Content-Type": "application/json"}
+        with closing(HTTPConnection("127.0.0.1", self._http_port, timeout=START_TIMEOUT)) as connection:
+            connection.request(method, f"/api/{path}", None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            content = response.read()
+        assert response.status < 300, f"{method} {path}: {response.status} {content!r}"
+        return json.loads(content) if content else None
+
+    def join_cluster(self) -> None:
+        command = [fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmqctl", "join_cluster", self._seed.node_name]
+        subprocess.run(command, env={**os.environ, **self.environment()}, check=True, timeout=START_TIMEOUT)
+
+
+class RabbitMQ3(_Node):
+    """Debian's RabbitMQ 3. It has only `plain` queues."""
+
+    name = profile = "rabbitmq-3"
+    title = "RabbitMQ 3"
+    queue_prefix = "/amq/queue/"
+
+    def configure(self) -> None:
+        self._write_config("rabbitmq_amqp1_0")
+        self._start_epmd(fetch.program("epmd", self.title))
+
+    def command(self) -> list[str]:
+        return [str(fetch.rabbitmq_3())]
+
+
+@contextmanager
+def rabbitmq_cluster(folder: Path) -> Iterator[list[RabbitMQ]]:
+    """Run a cluster of three nodes."""
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(RabbitMQ(folder / "1"))]
+        for name in "23":
+            nodes.append(stack.enter_context(RabbitMQ(folder / name, seed=nodes[0])))
+            nodes[-1].join_cluster()
+        yield nodes

@@ -1,0 +1,43 @@
+"""The workers of the loss matrix on clusters whose active node is killed. Run with `tox -e clusters`."""
+
+import pytest
+
+from tests.interop.brokers import artemis_pair, rabbitmq_cluster
+from tests.interop.brokers.artemis import BACKUP_ACTIVE, BACKUP_ANNOUNCED
+from tests.interop.loss.applications import running_workers
+from tests.interop.loss.pipeline import interrupt
+from tests.interop.support import failover_url, wait_until
+
+pytestmark = pytest.mark.slow
+
+
+def test_artemis_failover_and_failback(tmp_path):
+    """Each node advertises only the other as a failover server, so the client must remember the current one."""
+    with artemis_pair(tmp_path) as (primary, backup):
+
+        def fail_over():
+            primary.kill()
+            backup.wait_for_log(BACKUP_ACTIVE)
+
+        def fail_back():
+            primary.start()
+            backup.wait_for_log(BACKUP_ANNOUNCED, count=2)
+
+        with running_workers(primary, failover_url(primary, backup)) as pipelines:
+            interrupt(pipelines, fail_over)
+            interrupt(pipelines, fail_back)
+            interrupt(pipelines, primary.kill)
+
+
+def test_quorum_queues_survive_the_loss_of_each_node(tmp_path):
+    """The first node starts as the leader of every queue and holds all connections."""
+    with rabbitmq_cluster(tmp_path) as nodes, running_workers(nodes[0], failover_url(*nodes)) as pipelines:
+
+        def describe_queue():
+            return nodes[0].manage("GET", f"queues/%2F/{pipelines[0].source.name}")
+
+        wait_until(lambda: len(describe_queue().get("members", ())) == 3, "three replicas")
+        assert describe_queue()["leader"] == nodes[0].node_name
+        for node in nodes:
+            interrupt(pipelines, node.kill)
+            node.start()

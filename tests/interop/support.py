@@ -1,0 +1,81 @@
+"""Small helpers shared by the interoperability tests."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+import jmsish
+
+ROOT = Path(__file__).resolve().parents[2]
+PEERS = Path(__file__).parent / "peers"
+TIMEOUT = 60.0
+"""Seconds to wait for an expected event. Only a failing test waits this long."""
+
+JAVA_BROKERS = ("artemis", "classic", "broker-j")
+RABBITMQ = ("rabbitmq:classic", "rabbitmq:quorum")
+REAL_BROKERS = (*JAVA_BROKERS, *RABBITMQ)
+
+
+def on_brokers(*names):
+    """Run a test once per broker, passed as the `server` fixture. A suffix selects RabbitMQ's queue type."""
+    return pytest.mark.parametrize("server", names, indirect=True)
+
+
+def failover_url(*servers):
+    return f"failover:({','.join(server.url for server in servers)})?failover.maxReconnectDelay=500"
+
+
+def wait_until(condition, description):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for {description}"
+        time.sleep(0.01)
+
+
+def fill(url, destination, bodies, **options):
+    """Send the bodies and wait until the broker has accepted all of them."""
+    outcomes = []
+    with jmsish.connect(url, **options) as connection:
+        producer = connection.create_session().create_producer(destination)
+        for body in bodies:
+            producer.send(body, on_completion=lambda message, error: outcomes.append(error))
+    assert outcomes == [None] * len(bodies)
+
+
+def drain(consumer, count=0):
+    """Return the bodies of all available messages, waiting for the first `count`.
+
+    Some brokers make a message available only some time after they have accepted it.
+    """
+    bodies = []
+    while len(bodies) < count and (message := consumer.receive(timeout=TIMEOUT)) is not None:
+        bodies.append(message.body)
+    while (message := consumer.receive_no_wait()) is not None:
+        bodies.append(message.body)
+    return bodies
+
+
+def drain_queue(url, queue, count=0, **options):
+    """Run `drain` on a new connection."""
+    with jmsish.connect(url, **options) as connection:
+        return drain(connection.create_session().create_consumer(queue), count)
+
+
+def retry_client_id(action):
+    """Retry `action` while its client id is in use. Artemis frees the id shortly after the connection has closed."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        try:
+            return action()
+        except jmsish.InvalidClientIDError:
+            if time.monotonic() > deadline:
+                raise
+
+
+def page_containing(marker):
+    """Return the page of the manual that holds a generated table."""
+    for page in sorted((ROOT / "docs").rglob("*.md")):
+        if marker in page.read_text(encoding="utf-8"):
+            return page
+    raise LookupError(f"no page in docs/ contains {marker}")

@@ -1,0 +1,96 @@
+"""Streamed bodies, send order and delivery delay on Artemis, with both APIs."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import jmsish
+from tests.interop.artemis_adapter import create_api
+from tests.support.jms.face import Face
+from tests.support.jms.steps import expect, stage
+from tests.support.jms.streams import BODY, SMALL, begun, read_all
+
+
+@pytest.fixture(params=["sync", "aio"])
+def face(request: pytest.FixtureRequest, artemis: str) -> Iterator[Face]:
+    yield create_api(request.param, artemis)
+
+
+@pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
+async def test_file_round_trip(face: Face, mode: str) -> None:
+    setup = await stage(face, mode, stream_threshold=SMALL, queue=f"files-{mode}-{type(face).__name__}")
+    producer = await setup.session.create_producer(setup.destination)
+    await producer.send(stream=io.BytesIO(BODY), properties={"name": "clip"})
+    await producer.send("m2")
+    if mode == "transacted":
+        await setup.session.commit()
+    consumer = await setup.consumer()
+    message: Any = await consumer.receive(timeout=30)
+    assert message.properties["name"] == "clip" and await read_all(message.open()) == BODY
+    await expect(consumer, "m2 none")
+    if mode != "auto":
+        await setup.settle(message)
+
+
+@pytest.mark.parametrize("mode", ["client", "transacted"])
+async def test_partly_read_message_is_redelivered_whole(face: Face, mode: str) -> None:
+    """Artemis may already have sent the next message, so the order is not checked."""
+    setup, consumer, (_, body) = await begun(face, mode, queue=f"back-{mode}-{type(face).__name__}")
+    await setup.give_back()
+    with pytest.raises(jmsish.IllegalStateError):
+        await body.read(1)
+    seen = set()
+    for _ in range(2):
+        message: Any = await consumer.receive(timeout=30)
+        if isinstance(getattr(message, "raw", message), jmsish.BytesMessage):
+            assert message.delivery_count == 2 and await read_all(message.open()) == BODY
+            seen.add("large")
+        else:
+            seen.add(message.body)
+    assert seen == {"large", "m2"}
+    await expect(consumer, "none")
+    await setup.settle(message)
+
+
+async def test_failing_source_leaves_no_message(face: Face) -> None:
+    setup = await stage(face, "auto", queue=f"failing-{type(face).__name__}")
+    producer = await setup.session.create_producer(setup.destination)
+
+    def chunks() -> Iterator[bytes]:
+        yield BODY
+        raise OSError("the disk is gone")
+
+    with pytest.raises(OSError, match="disk"):
+        await producer.send(stream=chunks())
+    await producer.send("m2")
+    await expect(await setup.consumer(), "m2 none")
+
+
+async def test_mixed_send_modes_keep_their_order(face: Face) -> None:
+    setup = await stage(face, "auto", queue=f"ways-{type(face).__name__}")
+    producer = await setup.session.create_producer(setup.destination)
+    anonymous = await setup.session.create_producer()
+    log = face.log()
+    for number in range(0, 40, 4):
+        await producer.send(f"m{number}")
+        await producer.send(f"m{number + 1}", on_completion=lambda message, error: log.add(f"{message.body} {error}"))
+        await producer.send(f"m{number + 2}", delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT)
+        await producer.send(f"m{number + 3}")
+    await anonymous.send("m40", destination=setup.destination)
+    await expect(await setup.consumer(), " ".join(f"m{number}" for number in range(41)) + " none")
+    assert await log.reach(10) == [f"m{number} None" for number in range(1, 40, 4)]
+
+
+async def test_delivery_delay(face: Face) -> None:
+    setup = await stage(face, "auto", queue=f"later-{type(face).__name__}")
+    producer = await setup.session.create_producer(setup.destination)
+    await producer.send("late", delivery_delay=2.0)
+    await producer.send("m1")
+    consumer = await setup.consumer()
+    (first,) = await expect(consumer, "m1")
+    (late,) = await expect(consumer, "late")
+    assert late.jms_delivery_time == late.jms_timestamp + 2000 and first.jms_delivery_time == first.jms_timestamp

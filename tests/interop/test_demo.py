@@ -1,0 +1,24 @@
+"""`jmsish demo --url` on real brokers."""
+
+import pytest
+
+from tests.interop.lab.rows import run_demo
+from tests.interop.support import on_brokers
+
+
+@on_brokers("artemis")
+def test_demo_keeps_order_and_delivery_counts(server):
+    """About one run in twenty is out of order, because Artemis can handle new credit before a preceding release."""
+    for _ in range(4):
+        summary = run_demo(server)
+        assert summary["wrong_count"] == summary["left_over"] == 0
+        if summary["holds"]:
+            return
+    pytest.fail(f"out of order in four consecutive runs: {summary}")
+
+
+@on_brokers("classic")
+def test_demo_loses_nothing(server):
+    """Order is not checked, because Classic keeps a released message for the link that released it."""
+    summary = run_demo(server)
+    assert summary["lost"] == summary["doubled"] == 0
