@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from jmsish import EmbeddedBroker
-from tests.integration.jms.conftest import pytest_pyfunc_call as pytest_pyfunc_call
 from tests.interop import fetch
 from tests.interop.brokers import SERVERS
+from tests.support.jms.hooks import pytest_pyfunc_call as pytest_pyfunc_call
 
 
 @pytest.hookimpl(wrapper=True)

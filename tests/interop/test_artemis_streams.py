@@ -12,7 +12,7 @@ import jmsish
 from tests.interop.artemis_adapter import create_api
 from tests.support.jms.face import Face
 from tests.support.jms.steps import expect, stage
-from tests.support.jms.streams import BODY, SMALL, begun, read_all
+from tests.support.jms.streams import BODY, SMALL, partly_read, read_all
 
 
 @pytest.fixture(params=["sync", "aio"])
@@ -39,7 +39,7 @@ async def test_file_round_trip(face: Face, mode: str) -> None:
 @pytest.mark.parametrize("mode", ["client", "transacted"])
 async def test_partly_read_message_is_redelivered_whole(face: Face, mode: str) -> None:
     """Artemis may already have sent the next message, so the order is not checked."""
-    setup, consumer, (_, body) = await begun(face, mode, queue=f"back-{mode}-{type(face).__name__}")
+    setup, consumer, (_, body) = await partly_read(face, mode, queue=f"back-{mode}-{type(face).__name__}")
     await setup.give_back()
     with pytest.raises(jmsish.IllegalStateError):
         await body.read(1)

@@ -1,61 +1,49 @@
-"""Profiles against the real brokers: each is recognised, and its imitation has the same scorecard."""
-
-from __future__ import annotations
-
-from collections.abc import Iterable
+"""The client's profiles and the bundled broker's emulations agree with the real brokers."""
 
 import pytest
 
 import jmsish
 from jmsish import conformance
 from jmsish.profiles import PROFILES
+from tests.interop.lab.rows import REDELIVERY, SUBSCRIPTIONS, run_scenarios
+from tests.interop.support import JAVA_BROKERS, on_brokers
 
 COMPARED = [
-    "redelivery-*", "commit-*", "rollback-*", "recover-*", "acknowledge-*", "closing-*", "outcome-*", "priority-*",
-    "selector-*", "browse-*", "temporary-001", "expiry-*", "delay-*",
+    *(f"{prefix}*" for prefix in REDELIVERY + SUBSCRIPTIONS),
+    "acknowledge-*", "closing-*", "outcome-*", "priority-*", "selector-*", "browse-*", "temporary-001", "expiry-*",
+    "delay-*",
 ]  # fmt: skip
 
+NOT_EMULATED = {}
+"""Scenarios that fail on the real broker but pass on its emulation."""
 
-TRIES = 3
-"""What is released at Artemis races with the next credit in its threads, so one scenario in some hundreds is out of
-order there (docs/artemis.md): what differs is asked again."""
-
-
-def results(card: conformance.Scorecard) -> dict[str, str]:
-    return {each.scenario: each.result for each in card.results}
+emulated_brokers = on_brokers(*JAVA_BROKERS, "rabbitmq:quorum")
 
 
-def scorecard(url: str, only: Iterable[str]) -> conformance.Scorecard:
-    return conformance.check(url, only=only, patience=10.0)
+@pytest.fixture
+def emulation(server):
+    with jmsish.EmbeddedBroker(profile=server.profile) as broker:
+        yield broker
 
 
-@pytest.fixture(params=["artemis", "broker-j"])
-def real(request: pytest.FixtureRequest) -> tuple[str, str]:
-    """The name of a profile, and the URL of that broker."""
-    return request.param, request.getfixturevalue(request.param.replace("-", "_"))
+@emulated_brokers
+def test_profile_and_capabilities(server, emulation):
+    with jmsish.connect(server.url) as real, jmsish.connect(emulation.url) as emulated:
+        assert real.metadata.profile is PROFILES[server.profile]
+        assert emulated.metadata.broker_version == real.metadata.broker_version
+        assert set(emulated.metadata.remote_capabilities) == set(real.metadata.remote_capabilities)
+        assert set(emulated.metadata.missing) == set(real.metadata.missing)
 
 
-def test_it_is_recognised(real: tuple[str, str]) -> None:
-    name, url = real
-    with jmsish.connect(url) as connection:
-        told = connection.metadata
-        assert told.profile is PROFILES[name], told.remote_properties
-        with jmsish.EmbeddedBroker(profile=name) as imitation, jmsish.connect(imitation.url) as other:
-            assert set(other.metadata.remote_capabilities) == set(told.remote_capabilities)
-            assert set(other.metadata.missing) == set(told.missing)
-
-
-def test_the_imitation_has_the_same_scorecard(real: tuple[str, str]) -> None:
-    name, url = real
-    card = scorecard(url, COMPARED)
-    with jmsish.EmbeddedBroker(profile=name) as imitation:
-        expected = results(scorecard(imitation.url, COMPARED))
-    found, whys = results(card), [(each.scenario, each.why) for each in card.results if each.result == conformance.FAIL]
-    for _ in range(TRIES):
-        differing = [scenario for scenario, result in expected.items() if found.get(scenario) != result]
-        if not differing:
-            break
-        again = scorecard(url, differing)
-        found.update(results(again))
-        whys += [(each.scenario, each.why) for each in again.results if each.result == conformance.FAIL]
-    assert found == expected, whys
+@emulated_brokers
+def test_emulation_has_the_same_scorecard(server, emulation):
+    queue = emulation.declare_queue("shared").name if server.name == "rabbitmq" else None
+    card = conformance.check(emulation.url, only=COMPARED, queue=queue, patience=10.0)
+    expected = {result.scenario: result.result for result in card.results}
+    expected.update(dict.fromkeys(NOT_EMULATED.get(server.name, ()), conformance.FAIL))
+    actual = run_scenarios(server, COMPARED)
+    # On Artemis a release races with the next credit, which reorders about one scenario in several hundred.
+    for _ in range(3):
+        if differing := [name for name in expected if actual[name] != expected[name]]:
+            actual.update(run_scenarios(server, differing))
+    assert actual == expected
