@@ -147,5 +147,6 @@ def our_broker(
 def artemis() -> Iterator[str]:
     """Apache Artemis without persistence. Raises `fetch.Missing` where it cannot be had."""
     fetch.artemis()
-    with tempfile.TemporaryDirectory() as folder, brokers.artemis(Path(folder)) as target:
-        yield f"amqp://{target}"
+    with tempfile.TemporaryDirectory() as folder:
+        with brokers.Artemis(Path(folder), "--disable-persistence", jvm_options=()) as server:
+            yield server.url

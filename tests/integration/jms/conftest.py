@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support.jms.face import FACES, Face
+from tests.support.jms.hooks import pytest_pyfunc_call as pytest_pyfunc_call
 
 
 @pytest.fixture(params=FACES)
@@ -23,17 +23,3 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsish.client.delivery_tracker.LAZY_SECONDS", 0.0)
     monkeypatch.setattr("jmsish.drivers.client.threaded.TICK", 0.01)
     monkeypatch.setattr("jmsish.drivers.client.aio.LONGEST_NAP", 0.01)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """A scenario is a coroutine function: its face runs it."""
-    scenario = pyfuncitem.obj
-    if not inspect.iscoroutinefunction(scenario):
-        return None
-    wanted = inspect.signature(scenario).parameters
-    arguments = {name: value for name, value in pyfuncitem.funcargs.items() if name in wanted}
-    runs = pyfuncitem.funcargs["face"]
-    assert isinstance(runs, Face)
-    runs.run(scenario(**arguments))
-    return True

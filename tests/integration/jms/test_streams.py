@@ -11,20 +11,7 @@ import pytest
 import jmsish
 from tests.support.jms.face import Face
 from tests.support.jms.steps import expect, outcome, stage
-
-BODY = bytes(range(256)) * 12_000
-"""Three megabytes: of more frames than a streaming session's window has."""
-
-SMALL = 50_000
-"""The threshold of these tests."""
-
-
-async def read_all(body: Any) -> bytes:
-    pieces = []
-    async with body:
-        while piece := await body.read(100_000):
-            pieces.append(bytes(piece))
-    return b"".join(pieces)
+from tests.support.jms.streams import BODY, SMALL, partly_read, read_all
 
 
 class Broken(io.RawIOBase):
@@ -206,23 +193,9 @@ async def test_a_stream_with_a_completion(face: Face) -> None:
 # -- reading while it arrives --------------------------------------------------------------------------------------
 
 
-async def begun(face: Face, mode: str, octets: bytes = BODY, **options: Any) -> tuple[Any, Any, Any]:
-    """A message of which a part was read, with `m2` behind it."""
-    play = await stage(face, mode, stream_threshold=SMALL, **options)
-    other = await play.beside("auto")
-    producer = await other.session.create_producer(play.destination)
-    await producer.send(stream=io.BytesIO(octets))
-    await producer.send("m2")
-    consumer = await play.consumer()
-    message: Any = await consumer.receive(timeout=30)
-    body = message.open()
-    assert await body.read(100) == BODY[:100]
-    return play, consumer, (message, body)
-
-
 async def test_the_body_of_an_arriving_message_is_read_by_open_alone(face: Face) -> None:
     """Its other ways say so; and it is opened once."""
-    play, consumer, (message, body) = await begun(face, "auto")
+    play, consumer, (message, body) = await partly_read(face, "auto")
     for ask in (lambda: message.body, lambda: message.data, lambda: message.get_body(bytes), message.open):
         with pytest.raises(jmsish.IllegalStateError, match="open"):
             ask()
@@ -239,7 +212,7 @@ async def test_the_body_of_an_arriving_message_is_read_by_open_alone(face: Face)
 @pytest.mark.usefixtures("hasty")
 async def test_auto_acknowledges_when_the_body_was_read(face: Face, mode: str) -> None:
     """Not before: what is lost in the middle comes again."""
-    play, consumer, (_, body) = await begun(face, mode)
+    play, consumer, (_, body) = await partly_read(face, mode)
     await play.queue.comes_to(2, acquired=2)
     assert await read_all(body) == BODY[100:]
     await play.queue.comes_to(1)
@@ -250,7 +223,7 @@ async def test_auto_acknowledges_when_the_body_was_read(face: Face, mode: str) -
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_closing_before_the_end_skips_the_rest(face: Face, mode: str) -> None:
     """The message counts as any other; the next one follows."""
-    play, consumer, (message, body) = await begun(face, mode)
+    play, consumer, (message, body) = await partly_read(face, mode)
     await body.close()
     await expect(consumer, "m2 none")
     if mode != "auto":
@@ -261,7 +234,7 @@ async def test_closing_before_the_end_skips_the_rest(face: Face, mode: str) -> N
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_the_next_message_ends_the_reading(face: Face, mode: str) -> None:
     """The session goes on: what is not read of the message before is skipped, and reading it is an error."""
-    play, consumer, (message, body) = await begun(face, mode)
+    play, consumer, (message, body) = await partly_read(face, mode)
     await expect(consumer, "m2 none")
     with pytest.raises(jmsish.IllegalStateError, match="goes on"):
         await body.read(1)
@@ -273,7 +246,7 @@ async def test_the_next_message_ends_the_reading(face: Face, mode: str) -> None:
 @pytest.mark.parametrize("mode", ["client", "individual", "transacted"])
 async def test_settling_before_the_end_skips_the_rest(face: Face, mode: str) -> None:
     """`acknowledge` or `commit` take the message as it is."""
-    play, consumer, (message, body) = await begun(face, mode)
+    play, consumer, (message, body) = await partly_read(face, mode)
     await play.settle(message)
     with pytest.raises(jmsish.IllegalStateError, match="goes on"):
         await body.read(1)
@@ -286,7 +259,7 @@ async def test_settling_before_the_end_skips_the_rest(face: Face, mode: str) -> 
 @pytest.mark.parametrize("mode", ["client", "transacted"])
 async def test_giving_back_in_mid_body(face: Face, mode: str) -> None:
     """Recover and rollback: it comes again, counted, and whole."""
-    play, consumer, (_, body) = await begun(face, mode)
+    play, consumer, (_, body) = await partly_read(face, mode)
     await play.give_back()
     with pytest.raises(jmsish.IllegalStateError, match="goes on"):
         await body.read(1)
@@ -301,7 +274,7 @@ async def test_giving_back_in_mid_body(face: Face, mode: str) -> None:
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_a_loss_in_mid_body(face: Face, mode: str) -> None:
     """`read` raises; the message comes again to somebody else."""
-    play, _, (_, body) = await begun(face, mode, BODY * 4, cuttable=True)
+    play, _, (_, body) = await partly_read(face, mode, BODY * 4, cuttable=True)
     face.cut(play.connection)
     with pytest.raises(jmsish.ConnectionLostError):
         while await body.read(1000):
@@ -314,7 +287,7 @@ async def test_a_loss_in_mid_body(face: Face, mode: str) -> None:
 
 async def test_closing_the_session_in_mid_body(face: Face) -> None:
     """In AUTO the message was received; the body cannot be read any more."""
-    play, _, (_, body) = await begun(face, "auto")
+    play, _, (_, body) = await partly_read(face, "auto")
     await play.session.close()
     with pytest.raises(jmsish.IllegalStateError):
         await body.read(1)
@@ -323,7 +296,7 @@ async def test_closing_the_session_in_mid_body(face: Face) -> None:
 
 async def test_closing_the_consumer_leaves_the_body_readable(face: Face) -> None:
     """Close has no effect on what was delivered before (jms rule 38)."""
-    play, consumer, (_, body) = await begun(face, "auto")
+    play, consumer, (_, body) = await partly_read(face, "auto")
     await consumer.close()
     assert await read_all(body) == BODY[100:]
     await play.queue.comes_to(1)
@@ -405,7 +378,7 @@ async def test_a_listener_that_fails_in_mid_body(face: Face) -> None:
 
 async def test_a_body_is_passed_on_as_it_arrives(face: Face) -> None:
     """From one queue to another, in one transaction, with what stands in the message."""
-    play, _, (message, body) = await begun(face, "transacted")
+    play, _, (message, body) = await partly_read(face, "transacted")
     out = await play.beside("transacted", same_connection=True)
     target = await out.session.create_producer(out.session.create_queue("next"))
     message.clear_body()
@@ -426,7 +399,7 @@ async def test_a_body_is_passed_on_as_it_arrives(face: Face) -> None:
 
 async def test_sending_goes_on_while_a_stream_is_read(face: Face) -> None:
     """Of the same session: answers to sends are not kept away by the window."""
-    play, _, (_, body) = await begun(face, "client")
+    play, _, (_, body) = await partly_read(face, "client")
     producer = await play.session.create_producer(play.session.create_queue("elsewhere"))
     await producer.send("m1")
     assert await body.read(10) == BODY[100:110]
@@ -448,7 +421,7 @@ async def test_a_browser_shows_large_messages_whole(face: Face) -> None:
 
 async def test_a_stream_without_settlement(face: Face) -> None:
     """In a NONE session the message is gone from the queue; its body comes all the same."""
-    play, consumer, (_, body) = await begun(face, "none")
+    play, consumer, (_, body) = await partly_read(face, "none")
     assert await read_all(body) == BODY[100:]
     await expect(consumer, "m2 none")
     await play.queue.comes_to(0)
