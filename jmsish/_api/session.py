@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import ssl
 import sys
 import uuid
@@ -475,6 +476,19 @@ def check_listener(listener: Any) -> None:
     if listener is not None and not callable(listener):
         raise TypeError(f"a listener is a callable or None, not {type(listener).__name__}")
 
+
+def check_sync_listener(listener: Any) -> None:
+    """Validate a listener for the threaded API, which would call an ``async def`` function without running its body."""
+    check_listener(listener)
+    for function in (listener, type(listener).__call__):
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"the listener {listener!r} is async: use a plain function, or connect with jmsish.aio")
+
+
+NO_AUTOMATIC_ROLLBACK = (
+    "a listener on %s raised inside a transaction, which is not rolled back automatically: the next commit will "
+    "acknowledge the failed message. Catch the exception in the listener and call session.rollback()"
+)
 
 PATIENCE = 3
 FIRST_BACK_OFF = 0.010

@@ -9,10 +9,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.session import PATIENCE, back_off
+from jmsish._api.session import NO_AUTOMATIC_ROLLBACK, PATIENCE, back_off
 from jmsish.aio.exclusive import INSIDE
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled
+from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import tell_fault
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
@@ -106,10 +107,10 @@ class ListenerTask:
             if is_cancelled():
                 raise
             tell_fault(log, "a listener of %s awaited what was cancelled", consumer.destination)
-            return await driver.run(core.listener_failed())
+            return await self._handle_failure(consumer)
         except Exception:
             tell_fault(log, "a listener of %s failed", consumer.destination)
-            return await driver.run(core.listener_failed())
+            return await self._handle_failure(consumer)
         finally:
             self.consumer = None
         driver.call(core.ledger.listener_returned)
@@ -124,10 +125,16 @@ class ListenerTask:
         try:
             result = listener(message)
             if inspect.isawaitable(result):
-                await result
+                reject_coroutine(await result)
         finally:
             exclusive.lent = None
             INSIDE.reset(begun)
+
+    async def _handle_failure(self, consumer: ClientConsumer) -> int:
+        core = self._session._core
+        if core.controller is not None and core.controller.has_work:
+            log.warning(NO_AUTOMATIC_ROLLBACK, consumer.destination)
+        return await self._session._driver.run(core.listener_failed())
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
         """The next message and the listener it is for, chosen in one step: whoever closes the consumer, or takes its

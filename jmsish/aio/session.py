@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.consumer import check_destination, check_queue, new_consumer, selector_of
@@ -41,7 +41,9 @@ class Acknowledger:
 
     async def acknowledge(self, message: Message) -> None:
         session = self._session
-        async with session._exclusive:
+        # An individual acknowledgement affects no other message, so workers may send it while a receive waits.
+        individual = session._core.mode is AcknowledgeMode.INDIVIDUAL
+        async with nullcontext() if individual else session._exclusive:
             session._driver.call(self.ledger.acknowledge, self._delivery, message._ack_type)
             session._driver.flush()
 

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
+import errno
 import os
+import sys
 import tempfile
+import time
 from collections.abc import Iterator
+from importlib.util import find_spec
 
 __all__ = ["Watched", "alone_with", "replace_file"]
+
+#: Seconds to wait for a lock file, which a crashed process may have left behind.
+LOCK_TIMEOUT = 10.0
 
 
 class Watched:
@@ -49,11 +55,12 @@ def replace_file(path: str, text: str, *, mode: int = 0o600) -> None:
     handle, name = tempfile.mkstemp(prefix=f".{os.path.basename(path)}.", dir=directory)
     try:
         with open(handle, "w", encoding="utf-8") as new:
-            os.fchmod(handle, mode)
-            with contextlib.suppress(OSError):
-                old = os.stat(path)
-                if (old.st_uid, old.st_gid) != (os.geteuid(), os.getegid()):
-                    os.fchown(handle, old.st_uid, old.st_gid)
+            if sys.platform != "win32" and hasattr(os, "fchown"):
+                os.fchmod(handle, mode)
+                with contextlib.suppress(OSError):
+                    old = os.stat(path)
+                    if (old.st_uid, old.st_gid) != (os.geteuid(), os.getegid()):
+                        os.fchown(handle, old.st_uid, old.st_gid)
             new.write(text)
             new.flush()
             os.fsync(handle)
@@ -70,9 +77,26 @@ def alone_with(path: str) -> Iterator[None]:
 
     What is reached by a symbolic link is changed where it is, and is alone there.
     """
-    directory = os.open(os.path.dirname(os.path.realpath(path)), os.O_RDONLY)
-    try:
-        fcntl.flock(directory, fcntl.LOCK_EX)
+    path = os.path.realpath(path)
+    with contextlib.ExitStack() as cleanup:
+        if sys.platform != "win32" and find_spec("fcntl"):
+            import fcntl
+
+            directory = os.open(os.path.dirname(path), os.O_RDONLY)
+            cleanup.callback(os.close, directory)
+            fcntl.flock(directory, fcntl.LOCK_EX)
+        else:
+            _create_lock_file(f"{path}.lock")
+            cleanup.callback(os.unlink, f"{path}.lock")
         yield
-    finally:
-        os.close(directory)
+
+
+def _create_lock_file(path: str) -> None:
+    deadline = time.monotonic() + LOCK_TIMEOUT
+    while time.monotonic() < deadline:
+        try:
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
+            return
+        except FileExistsError:
+            time.sleep(0.02)
+    raise TimeoutError(errno.ETIMEDOUT, f"locked by {path}; delete that file if no other update is running")

@@ -30,7 +30,8 @@ living: weakref.WeakSet[Disowned] = weakref.WeakSet()
 
 
 def _disown_all() -> None:
-    before = logging.root.manager.disable
+    probe = logging.Logger("probe")  # logging.disable has no public getter
+    before = max((level for level in range(logging.CRITICAL + 1) if not probe.isEnabledFor(level)), default=0)
     # What is said of a connection that ends is not true here, and the terminal may be locked by a thread of the parent.
     logging.disable(logging.CRITICAL)
     try:

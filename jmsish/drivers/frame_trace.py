@@ -18,11 +18,10 @@ import os
 import sys
 import threading
 import weakref
-from queue import SimpleQueue
 from time import time
 from typing import Any
 
-from jmsish.drivers.threads import began
+from jmsish.drivers.threads import Mailbox, began
 from jmsish.engine.trace import FrameLine, FrameReader, Saw, watch
 
 __all__ = ["MODES", "begin", "end", "flush", "follow_environment"]
@@ -53,7 +52,7 @@ class _Trace:
         _traces.add(self)
 
     def _renew(self) -> None:
-        self._seen: SimpleQueue[tuple[Any, ...]] = SimpleQueue()
+        self._seen: Mailbox[tuple[Any, ...]] = Mailbox()
         self._starting = threading.Lock()
         self._telling = threading.Lock()
         """Held over each telling, and over a fork: a child would wait for ever for a terminal just written to."""
@@ -91,12 +90,12 @@ class _Trace:
         """Tell what was seen so far, and end the thread; it begins again with what is seen after that."""
         with self._starting:
             thread, process, self._process = self._thread, self._process, 0
-            told, self._seen = self._seen, SimpleQueue()  # the next thread reads none of what is this one's
+            told, self._seen = self._seen, Mailbox()  # the next thread reads none of what is this one's
         if thread is not None and process == os.getpid():
             told.put(())
             thread.join(timeout)
 
-    def _run(self, queue: SimpleQueue[tuple[Any, ...]]) -> None:
+    def _run(self, queue: Mailbox[tuple[Any, ...]]) -> None:
         while seen := queue.get():
             if len(seen) == 1:
                 seen[0].set()

@@ -163,6 +163,12 @@ class ClientCore(Protocol):
     def lose(self, error: JMSError) -> None:
         """The wire is gone: the end, or the beginning of another connection."""
 
+    @property
+    def peer(self) -> str:
+        """The broker's address, for errors and logs."""
+
+    def close(self) -> Steps[None]: ...
+
     def reconnect(self) -> Steps[None]: ...
 
     def join(self, place: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:

@@ -15,9 +15,10 @@ import logging
 import os
 import socket
 import threading
+from collections import deque
 from collections.abc import Callable
 from time import perf_counter
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 __all__ = ["Wakeup", "began", "tell_fault"]
 
@@ -117,3 +118,35 @@ class Wakeup:
     def close(self) -> None:
         self._reader.close()
         self._writer.close()
+
+
+def release(signal: threading.Lock) -> None:
+    """Release a lock that is used as a signal. Does nothing if it is already released."""
+    try:
+        signal.release()
+    except RuntimeError:
+        pass
+
+
+class Mailbox(Generic[T]):
+    """An unbounded queue with one reader. ``put`` never blocks, so finalizers may call it.
+
+    ``queue.SimpleQueue`` offers the same, but eventlet does not patch it and its ``get`` would block all green threads.
+    """
+
+    def __init__(self) -> None:
+        self._items: deque[T] = deque()
+        self._signal = threading.Lock()
+
+    def put(self, item: T) -> None:
+        self._items.append(item)
+        if self._signal.locked():
+            release(self._signal)
+
+    def get(self) -> T:
+        while not self._items:
+            self._signal.acquire()
+        return self._items.popleft()
+
+    def empty(self) -> bool:
+        return not self._items

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish._api.session import Duration
+from jmsish._api.session import Duration, check_sync_listener
 from jmsish.engine.native.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import TracedConsuming, TracedProducing, settling
@@ -67,6 +67,7 @@ class TracedConsumer(TracedConsuming, MessageConsumer):
 
     @listener.setter
     def listener(self, listener: Listener | None) -> None:
+        check_sync_listener(listener)
         self._assign(TracedListener(self, listener) if callable(listener) else listener)
 
     def _message(self, delivery: Delivery) -> Message:

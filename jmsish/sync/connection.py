@@ -16,9 +16,9 @@ from jmsish._api.session import (
     ConnectionMetaData,
     EventListener,
     ExceptionListener,
-    check_listener,
     check_mode,
     check_places,
+    check_sync_listener,
     engine_maker,
     forbid_in_completion,
     layers,
@@ -37,6 +37,7 @@ from jmsish.options import ConnectionTarget, parse_url
 from jmsish.sync.closing import Closing
 from jmsish.sync.context import JMSContext
 from jmsish.sync.session import Session
+from jmsish.sync.signals import signal_safe
 
 
 class Connection(Closing):
@@ -78,7 +79,7 @@ class Connection(Closing):
 
     @exception_listener.setter
     def exception_listener(self, listener: ExceptionListener | None) -> None:
-        check_listener(listener)
+        check_sync_listener(listener)
         if self._core.closed:
             raise IllegalStateError("the connection is closed")
         self._core.exception_listener = listener
@@ -94,7 +95,7 @@ class Connection(Closing):
 
     @event_listener.setter
     def event_listener(self, listener: EventListener | None) -> None:
-        check_listener(listener)
+        check_sync_listener(listener)
         if self._core.closed:
             raise IllegalStateError("the connection is closed")
         self._core.event_listener = listener
@@ -127,6 +128,7 @@ class Connection(Closing):
         self._driver.flush()
         self._driver.poll()
 
+    @signal_safe
     def stop(self) -> None:
         """Hold back the delivery of messages; waits for running listeners.  Raises `IllegalStateError` from one."""
         for session in list(self._sessions):
@@ -137,6 +139,7 @@ class Connection(Closing):
             if session._listeners is not None:
                 session._listeners.wait_until_idle()
 
+    @signal_safe
     def close(self) -> None:
         """Close the sessions, then the connection.  Raises `IllegalStateError` from a listener.  Twice is silent.
 

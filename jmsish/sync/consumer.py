@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.consumer import BodyReader, ConsumerFace
-from jmsish._api.session import Duration, check_listener, timeout_of
+from jmsish._api.session import Duration, check_sync_listener, timeout_of
 from jmsish.client.consumer import ClientConsumer
 from jmsish.destination import Destination
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
 from jmsish.sync.closing import Closing
+from jmsish.sync.signals import signal_safe
 
 if TYPE_CHECKING:
     from jmsish.sync.session import Session
@@ -102,7 +103,7 @@ class MessageConsumer(ConsumerFace, Closing):
         self._assign(listener)
 
     def _assign(self, listener: Listener | None) -> None:
-        check_listener(listener)
+        check_sync_listener(listener)
         self._core.check()
         self._session._check_free()
         self._session._driver.call(self._set_listener, listener)
@@ -110,6 +111,7 @@ class MessageConsumer(ConsumerFace, Closing):
             self._session._listen()
         self._session._driver.flush()
 
+    @signal_safe
     def close(self) -> None:
         """Close the consumer; what it has not read goes back to the queue, unmarked and in its place.
 
@@ -190,6 +192,7 @@ class QueueBrowser(Closing):
                 self._open.remove(core)
                 driver.run(core.close())
 
+    @signal_safe
     def close(self) -> None:
         """Close the browser.  Twice is silent."""
         self._closed = True

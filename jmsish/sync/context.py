@@ -17,6 +17,7 @@ from jmsish.sync.consumer import MessageConsumer, QueueBrowser
 from jmsish.sync.exclusive import Exclusive
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
+from jmsish.sync.signals import signal_safe
 
 if TYPE_CHECKING:
     from jmsish.sync.connection import Connection
@@ -177,6 +178,7 @@ class JMSContext(ContextFace, Closing):
         with self._begun().transaction():
             yield self
 
+    @signal_safe
     def close(self) -> None:
         """Close the session of this context; the connection too when no other context uses it.
 
@@ -299,6 +301,7 @@ class JMSConsumer(JMSConsumerFace, Closing):
         """The messages as they come, until the consumer is closed."""
         return iter(self._consumer)
 
+    @signal_safe
     def close(self) -> None:
         """Close the consumer; what it has not read goes back to the queue, unmarked and in its place.
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from os import getpid
-from threading import get_ident
 from typing import Any
 
 from jmsish.errors import ConcurrencyError
@@ -32,7 +32,7 @@ class Exclusive:
         be none any more, so whoever comes meanwhile waits for the answer, and is not refused for nothing."""
 
     def __enter__(self) -> None:
-        me = get_ident()
+        me = threading.get_ident()
         if self._owner == me:
             self._depth += 1
             return
@@ -63,11 +63,11 @@ class Exclusive:
     @property
     def is_others(self) -> bool:
         """Whether another thread of this process is in the session."""
-        return self._owner not in (0, get_ident()) and self._process == getpid()
+        return self._owner not in (0, threading.get_ident()) and self._process == getpid()
 
     def check(self, but: int | None) -> None:
         """Raise `ConcurrencyError` while a thread other than the caller and `but` uses the session."""
-        me, owner = get_ident(), self._owner
+        me, owner = threading.get_ident(), self._owner
         if owner and owner not in (me, but):
             raise refusal(me, owner)
 
@@ -82,7 +82,7 @@ class Exclusive:
 
         ``looking`` is for :attr:`is_looking`.
         """
-        me = get_ident()
+        me = threading.get_ident()
         if self._process != getpid():  # in a child made by fork: whoever used it is not here
             self.__init__()  # type: ignore[misc]
         if self._owner == me:
@@ -101,8 +101,9 @@ class Exclusive:
 
     def _give_back(self) -> None:
         """Entering was refused, or interrupted: then the lock may be ours already."""
-        if self._lock._is_owned():  # type: ignore[attr-defined]
+        if self._owner == threading.get_ident():
             self._owner = self._depth = 0
+        with suppress(RuntimeError):  # raised unless this thread holds the lock
             self._lock.release()
 
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import logging
 import threading
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.session import PATIENCE, back_off
+from jmsish._api.session import NO_AUTOMATIC_ROLLBACK, PATIENCE, back_off
 from jmsish.client.consumer import ClientConsumer
+from jmsish.drivers.client import shutdown
+from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import tell_fault
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
@@ -19,6 +23,11 @@ if TYPE_CHECKING:
     from jmsish.sync.session import Session
 
 log = logging.getLogger("jmsish.client")
+
+#: Seconds that an exiting program waits for running listeners.
+_EXIT_TIMEOUT = 1.0
+
+_listener_threads: weakref.WeakSet[ListenerThread] = weakref.WeakSet()
 
 
 class ListenerThread:
@@ -31,6 +40,7 @@ class ListenerThread:
         """Whose listener is running."""
         self._thread = threading.Thread(target=self._run, name="jmsish listeners", daemon=True)
         self._thread.start()
+        _listener_threads.add(self)
 
     @property
     def is_current(self) -> bool:
@@ -48,6 +58,12 @@ class ListenerThread:
             limit = -1 if timeout is None else min(timeout, threading.TIMEOUT_MAX)
             if self._busy.acquire(timeout=limit):
                 self._busy.release()
+
+    def finish(self, timeout: float) -> None:
+        """Stop delivering messages and wait for the running listener."""
+        if self._thread.is_alive():
+            self._session._driver.call(self._session._core.begin_close, self.consumer is not None)
+            self.wait_until_idle(timeout)
 
     def forbid(self, what: str) -> None:
         if self.is_current:
@@ -91,15 +107,21 @@ class ListenerThread:
         consumer, delivery, listener = ready
         self._session._exclusive.is_looking = False
         try:
-            listener(self._session._message(delivery))
+            reject_coroutine(listener(self._session._message(delivery)))
         except BaseException:
             tell_fault(log, "a listener of %s failed", consumer.destination)
-            return driver.run(core.listener_failed())
+            return self._handle_failure(consumer)
         finally:
             self.consumer = None
         driver.call(core.ledger.listener_returned)
         driver.nudge()
         return 0
+
+    def _handle_failure(self, consumer: ClientConsumer) -> int:
+        core = self._session._core
+        if core.controller is not None and core.controller.has_work:
+            log.warning(NO_AUTOMATIC_ROLLBACK, consumer.destination)
+        return self._session._driver.run(core.listener_failed())
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
         """The next message and the listener it is for, chosen in one step: whoever closes the consumer, or takes its
@@ -121,3 +143,13 @@ class ListenerThread:
             driver.wait(core.ending, core.connection.now + seconds)
         except JMSError:
             return
+
+
+def _finish_listeners() -> None:
+    """Let running listeners return, so that the messages they have processed are acknowledged."""
+    deadline = monotonic() + _EXIT_TIMEOUT
+    for thread in list(_listener_threads):
+        thread.finish(max(deadline - monotonic(), 0.0))
+
+
+shutdown.before_close.append(_finish_listeners)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.consumer import check_destination, check_queue, new_consumer, selector_of
@@ -22,6 +22,7 @@ from jmsish.sync.consumer import MessageConsumer, QueueBrowser
 from jmsish.sync.exclusive import Exclusive
 from jmsish.sync.listeners import ListenerThread
 from jmsish.sync.producer import MessageProducer
+from jmsish.sync.signals import signal_safe
 from jmsish.sync.streams import open_body
 
 if TYPE_CHECKING:
@@ -41,7 +42,9 @@ class Acknowledger:
 
     def acknowledge(self, message: Message) -> None:
         session = self._session
-        with session._exclusive:
+        # An individual acknowledgement affects no other message, so workers may send it while a receive waits.
+        individual = session._core.mode is AcknowledgeMode.INDIVIDUAL
+        with nullcontext() if individual else session._exclusive:
             session._driver.call(self.ledger.acknowledge, self._delivery, message._ack_type)
             session._driver.flush()
             session._driver.poll()
@@ -222,6 +225,7 @@ class Session(SessionFace, Closing):
                 raise
             self.commit()
 
+    @signal_safe
     def close(self) -> None:
         """Close the session: roll back or give back what is open, and wake blocked receives, which return None.
 

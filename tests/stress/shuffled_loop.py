@@ -12,6 +12,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -28,42 +29,30 @@ class ShuffledLoop(asyncio.SelectorEventLoop):
         self.dice = random.Random(f"{seed}")
         self.put_off = put_off
         """How likely it is that a step is put off."""
-        self._held: dict[object, tuple[int, list[Any]]] = {}
-        """Whose turns are put off: until which turn of the loop, and what is to be done then."""
-        self._turn = 0
+        self._queued = {}
 
-    def _run_once(self) -> None:
-        if self._held:
-            self.call_soon(_nothing)  # so that it does not sleep over them
-        super()._run_once()  # type: ignore[misc]
+    def call_soon(self, callback, *args, context=None):
+        owner = owner_of(callback, args)
+        if owner is None:
+            return super().call_soon(callback, *args, context=context)
+        self._queued.setdefault(owner, deque()).append((copy_context() if context is None else context, callback, args))
+        delay = self.dice.randint(1, LONGEST) if self.dice.random() < self.put_off else 0
+        # The extra hop moves a callback behind others that became ready at the same time.
+        return super().call_soon(self._run_next, owner, delay + self.dice.randint(0, 1))
 
-    def _process_events(self, events: list[Any]) -> None:
-        super()._process_events(events)  # type: ignore[misc]
-        self._turn += 1
-        ready: deque[Any] = self._ready  # type: ignore[has-type]
-        lines: dict[object, deque[Any]] = {}
-        for whose in [whose for whose, (until, _) in self._held.items() if until <= self._turn]:
-            lines[whose] = deque(self._held.pop(whose)[1])
-        for handle in ready:
-            whose = whose_is(handle)
-            if whose in self._held:
-                self._held[whose][1].append(handle)
-            elif whose is not None and whose not in lines and self.dice.random() < self.put_off:
-                self._held[whose] = self._turn + self.dice.randint(1, LONGEST), [handle]
-            else:
-                lines.setdefault(whose, deque()).append(handle)
-        ready.clear()
-        order = [whose for whose, line in lines.items() for _ in line]
-        self.dice.shuffle(order)
-        ready.extend(lines[whose].popleft() for whose in order)
+    def _run_next(self, owner, delay):
+        """Run the owner's oldest callback after ``delay`` more iterations."""
+        if delay:
+            super().call_soon(self._run_next, owner, delay - 1)
+            return
+        context, callback, args = self._queued[owner].popleft()
+        if not self._queued[owner]:
+            del self._queued[owner]
+        context.run(callback, *args)
 
 
-def _nothing() -> None: ...
-
-
-def whose_is(handle: Any) -> object:
-    """Whose turn it is: a task's or a future's, or None for what has to keep its place."""
-    callback, args = handle._callback, handle._args or ()
+def owner_of(callback, args):
+    """Identify the task or future of a callback. None means that it must keep its place."""
     owner = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.AbstractEventLoop):
         return None

@@ -9,13 +9,15 @@ nothing with them: a message leaves the buffer in the very step in which the rec
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from time import monotonic
 from typing import Any, TypeVar
 
+from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.aio_callbacks import CallbackTask
 from jmsish.drivers.client.aio_transports import PipeWire, SocketWire, Wire, reach
 from jmsish.drivers.interfaces import COALESCE_OCTETS, COALESCE_SECONDS, ClientCore, Steps
@@ -33,6 +35,8 @@ log = logging.getLogger("jmsish.client")
 
 LONGEST_NAP = 1.0
 """Seconds between two looks at the clock: the finest deadline a core sets by itself is a second away (D12)."""
+
+Wait = Callable[["Future[Any]", "float | None"], Awaitable[Any]]
 
 Connect = Callable[["LoopDriver", ConnectionTarget], Awaitable[Callable[[str], Engine]]]
 """Connects a driver to a broker, within its `connect_timeout`, has it join that wire, and says how to make the engine.
@@ -60,6 +64,11 @@ class LoopDriver(PassingTime):
         self._timed: dict[Callable[[], None], float] = {}
         """Those who wait until a moment, where a clock may come to it by being moved."""
         self._stopped = False
+        self._left_open = False  # the driver, not the application, closed the connection
+        self._closing = asyncio.Lock()
+        self._shutdown_hook = self._close_at_loop_shutdown()
+        _advance(self._shutdown_hook)
+        shutdown.open_drivers.add(self)
 
     # -- connecting ------------------------------------------------------------------------------------------------
 
@@ -86,7 +95,7 @@ class LoopDriver(PassingTime):
         self.core.now = self.time()
         return function(*args)
 
-    async def run(self, steps: Steps[T], cancellable: bool = False) -> T:
+    async def run(self, steps: Steps[T], cancellable: bool = False, wait: Wait | None = None) -> T:
         """Run a procedure to its end; see the module's theory for what cancelling does."""
         try:
             self.core.now = self.time()
@@ -103,7 +112,7 @@ class LoopDriver(PassingTime):
         except BaseException:
             self.nudge()
             raise
-        rest = self._finish(steps, future, deadline)
+        rest = self._finish(steps, future, deadline, wait or self.wait)
         if cancellable:
             return await rest
         task = self.loop.create_task(rest)
@@ -117,13 +126,13 @@ class LoopDriver(PassingTime):
                 log.warning("an operation that was cancelled failed: %s", task.exception())
             raise cancelled
 
-    async def _finish(self, steps: Steps[T], future: Future[Any], deadline: float | None) -> T:
+    async def _finish(self, steps: Steps[T], future: Future[Any], deadline: float | None, wait: Wait) -> T:
         try:
             while True:
                 error: BaseException | None = None
                 result: Any = None
                 try:
-                    result = await self.wait(future, deadline)
+                    result = await wait(future, deadline)
                 except BaseException as raised:
                     error = raised
                 self.core.now = self.time()
@@ -365,19 +374,71 @@ class LoopDriver(PassingTime):
         """
         wire = self.wire
         if self._stopped or (wire is None and not self.core.offline) or self.core.failure is not None:
-            return False
+            return self._left_open
         try:
-            self.loop.call_soon_threadsafe(self.stop)
+            self.loop.call_soon_threadsafe(self._start_closing)
         except RuntimeError:  # the loop is closed
+            shutdown.warn_unflushed(self.core.peer, "its event loop is closed")
+            self._stopped = self._left_open = True
             if wire is not None:
                 wire.abandon()
         return True
+
+    def wait_abandoned(self, timeout: float) -> None:
+        """Finish the close that ``abandon`` started. Called at exit, from outside the loop."""
+        if self._stopped:
+            return
+        closing = self._close_abandoned(timeout)
+        if not self.loop.is_running():
+            self.loop.run_until_complete(closing)
+        elif concurrent.futures.wait([asyncio.run_coroutine_threadsafe(closing, self.loop)], timeout).not_done:
+            shutdown.warn_unflushed(self.core.peer, "timed out")
+
+    async def _close_at_loop_shutdown(self) -> AsyncGenerator[None, None]:
+        """Act as a shutdown hook: ``asyncio.run`` finalizes suspended generators just before it closes the loop."""
+        try:
+            yield
+        except GeneratorExit:
+            await self._close_abandoned(shutdown.CLOSE_TIMEOUT)
+
+    def _start_closing(self) -> None:
+        task = self.loop.create_task(self._close_abandoned(shutdown.CLOSE_TIMEOUT), name="jmsish close")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _close_abandoned(self, timeout: float) -> None:
+        deadline = self.time() + timeout
+
+        async def wait(future: Future[Any], _: float | None) -> Any:
+            while True:
+                with suppress(asyncio.CancelledError):  # asyncio.run cancels all tasks when it ends
+                    return await self.wait(future, deadline)
+
+        async with self._closing:
+            if self._stopped:
+                return
+            try:
+                if self.core.failure is None:
+                    self._left_open = True
+                    if not self.core.offline:
+                        await self.run(self.core.close(), cancellable=True, wait=wait)
+                    if self.core.offline or self.core.failure is not None:
+                        shutdown.warn_unflushed(self.core.peer, self.core.failure or "it was reconnecting")
+                    with suppress(asyncio.TimeoutError):
+                        await asyncio.wait_for(self.finish_callbacks(), max(deadline - self.time(), 0.001))
+            except JMSError as error:
+                shutdown.warn_unflushed(self.core.peer, error)
+            finally:
+                self.stop()
+            await self.closed()
 
     def stop(self) -> None:
         """Close the wire.  Silent when it was done before."""
         if not self._stopped:
             self._stopped = True
             self._unfollow()
+            if not self._closing.locked():  # otherwise the hook may be the caller
+                _advance(self._shutdown_hook)
             if self._timer is not None:
                 self._timer.cancel()
             if self._reconnecting is not None:
@@ -389,6 +450,12 @@ class LoopDriver(PassingTime):
         """Wait until the loop has closed the wire: a broker of this program that is stopped next would wait for it."""
         if self.wire is not None:
             await self.wire.closed()
+
+
+def _advance(generator: AsyncGenerator[None, None]) -> None:
+    """Run an asynchronous generator to its next ``yield`` or its end. It must not await on the way."""
+    with suppress(StopIteration, StopAsyncIteration):
+        generator.asend(None).send(None)
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from jmsish.drivers.transports.base import PipeEnd
 from jmsish.drivers.transports.tcp import reason_of
@@ -117,8 +117,8 @@ class SocketWire(asyncio.Protocol):
         self._lost: asyncio.Future[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        # The transports of uvloop implement asyncio.Transport without inheriting from it.
+        self._transport = cast(asyncio.Transport, transport)
         self._lost = asyncio.get_running_loop().create_future()
 
     def data_received(self, data: bytes) -> None:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
-from queue import SimpleQueue
+from collections.abc import Callable, Coroutine
 from typing import Any
 
-from jmsish.drivers.threads import began, tell_fault
+from jmsish.drivers.threads import Mailbox, began, tell_fault
 
 log = logging.getLogger("jmsish.client")
 
@@ -20,12 +19,19 @@ def as_given(call: Any) -> Any:
     return getattr(getattr(call, "__self__", None), "callback", call)
 
 
+def reject_coroutine(result: object) -> None:
+    """Raise ``TypeError`` if a callback returned a coroutine, because the work in it has not been done."""
+    if result is not None and isinstance(result, Coroutine):
+        result.close()
+        raise TypeError(f"the callback returned {result!r} without awaiting it; await it in a jmsish.aio callback")
+
+
 class CallbackThread:
     """A thread that makes the calls of one blocking connection; it begins with the first."""
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._calls: SimpleQueue[Call | threading.Event | None] = SimpleQueue()
+        self._calls: Mailbox[Call | threading.Event | None] = Mailbox()
         self._over = False
         self._thread: threading.Thread | None = None
         self._calling: Callable[..., Any] | None = None
@@ -66,7 +72,7 @@ class CallbackThread:
                 continue
             self._calling, args = call
             try:
-                self._calling(*args)
+                reject_coroutine(self._calling(*args))
             except BaseException:  # a SystemExit too: it would end the callbacks of the whole connection
                 tell_fault(log, "a callback of the application failed: %r", as_given(self._calling))
             finally:

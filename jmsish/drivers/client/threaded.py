@@ -30,14 +30,14 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from threading import get_ident
 from time import monotonic
 from typing import Any, TypeVar
 
+from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.callbacks import CallbackThread
 from jmsish.drivers.forks import living
 from jmsish.drivers.interfaces import COALESCE_OCTETS, COALESCE_SECONDS, LINGER_OCTETS, ClientCore, Steps
-from jmsish.drivers.threads import tell_fault
+from jmsish.drivers.threads import release, tell_fault
 from jmsish.drivers.timers import PassingTime
 from jmsish.drivers.transports.base import InputFirst, LayerLost, PipeEnd, SendBlocked, Transport
 from jmsish.engine.native.connection import Engine
@@ -68,195 +68,14 @@ def packet_of(transport: Transport) -> int:
     return COALESCE_OCTETS if isinstance(transport, PipeEnd) else LINGER_OCTETS
 
 
-class StandbyReader(PassingTime):
-    """The part of a driver that stands by, in a thread of its own (see `threaded.py` for the theory)."""
-
-    core: ClientCore
-    transport: Transport
-    lock: threading.Lock
-    callbacks: CallbackThread
-    _blocked: bool
-    _broken: JMSError | None
-    _connect: Connect | None
-    _last_flush: float
-    _last_read: float
-    _napping: bool
-    _packet: int
-    _pause: threading.Lock
-    _reader: int
-    _sending: bool
-    _standby: threading.Thread
-    _standing_by: bool
-    _stopped: bool
-    _tick_at: float
-    _waiters: dict[threading.Lock, Future[Any]]
-    _waits: int
-    _wired: bool
-
-    def run(self, steps: Steps[Any], wait: Wait | None = None) -> Any:
-        """Run a procedure to its end in this thread."""
-        raise NotImplementedError
-
-    def wait(self, future: Future[Any], deadline: float | None) -> Any:
-        """The future's result."""
-        raise NotImplementedError
-
-    def flush(self, deadline: float | None = None, listening: bool = False) -> None:
-        """Write what the core has to say."""
-        raise NotImplementedError
-
-    def _read(self, deadline: float | None, now: float, future: Future[Any] | None = None) -> bytes | None:
-        raise NotImplementedError
-
-    def _pass_on(self) -> None:
-        raise NotImplementedError
-
-    def _wake(self) -> None:
-        raise NotImplementedError
-
-    # -- standing by -----------------------------------------------------------------------------------------------
-
-    def _stand_by(self) -> None:
-        """The standby reader's life: to the close, or to the loss of the connection, which leaves nothing to read."""
-        try:
-            while not self._stopped and self.core.failure is None:
-                if self.core.offline:
-                    self._reconnect()
-                    continue
-                now = self.time()
-                if self._reader or now - self._last_read < QUIET:
-                    if now - self._last_flush >= QUIET:
-                        self.flush(listening=True)
-                    self._rest()
-                    continue
-                self._standing_by = True
-                try:
-                    self._read(None, now)
-                finally:
-                    self._standing_by = False
-                    self._step_back()
-                self.flush(listening=True)
-            self.flush()
-        except Exception as fault:
-            tell_fault(log, "a fault inside the client ends the connection to %s", self.transport.peer)
-            with self.lock:
-                self.core.fail(ConnectionLostError(f"a fault inside the client: {fault!r}", scope="connection"))
-                self._wake()
-        finally:
-            self.transport.close()
-
-    def _rest(self) -> None:
-        """Sleep a moment; longer while one application thread sits in its read, which wakes us when it leaves."""
-        waits = self._waits
-        if self._pause.acquire(timeout=QUIET) or waits != self._waits:
-            return
-        self._napping = True
-        # Said before looking: who stops reading, or says something, first does so and then looks at the flag.
-        if self._reader and not self.core.output_size and not self._stopped:
-            self._pause.acquire(timeout=TICK)
-        self._napping = False
-
-    def _rouse(self) -> None:
-        """Have the standby reader look after the output soon, if it sleeps longer than a moment."""
-        if self._standing_by:
-            self._last_read = self.time()
-            self.transport.interrupt()
-        elif self._napping:
-            self._napping = False
-            release(self._pause)
-
-    def _step_back(self) -> None:
-        """Once the standby reader has woken somebody, that thread reads on."""
-        waiting = [signal for signal, future in list(self._waiters.items()) if not future.done()]
-        if waiting:
-            release(waiting[0])
-            self._last_read = self.time()
-
-    # -- connecting again ------------------------------------------------------------------------------------------
-
-    def _is_away(self) -> bool:
-        """The connection is being made again, and it is not this thread that does it."""
-        return self.core.offline and get_ident() != self._standby.ident
-
-    def _reconnect(self) -> None:
-        """Until the connection stands again, or has failed.  What the old one had to say last is said, if it can be."""
-        with suppress(JMSError):
-            self.flush(self.time())
-        self._unwire()
-        try:
-            self.run(self.core.reconnect(), self._dial_or_wait)
-        except _Stopped:
-            return
-        with self.lock:
-            self._wake()
-        self._pass_on()
-
-    def _dial_or_wait(self, future: Future[Any], deadline: float | None) -> Any:
-        if future is self.core.dialling:
-            return self._dial()
-        if future is self.core.leaving and self._wired:
-            # A pause: an attempt has failed, and nobody listens on its wire. What it has to say last is said.
-            with suppress(JMSError):
-                self.flush(self.time())
-            self._unwire()
-        if self._wired:
-            return self.wait(future, deadline)
-        while not future.done():
-            if self._stopped:
-                raise _Stopped
-            left = None if deadline is None else deadline - self.time()
-            if left is not None and left <= 0:
-                raise OperationTimeoutError("the pause is over")
-            if self.core.calls:
-                self._give_calls()
-            self._pause.acquire(timeout=TICK if left is None else min(left, TICK))
-        return future.result()
-
-    def _dial(self) -> None:
-        self._give_calls()
-        place = self.core.dialling.place
-        assert self._connect is not None
-        self._unwire()  # of an attempt before this one
-        transport, make_engine = self._connect(place)
-        with self.lock:
-            if self._stopped:
-                transport.close()
-                raise _Stopped
-            self.core.now = self.time()
-            self.core.join(place, make_engine)
-            self.transport = transport
-            self._wired = True
-            self._packet = packet_of(transport)
-            self._sending = self._blocked = False
-            self._broken = None
-            self._tick_at = 0.0
-
-    def _unwire(self) -> None:
-        self._wired = False
-        self.transport.close()
-
-    def _give_calls(self) -> None:
-        with self.lock:
-            if self.core.calls:
-                self.callbacks.take(self.core.calls)
-
-
 class _Stopped(Exception):
     """The driver is stopped while it connects."""
-
-
-def release(signal: threading.Lock) -> None:
-    """Release a lock used as a signal; a signal given twice is given once."""
-    try:
-        signal.release()
-    except RuntimeError:
-        pass
 
 
 T = TypeVar("T")
 
 
-class ThreadedDriver(StandbyReader):
+class ThreadedDriver(PassingTime):
     """Drives one client connection for any number of application threads."""
 
     def __init__(self, core: ClientCore, transport: Transport, connect: Connect | None = None) -> None:
@@ -281,6 +100,8 @@ class ThreadedDriver(StandbyReader):
         self._left: list[Callable[[], None]] = []  # what finalizers have left to be done
         self._broken: JMSError | None = None  # a write failed, for this reason: nothing more is written
         self._stopped = False
+        self._abandoned = False  # the standby thread must close the connection
+        self._unflushed_warning = threading.Lock()  # taken by the thread that logs it
         self._pause = threading.Lock()
         self._pause.acquire()
         self.callbacks = CallbackThread(f"jmsish callbacks {transport.peer}")
@@ -289,6 +110,7 @@ class ThreadedDriver(StandbyReader):
     def start(self) -> None:
         """Begin to read in the background.  `ResourceAllocationError` where the system has no thread for that."""
         living.add(self)
+        shutdown.open_drivers.add(self)
         try:
             self._standby.start()
         except RuntimeError as error:  # the system has none left
@@ -410,7 +232,7 @@ class ThreadedDriver(StandbyReader):
 
         What ends a read is spelled out here, because an interrupt may come at the entry of every function.
         """
-        me = get_ident()
+        me = threading.get_ident()
         data: bytes | None = None
         transport = self.transport
         try:
@@ -483,7 +305,7 @@ class ThreadedDriver(StandbyReader):
         """Give the core what was read (None: nothing came; empty: the end) and wake those it concerns.  Lock held."""
         core = self.core
         core.now = self.time()
-        if get_ident() != self._standby.ident:  # who reads on at once, without a rest
+        if threading.get_ident() != self._standby.ident:  # who reads on at once, without a rest
             self._last_read = core.now
         if data:
             core.receive(data)
@@ -570,7 +392,7 @@ class ThreadedDriver(StandbyReader):
         # `_sending` stays true: nobody writes any more.  Whoever reads, or else we, reads to the end.
         while self.core.failure is None and not self.core.offline and not self._reader:
             self.poll()
-        if self._reader != get_ident():
+        if self._reader != threading.get_ident():
             self.transport.interrupt()
 
     def nudge(self, deadline: float | None = None) -> None:
@@ -623,6 +445,138 @@ class ThreadedDriver(StandbyReader):
         with suppress(JMSError):
             self.flush(self.time())
 
+    # -- standing by -----------------------------------------------------------------------------------------------
+
+    def _stand_by(self) -> None:
+        """The standby reader's life: to the close, or to the loss of the connection, which leaves nothing to read."""
+        try:
+            while not self._stopped and self.core.failure is None:
+                if self._abandoned:
+                    self._close_abandoned()
+                    return
+                if self.core.offline:
+                    self._reconnect()
+                    continue
+                now = self.time()
+                if self._reader or now - self._last_read < QUIET:
+                    if now - self._last_flush >= QUIET:
+                        self.flush(listening=True)
+                    self._rest()
+                    continue
+                self._standing_by = True
+                try:
+                    self._read(None, now)
+                finally:
+                    self._standing_by = False
+                    self._step_back()
+                self.flush(listening=True)
+            self.flush()
+            if self._abandoned and not self._stopped:
+                self._warn_unflushed(self.core.failure)
+                self.stop()
+        except Exception as fault:
+            tell_fault(log, "a fault inside the client ends the connection to %s", self.transport.peer)
+            with self.lock:
+                self.core.fail(ConnectionLostError(f"a fault inside the client: {fault!r}", scope="connection"))
+                self._wake()
+        finally:
+            self.transport.close()
+
+    def _rest(self) -> None:
+        """Sleep a moment; longer while one application thread sits in its read, which wakes us when it leaves."""
+        waits = self._waits
+        if self._pause.acquire(timeout=QUIET) or waits != self._waits:
+            return
+        self._napping = True
+        # Said before looking: who stops reading, or says something, first does so and then looks at the flag.
+        if self._reader and not self.core.output_size and not self._stopped:
+            self._pause.acquire(timeout=TICK)
+        self._napping = False
+
+    def _rouse(self) -> None:
+        """Have the standby reader look after the output soon, if it sleeps longer than a moment."""
+        if self._standing_by:
+            self._last_read = self.time()
+            self.transport.interrupt()
+        elif self._napping:
+            self._napping = False
+            release(self._pause)
+
+    def _step_back(self) -> None:
+        """Once the standby reader has woken somebody, that thread reads on."""
+        waiting = [signal for signal, future in list(self._waiters.items()) if not future.done()]
+        if waiting:
+            release(waiting[0])
+            self._last_read = self.time()
+
+    # -- connecting again ------------------------------------------------------------------------------------------
+
+    def _is_away(self) -> bool:
+        """The connection is being made again, and it is not this thread that does it."""
+        return self.core.offline and threading.get_ident() != self._standby.ident
+
+    def _reconnect(self) -> None:
+        """Until the connection stands again, or has failed.  What the old one had to say last is said, if it can be."""
+        with suppress(JMSError):
+            self.flush(self.time())
+        self._unwire()
+        try:
+            self.run(self.core.reconnect(), self._dial_or_wait)
+        except _Stopped:
+            return
+        with self.lock:
+            self._wake()
+        self._pass_on()
+
+    def _dial_or_wait(self, future: Future[Any], deadline: float | None) -> Any:
+        if future is self.core.dialling:
+            return self._dial()
+        if future is self.core.leaving and self._wired:
+            # A pause: an attempt has failed, and nobody listens on its wire. What it has to say last is said.
+            with suppress(JMSError):
+                self.flush(self.time())
+            self._unwire()
+        if self._wired:
+            return self.wait(future, deadline)
+        while not future.done():
+            if self._stopped or self._abandoned:
+                raise _Stopped
+            left = None if deadline is None else deadline - self.time()
+            if left is not None and left <= 0:
+                raise OperationTimeoutError("the pause is over")
+            if self.core.calls:
+                self._give_calls()
+            self._pause.acquire(timeout=TICK if left is None else min(left, TICK))
+        return future.result()
+
+    def _dial(self) -> None:
+        self._give_calls()
+        place = self.core.dialling.place
+        assert self._connect is not None
+        self._unwire()  # of an attempt before this one
+        transport, make_engine = self._connect(place)
+        with self.lock:
+            if self._stopped or self._abandoned:
+                transport.close()
+                raise _Stopped
+            self.core.now = self.time()
+            self.core.join(place, make_engine)
+            self.transport = transport
+            self._wired = True
+            self._packet = packet_of(transport)
+            self._sending = self._blocked = False
+            self._broken = None
+            self._tick_at = 0.0
+
+    def _unwire(self) -> None:
+        self._wired = False
+        self.transport.close()
+
+    def _give_calls(self) -> None:
+        with self.lock:
+            if self.core.calls:
+                self.callbacks.take(self.core.calls)
+
     # -- user code -------------------------------------------------------------------------------------------------
 
     def finish_callbacks(self, timeout: float | None) -> None:
@@ -643,11 +597,33 @@ class ThreadedDriver(StandbyReader):
         """
         if self._stopped or self.core.failure is not None:
             return False
-        self._stopped = True
-        self.callbacks.end()
+        self._abandoned = True
         release(self._pause)
         self.transport.interrupt()
         return True
+
+    def wait_abandoned(self, timeout: float) -> None:
+        """Wait for the close that ``abandon`` started, and log a warning if it does not finish."""
+        self._standby.join(timeout)
+        if self._standby.is_alive():
+            self._warn_unflushed("timed out")
+
+    def _close_abandoned(self) -> None:
+        deadline = self.time() + shutdown.CLOSE_TIMEOUT
+        try:
+            if not self.core.offline:
+                self.run(self.core.close(), lambda future, _: self.wait(future, deadline))
+                self.finish_callbacks(max(deadline - self.time(), 0.0))
+            if self.core.offline or self.core.failure is not None:
+                self._warn_unflushed(self.core.failure or "it was reconnecting")
+        except JMSError as error:
+            self._warn_unflushed(error)
+        finally:
+            self.stop()
+
+    def _warn_unflushed(self, reason: object) -> None:
+        if self._unflushed_warning.acquire(False):
+            shutdown.warn_unflushed(self.core.peer, reason)
 
     def disown(self) -> None:
         """After a fork, in the child: the connection is the parent's, and so are the threads that held the lock."""

@@ -26,6 +26,8 @@ from __future__ import annotations
 import selectors
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
+from importlib.util import find_spec
 from typing import Generic, Protocol, TypeVar
 
 __all__ = ["Door", "Guest", "Lobby", "Watched", "raise_limit"]
@@ -42,19 +44,17 @@ def raise_limit(wanted: int = ENOUGH) -> int:
     For a program that is a broker. One that only has a broker inside keeps its limit: it may be in its interest, as
     ``select`` cannot look at descriptors above 1023.
     """
-    if sys.platform == "win32":
-        return 0
-    import resource
+    limit = 0
+    if sys.platform != "win32" and find_spec("resource"):
+        import resource
 
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
-    if soft == resource.RLIM_INFINITY or soft >= most:
-        return int(soft)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
-    except (ValueError, OSError):
-        return int(soft)
-    return int(most)
+        limit, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        target = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+        if limit != resource.RLIM_INFINITY and limit < target:
+            with suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+                limit = target
+    return limit
 
 
 _LOOK = 64

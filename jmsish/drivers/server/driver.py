@@ -13,15 +13,14 @@ What a broker's core wants done outside: questions to ask, connections to dial, 
 
 from __future__ import annotations
 
+import inspect
 import logging
-import sys
 import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from time import monotonic
-from types import FrameType
 from typing import Any, TypeVar
 
 from jmsish.drivers.forks import brokers
@@ -349,7 +348,7 @@ class BrokerDriver(KeptTime):
         """
         if self._disowned:
             raise IllegalStateError(f"the broker {self.name!r} belongs to the process that made it, not to its child")
-        if self._lock.locked() and self._is_inside(sys._getframe(1)):
+        if self._lock.locked() and self.runs_here():
             raise IllegalStateError("this was called from inside the broker, while it works: it would wait for itself")
         woken: dict[Outlet, None] = {}
         try:
@@ -559,9 +558,7 @@ class BrokerDriver(KeptTime):
 
         The stack tells, so that nobody else has to keep a record.
         """
-        return self._is_inside(sys._getframe(1))
-
-    def _is_inside(self, frame: FrameType | None) -> bool:
+        frame = inspect.currentframe()
         while frame is not None:
             if frame.f_code in _INSIDE and frame.f_locals.get("self") is self:
                 return True

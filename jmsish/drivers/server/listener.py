@@ -13,6 +13,7 @@ import logging
 import selectors
 import socket
 import ssl
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -50,6 +51,9 @@ _LONGEST_WAIT = 86400.0
 
 #: At a stop the peers have so long to take our last words and to close.
 _GRACE = 0.5
+
+#: On Windows, ``select`` fails with more than 512 sockets, which would stall every connection. 0 means no limit.
+MAX_SOCKETS = 500 if sys.platform == "win32" else 0
 
 
 class Listener:
@@ -316,6 +320,9 @@ class SocketReactor:
 
     def has_place(self, host: str) -> bool:
         """Whether one more of ``host`` may come in; for its sake somebody else may have to go."""
+        if MAX_SOCKETS and len(self._outlets) + len(self._listeners) >= MAX_SOCKETS:
+            self.complain("rejected a connection from %s: this platform is limited to %d sockets", host, MAX_SOCKETS)
+            return False
         goes = self._lobby.turned_away(host)
         if isinstance(goes, SocketOutlet):
             self.complain("too many connections have not opened: that from %s makes room", goes.peer)
@@ -478,8 +485,9 @@ def _bind(host: str, port: int) -> socket.socket:
     for family, kind, protocol, _, address in addresses:
         listening = socket.socket(family, kind, protocol)
         try:
-            # Else the port of a broker just stopped is refused for a minute.
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if sys.platform != "win32":
+                # Allow a restart during TIME_WAIT. On Windows this option would let two brokers share a port.
+                listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listening.bind(address)
             listening.listen(1024)
             listening.setblocking(False)

@@ -18,9 +18,10 @@ connections flood it, and between two turns everybody else is heard.
 
 from __future__ import annotations
 
+import sys
+import time
 from collections import deque
 from collections.abc import Callable
-from time import thread_time
 
 from jmsish.drivers.interfaces import ServerConnection
 from jmsish.drivers.transports.base import LOW_WATER, Outlet
@@ -65,6 +66,9 @@ class Portions:
             if self._waiting:
                 self._post(self._next)
 
+
+# Windows counts thread CPU time in steps of 16 ms, which is too coarse to measure a slice.
+thread_time = time.perf_counter if sys.platform == "win32" else time.thread_time
 
 NEVER = float("inf")
 

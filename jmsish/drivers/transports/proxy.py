@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from base64 import b64encode
 from collections.abc import Mapping
 from ipaddress import ip_address
-from urllib import request
 
 from jmsish.drivers.transports.websocket import printable
 from jmsish.options import Proxy, read_proxy
@@ -59,12 +59,29 @@ def proxy_of_environment(
     """
     if host == "localhost" or _is_loopback(host):
         return None
-    found = dict(request.getproxies_environment() if environment is None else environment)
-    url = found.get("https" if secure else "http")
-    bypass = request.proxy_bypass_environment  # type: ignore[attr-defined]  # not in typeshed
-    if not url or bypass(host, found) or bypass(f"[{host}]:{port}" if ":" in host else f"{host}:{port}", found):
+    lookup = _proxy_variable if environment is None else environment.get
+    url = lookup("https" if secure else "http")
+    if not url or _is_excluded(host, port, lookup("no") or ""):
         return None
     return read_proxy("HTTPS_PROXY" if secure else "HTTP_PROXY", url)
+
+
+def _proxy_variable(prefix: str) -> str | None:
+    """Read ``<prefix>_proxy`` from the environment. The lower-case name takes precedence."""
+    name = f"{prefix}_proxy"
+    if prefix == "http" and "REQUEST_METHOD" in os.environ:
+        # Under CGI a request header can set HTTP_PROXY (CVE-2016-1000110). The copy is case-sensitive on Windows too.
+        return dict(os.environ).get(name)
+    return os.environ.get(name, os.environ.get(name.upper()))
+
+
+def _is_excluded(host: str, port: int, no_proxy: str) -> bool:
+    """Check a ``NO_PROXY`` value: ``*``, or comma-separated domain suffixes with optional ports."""
+    if no_proxy == "*":
+        return True
+    suffixes = tuple("." + entry.strip().lstrip(".") for entry in no_proxy.lower().split(",") if entry.strip())
+    url_host = f"[{host}]" if ":" in host else host
+    return any(f".{name}".lower().endswith(suffixes) for name in (host, url_host, f"{url_host}:{port}"))
 
 
 def _is_loopback(host: str) -> bool:

@@ -1,6 +1,6 @@
 """TCP, TLS and WebSocket for the blocking client: a thread that sends and one that waits, straight on the socket.
 
-The socket is blocking and used with ``MSG_DONTWAIT``; waiting is ``poll``, which looks at the socket and at a wake-up
+The socket is non-blocking; waiting is ``poll``, which looks at the socket and at a wake-up
 beside it. Without a layer between socket and AMQP no lock is held over a system call. With one, what is taken from the
 layer has to reach the wire in the order in which it was taken, and the thread that reads has something to say too (the
 answer to a ping): it says it if nobody is writing, and who writes looks again afterwards.
@@ -15,7 +15,7 @@ Which hosts are this machine: what goes to them passes no wire that others can r
 from __future__ import annotations
 
 import os
-import select
+import selectors
 import socket
 import ssl
 import threading
@@ -26,6 +26,7 @@ from time import monotonic
 from jmsish.drivers.threads import Alertness, Wakeup
 from jmsish.drivers.transports.base import InputFirst, LayerLost, SendBlocked
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, kind_of, layer_of, name_of, sentence_of, step_of
+from jmsish.drivers.transports.polling import ReadPoller, wait_writable
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
 from jmsish.drivers.transports.tls import TlsCodec, TlsFailure
 from jmsish.drivers.transports.websocket import WebSocketCodec
@@ -129,7 +130,6 @@ def _connect(host: str, port: int, deadline: float | None) -> socket.socket:
         try:
             found.settimeout(left)
             found.connect(address)
-            found.settimeout(None)
             found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
             found.close()
@@ -145,7 +145,8 @@ def reason_of(error: BaseException, timeout: float | None = None, stage: str = "
         return f"the name of the host cannot be resolved ({error.strerror}; stage: resolve)"
     if isinstance(error, UnicodeError):
         return "this is no name of a host (stage: resolve)"
-    if isinstance(error, OSError) and error.errno and not isinstance(error, TimeoutError):
+    # asyncio replaces strerror with its own text. On Windows, os.strerror does not know socket error numbers.
+    if os.name == "posix" and isinstance(error, OSError) and error.errno and not isinstance(error, TimeoutError):
         return f"{os.strerror(error.errno)}{stage}"
     return f"{_reason(error, timeout)}{stage}"
 
@@ -189,14 +190,13 @@ class SocketTransport:
         self.peer = peer
         self.taken = False
         self.stall_timeout = stall_timeout
+        connected.setblocking(False)
         self._socket = connected
         self._descriptor = connected.fileno()
         self._pid = os.getpid()
         self._wakeup = Wakeup()
         self._alertness = Alertness()
-        self._poll = select.poll()
-        self._poll.register(connected, select.POLLIN)
-        self._poll.register(self._wakeup, select.POLLIN)
+        self._poll = ReadPoller(self._descriptor, self._wakeup.fileno())
         # One buffer for all reads: its pages are touched as far as there is something to read, no further.
         self._buffer = bytearray(_READ_SIZE)
         self._view = memoryview(self._buffer)
@@ -258,7 +258,7 @@ class SocketTransport:
             try:
                 self._unsent = self._behind_unsent(layer.take())
                 with suppress(BlockingIOError):
-                    self._unsent = self._unsent[self._socket.send(self._unsent, socket.MSG_DONTWAIT) :]
+                    self._unsent = self._unsent[self._socket.send(self._unsent) :]
             except OSError:
                 return  # reading will say so
             finally:
@@ -267,7 +267,7 @@ class SocketTransport:
     def _write(self, data: bytes | memoryview, deadline: float | None = None, listening: bool = False) -> None:
         try:
             try:
-                sent = self._socket.send(data, socket.MSG_DONTWAIT)
+                sent = self._socket.send(data)
             except BlockingIOError:
                 sent = 0
             if sent:
@@ -281,21 +281,19 @@ class SocketTransport:
 
     def _write_slowly(self, data: memoryview, deadline: float | None, listening: bool) -> None:
         """The peer, or the network, does not take it all at once: wait as long as it goes forward, to the deadline."""
-        waiting = select.poll()
-        waiting.register(self._socket, select.POLLOUT | (select.POLLIN if listening else 0))
         self._stalled = self._stalled or monotonic()
         while data:
             now = monotonic()
             stall = self._stalled + self.stall_timeout - now
             left = stall if deadline is None else min(stall, deadline - now)
-            ready = waiting.poll(max(left, 0.0) * 1000)
+            ready = wait_writable(self._socket, max(left, 0.0), listening)
             if not ready and left == stall:
                 raise TimeoutError(f"the peer has taken nothing for {self.stall_timeout:g} s")
-            if not ready or ready[0][1] == select.POLLIN:
+            if ready != selectors.EVENT_WRITE:
                 self._unsent = data
                 raise InputFirst if ready else SendBlocked
             try:
-                data = data[self._socket.send(data, socket.MSG_DONTWAIT) :]
+                data = data[self._socket.send(data) :]
                 self._stalled = monotonic()
             except BlockingIOError:
                 pass
@@ -355,7 +353,7 @@ class SocketTransport:
     def _read(self) -> bytes | None:
         try:
             self.taken = True
-            size = self._socket.recv_into(self._view, _READ_SIZE, socket.MSG_DONTWAIT)
+            size = self._socket.recv_into(self._view, _READ_SIZE)
         except BlockingIOError:
             self.taken = False
             return None
@@ -451,7 +449,7 @@ class SocketTransport:
     def _say_close(self, layer: Layer) -> None:
         try:
             layer.close()
-            self._socket.send(layer.take(), socket.MSG_DONTWAIT)
+            self._socket.send(layer.take())
         except (OSError, *LAYER_FAILURES):
             pass  # a courtesy
 

@@ -27,6 +27,9 @@ OLD_SUBPROTOCOL = "AMQPWSB10"
 
 _NORMAL, _GOING_AWAY, _UNSUPPORTED, _NO_STATUS = 1000, 1001, 1003, 1005  # RFC 6455, 7.4.1
 
+MAX_PAYLOAD = 65536
+"""Largest frame payload sent, in bytes. By default, Artemis closes the connection on a larger one."""
+
 _TEXT_LIMIT = 200
 """So many characters of an answer that is no WebSocket are shown in the error."""
 
@@ -124,7 +127,8 @@ class WebSocketCodec:
         """One binary message; it is in :meth:`take`. What the peer does not want to hear any more is dropped."""
         with self._lock:
             if not (self.ended or self._said_close):
-                self._say(self._ws.events.BytesMessage(data=data))
+                for start in range(0, len(data), MAX_PAYLOAD):
+                    self._say(self._ws.events.BytesMessage(data=data[start : start + MAX_PAYLOAD]))
 
     def take(self) -> bytes:
         """What is to be written to the wire."""

@@ -32,9 +32,6 @@ class InterruptedLock:
     def release(self) -> None:
         self._lock.release()
 
-    def _is_owned(self) -> bool:
-        return bool(self._lock._is_owned())  # type: ignore[attr-defined]
-
 
 def refused_elsewhere(exclusive: Exclusive) -> bool:
     """Whether another thread is refused."""
@@ -116,9 +113,6 @@ class StoppedLock:
         if moment == self._moment and threading.get_ident() == self._holder and not self.stopped.is_set():
             self.stopped.set()
             assert self.goes_on.wait(30)
-
-    def _is_owned(self) -> bool:
-        return bool(self._lock._is_owned())  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("moment", ["taken", "left"])

@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import faulthandler
+import importlib
 import itertools
+import os
 import signal
 import sys
 import threading
@@ -239,7 +241,8 @@ class AioFace(Face):
 
     def run(self, scenario: Coroutine[Any, Any, None]) -> None:
         with given_up_when_hung():
-            asyncio.run(self._whole(scenario))
+            # JMSISH_TEST_LOOP=uvloop runs the scenarios on that event loop.
+            importlib.import_module(os.environ.get("JMSISH_TEST_LOOP", "asyncio")).run(self._whole(scenario))
 
     def log(self) -> Log:
         return LoopLog()

@@ -110,3 +110,21 @@ def test_no_password_of_a_proxy_is_shown() -> None:
     assert "s3cret" not in str(error.value)
     with pytest.raises(TypeError, match="proxy is a str, not int"):
         parse_url("amqp://h", proxy=3128)
+
+
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({}, Proxy("upper", 80)),
+        ({"http_proxy": "http://lower"}, Proxy("lower", 80)),
+        ({"http_proxy": ""}, None),
+        ({"REQUEST_METHOD": "GET"}, None),
+        ({"NO_PROXY": "*"}, None),
+        ({"no_proxy": "other, .EXAMPLE"}, None),
+        ({"no_proxy": "us.example"}, Proxy("upper", 80)),
+    ],
+)
+def test_environment_variables(monkeypatch, variables, expected):
+    with monkeypatch.context() as patch:
+        patch.setattr("os.environ", {"HTTP_PROXY": "http://upper", **variables})
+        assert proxy_of_environment("bus.example", False) == expected

@@ -690,3 +690,14 @@ def test_the_answer_to_a_ping_is_written_by_the_thread_that_reads() -> None:
         thread.join()
         transport.close()
         assert heard[0] == Pong(payload=b"?") and isinstance(heard[1], CloseConnection)
+
+
+def test_large_write_is_split_into_frames_that_artemis_accepts():
+    _, client = joined()
+    data = bytes(range(256)) * 600
+    client.send(data)
+    peer = wsproto.Connection(wsproto.ConnectionType.SERVER)
+    peer.receive_data(client.take())
+    payloads = [event.data for event in peer.events()]
+    assert [len(payload) for payload in payloads] == [65536, 65536, 22528]
+    assert b"".join(payloads) == data

@@ -1,0 +1,61 @@
+"""Close the connections that a program leaves open, so that buffered sends and acknowledgements reach the broker.
+
+This is an ordinary close with a short deadline. It rolls back open transactions and acknowledges nothing that still
+awaits ``Message.acknowledge``.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import weakref
+from collections.abc import Callable
+from time import monotonic
+from typing import Protocol
+
+from jmsish.drivers.forks import in_child
+
+_log = logging.getLogger("jmsish.client")
+
+#: Seconds allowed for closing an abandoned connection, and for closing all connections at exit.
+CLOSE_TIMEOUT = 2.0
+
+
+class ClientDriver(Protocol):
+    """The part of a threaded or asyncio driver that the exit hook uses."""
+
+    def abandon(self) -> bool:
+        """Start closing in the background. Return whether the application had left the connection open."""
+
+    def wait_abandoned(self, timeout: float) -> None:
+        """Wait up to ``timeout`` seconds for that close, and log a warning if it does not finish."""
+
+
+open_drivers: weakref.WeakSet[ClientDriver] = weakref.WeakSet()
+
+#: Functions to call at exit while the connections are still open.
+before_close: list[Callable[[], None]] = []
+
+
+def warn_unflushed(peer: str, reason: object) -> None:
+    """Log that an abandoned connection could not be closed cleanly."""
+    _log.warning(
+        "the connection to %s was left open and could not be flushed (%s): unconfirmed sends may be lost and "
+        "received messages may be redelivered; call close() before the program ends",
+        peer,
+        str(reason),
+    )
+
+
+def _close_all() -> None:
+    for hook in before_close:
+        hook()
+    abandoned = [driver for driver in list(open_drivers) if driver.abandon()]
+    deadline = monotonic() + CLOSE_TIMEOUT
+    for driver in abandoned:
+        driver.wait_abandoned(max(deadline - monotonic(), 0.0))
+
+
+# Registered on import, so that the application's own exit hooks run first and can still use their connections.
+atexit.register(_close_all)
+in_child(open_drivers.clear)

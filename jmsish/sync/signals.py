@@ -1,0 +1,57 @@
+"""Make ``close`` and ``stop`` safe to call from a signal handler.
+
+A handler runs in the main thread, on top of the call it interrupted. That call may hold a lock or be the one that reads
+the socket, and cannot continue until the handler returns. In this case the work moves to another thread. The stack
+reveals the situation, so sends and receives need no bookkeeping.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import logging
+import threading
+from collections.abc import Callable
+from itertools import dropwhile
+from traceback import walk_stack
+from typing import ParamSpec
+
+from jmsish.errors import JMSError
+
+_log = logging.getLogger("jmsish.client")
+
+P = ParamSpec("P")
+
+#: Frames of these packages at the top of the stack belong to the current call, such as a connection closing a session.
+_API = ("jmsish.sync.", "jmsish.otel.")
+
+#: Modules that take locks, and so cannot be re-entered.
+_NOT_REENTRANT = ("jmsish.drivers.", "jmsish.sync.consumer", "jmsish.sync.exclusive", __name__)
+
+
+def signal_safe(method: Callable[P, None]) -> Callable[P, None]:
+    """Run the method in the background if its caller has interrupted another call into the library."""
+
+    def run_and_log(*args: P.args, **kwargs: P.kwargs) -> None:
+        try:
+            method(*args, **kwargs)
+        except JMSError as error:
+            _log.warning("%s() from a signal handler failed: %s", method.__qualname__, error)
+
+    @functools.wraps(method)
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> None:
+        if _interrupts_library():
+            # Not a daemon, so the close also completes if the handler goes on to exit the program.
+            threading.Thread(target=run_and_log, args=args, kwargs=kwargs, name="jmsish close", daemon=False).start()
+        else:
+            method(*args, **kwargs)
+
+    return wrapper
+
+
+def _interrupts_library() -> bool:
+    if threading.get_ident() != threading.main_thread().ident:
+        return False
+    modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(inspect.currentframe())]
+    callers = dropwhile(lambda module: module.startswith(_API), modules)
+    return any(module.startswith(_NOT_REENTRANT) for module in callers)
