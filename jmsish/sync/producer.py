@@ -14,6 +14,7 @@ from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.modes import DeliveryMode
 from jmsish.sync.closing import Closing
+from jmsish.sync.signals import signal_safe
 
 if TYPE_CHECKING:
     from jmsish.sync.session import Session
@@ -142,6 +143,7 @@ class MessageProducer(ProducerFace, Closing):
             driver.run(sending.wait())
         driver.flush(self._core.session.connection.send_deadline())
 
+    @signal_safe
     def close(self) -> None:
         """Close the producer, once the outcome of everything it sent is known.  Twice is silent."""
         driver = self._session._driver

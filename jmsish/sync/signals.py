@@ -8,6 +8,7 @@ reveals the situation, so sends and receives need no bookkeeping.
 from __future__ import annotations
 
 import functools
+import importlib
 import inspect
 import logging
 import threading
@@ -28,6 +29,9 @@ _API = ("jmsish.sync.", "jmsish.otel.")
 #: Modules that take locks, and so cannot be re-entered.
 _NOT_REENTRANT = ("jmsish.drivers.", "jmsish.sync.consumer", "jmsish.sync.exclusive", __name__)
 
+#: Under gevent and eventlet an idle program handles signals in the hub, which must never block.
+_GREEN_HUBS = ("gevent.hub", "eventlet.hubs.")
+
 
 def signal_safe(method: Callable[P, None]) -> Callable[P, None]:
     """Run the method in the background if its caller has interrupted another call into the library."""
@@ -40,7 +44,10 @@ def signal_safe(method: Callable[P, None]) -> Callable[P, None]:
 
     @functools.wraps(method)
     def wrapper(*args: P.args, **kwargs: P.kwargs) -> None:
-        if _interrupts_library():
+        modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(inspect.currentframe())]
+        if modules[-1].startswith(_GREEN_HUBS):
+            importlib.import_module(modules[-1].partition(".")[0]).spawn(run_and_log, *args, **kwargs)
+        elif _interrupts_library(modules):
             # Not a daemon, so the close also completes if the handler goes on to exit the program.
             threading.Thread(target=run_and_log, args=args, kwargs=kwargs, name="jmsish close", daemon=False).start()
         else:
@@ -49,9 +56,8 @@ def signal_safe(method: Callable[P, None]) -> Callable[P, None]:
     return wrapper
 
 
-def _interrupts_library() -> bool:
+def _interrupts_library(modules: list[str]) -> bool:
     if threading.get_ident() != threading.main_thread().ident:
         return False
-    modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_stack(inspect.currentframe())]
     callers = dropwhile(lambda module: module.startswith(_API), modules)
     return any(module.startswith(_NOT_REENTRANT) for module in callers)

@@ -68,6 +68,21 @@ def test_green_threads(library, preload, tls):
     assert "Traceback" not in run_program(preload, PATCHES[library], SCENARIOS, args=tls).stderr
 
 
+@pytest.mark.parametrize("library", PATCHES)
+def test_close_from_a_signal_handler_under_green_threads(library, broker):
+    if find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    program = """
+        import jmsish, signal, sys
+        with jmsish.connect(sys.argv[1]) as connection:
+            consumer = connection.create_session().create_consumer(jmsish.Queue("work"))
+            signal.signal(signal.SIGALRM, lambda *_: consumer.close())
+            signal.setitimer(signal.ITIMER_REAL, 0.3)
+            assert list(consumer) == []
+    """
+    assert "Traceback" not in run_program(PATCHES[library], program, args=[broker.listen().url]).stderr
+
+
 def test_client_and_broker_without_posix(tls):
     with_asyncio = "asyncio.run(portable_scenarios.round_trip(sys.argv[1], tls_ca=sys.argv[2]))"
     assert (
