@@ -21,6 +21,7 @@ from urllib.parse import quote
 from jmsish.broker.config import BrokerConfig, ConfigurationError
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.listeners import ListenerConfig
+from jmsish.broker.emulation.broker import create_broker
 from jmsish.broker.exchanges.bindings import Binding
 from jmsish.broker.management.views import ConnectionView, SubscriptionView, TransactionView
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
@@ -128,7 +129,7 @@ class BrokerLife:
 
     def _make(self, config: BrokerConfig) -> Broker | RouterNode:
         if not config.router.is_router:
-            return Broker(
+            return create_broker(
                 self._name, config, clock=self._clock, authenticator=self._authenticator, profile=self._profile
             )
         if self._profile is not None:

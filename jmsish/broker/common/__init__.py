@@ -1,0 +1,1 @@
+"""Building blocks shared by the broker packages: errors, names, pattern matching, timers and jobs."""

@@ -1,9 +1,8 @@
-"""Messages written anew where a broker may write: the header and the annotations. The bare message stays as it is.
+"""Rewrite message headers and annotations, and limit how much receivers can add. The bare message never changes.
 
-What receivers may add to messages: the annotations of the outcome modified (3.4.5), and how many.
-
-One disposition names as many messages as a session has, and a default outcome decides on all that a link has, so a few
-octets on the wire could have the broker write gigabytes. What is added is weighed before any of it is.
+Receivers add annotations with the ``modified`` outcome (AMQP 3.4.5). One disposition or default outcome can cover
+every unsettled message, so a few bytes of input could make the broker write gigabytes. The cost is therefore checked
+before any message is changed.
 """
 
 from __future__ import annotations
@@ -16,69 +15,69 @@ from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, 
 from jmsish.codec.message import encode_header, split_header, with_annotations, with_header
 from jmsish.codec.transactions import AmqpError, DeliveryState, Modified, TransactionalState
 
-__all__ = ["check_default_notes", "most_unsettled", "too_many_notes"]
-
-
 MOST_ADDED: Final = 1 << 20
-"""Octets that one disposition may add to messages."""
+"""Total that one disposition may add to messages."""
 LEAST_WEIGHT: Final = 512
-"""What each message counts for at least: the work of writing it anew."""
+"""Minimum charge per message, for the work of re-encoding it."""
 MOST_DEFAULT_NOTES: Final = 256
-"""Octets of annotations in a default outcome."""
+"""Limit on the annotations in a default outcome."""
 MOST_WITH_DEFAULT_NOTES: Final = 2000
-"""Messages that a link with such a default outcome may have unsettled."""
+"""Unsettled messages allowed on a link whose default outcome adds annotations."""
 
 
 def notes_size(outcome: DeliveryState | None) -> int:
-    """Octets of the annotations that an outcome adds, about; 0 where it adds none."""
+    """Return roughly how many bytes of annotations an outcome adds."""
     return len(outcome.encoded) if isinstance(outcome, Modified) and outcome.message_annotations else 0
 
 
 def too_many_notes(state: DeliveryState | None, messages: int) -> AmqpError | None:
-    """What is wrong with a disposition that adds more to so many messages than it may."""
+    """Return an error if applying ``state`` to this many messages would add too much, else None."""
     size = notes_size(state.outcome if isinstance(state, TransactionalState) else state)
     if not size or messages * max(size, LEAST_WEIGHT) <= MOST_ADDED or messages == 1:
         return None
-    text = f"a disposition adds message-annotations of {size} octets to {messages} messages at once, which is too much"
+    text = (
+        f"a disposition adds {size} bytes of message-annotations to each of {messages} messages, "
+        "which is too much: settle fewer messages at a time"
+    )
     return AmqpError(RESOURCE_LIMIT_EXCEEDED, text)
 
 
 def check_default_notes(outcome: DeliveryState | None) -> None:
-    """Refuse a default outcome that adds much."""
+    """Reject a default outcome whose annotations exceed the limit."""
     size = notes_size(outcome)
     if size > MOST_DEFAULT_NOTES:
-        text = f"default-outcome: message-annotations of {size} octets, where {MOST_DEFAULT_NOTES} are the most"
+        text = f"default-outcome has {size} bytes of message-annotations; the limit is {MOST_DEFAULT_NOTES}"
         raise Refusal(INVALID_FIELD, text, {"field": "default-outcome"})
 
 
 def most_unsettled(default: DeliveryState | None, limit: int) -> int:
-    """How many messages a link of this default outcome may have unsettled, where ``limit`` holds for all; 0 is none."""
+    """Return how many messages a link may leave unsettled, given the configured ``limit`` (0 for none)."""
     return min(limit or maxsize, MOST_WITH_DEFAULT_NOTES if notes_size(default) else maxsize)
 
 
 def for_delivery(payload: bytes, count: int, expires: float, now: float) -> bytes:
-    """The octets to send: count of failed deliveries and remaining time to live in the header, where there is need.
+    """Return the bytes to send, with the delivery count and remaining time to live updated in the header.
 
-    A message that came without a header leaves without one the first time (W17), and "the transmitted message's
-    header SHOULD contain a ttl that is computed as the difference" (3.2.1) where it came with a ttl.
+    A message that arrived without a header is first delivered without one. The ttl is reduced by the time spent in
+    the broker (AMQP 3.2.1).
     """
     head, rest = head_for_delivery(payload, count, expires, now)
     return head + payload[rest:] if rest or head else payload
 
 
 def head_for_delivery(payload: bytes, count: int, expires: float, now: float) -> tuple[bytes, int]:
-    """The same in two pieces: what is sent first, and from where on the octets follow as they are."""
+    """Like :func:`for_delivery` without copying: return the new header and the offset at which the rest starts."""
     header, rest = split_header(payload)
     if header is not None and header.ttl is not None and expires:
-        left = max(0, round((expires - now) * 1000))
-        header = header._replace(ttl=min(left, 0xFFFFFFFF))
+        remaining = max(0, round((expires - now) * 1000))
+        header = header._replace(ttl=min(remaining, 0xFFFFFFFF))
     elif not count:
         return b"", 0
     return with_header(payload[:rest], header, rest, count), rest
 
 
 def for_another_life(payload: bytes) -> bytes:
-    """The octets with neither time to live nor delivery count: of a message that goes on in another queue."""
+    """Clear the time to live and delivery count of a message that moves to another queue."""
     header, rest = split_header(payload)
     if header is None or (header.ttl is None and not header.delivery_count):
         return payload
@@ -86,7 +85,7 @@ def for_another_life(payload: bytes) -> bytes:
 
 
 def annotated(payload: bytes, annotations: Mapping[Any, Any]) -> bytes:
-    """The octets with message annotations added; those of the same name are replaced (3.4.5, modified)."""
+    """Return the message with annotations added, replacing those of the same name (AMQP 3.4.5)."""
     header, rest = split_header(payload)
-    octets = with_annotations(payload, rest, {str(key): value for key, value in annotations.items()})
-    return octets if header is None else encode_header(header) + octets
+    encoded = with_annotations(payload, rest, {str(key): value for key, value in annotations.items()})
+    return encoded if header is None else encode_header(header) + encoded

@@ -1,4 +1,4 @@
-"""What is not granted, and the conditions that say so."""
+"""AMQP error conditions and the exceptions with which the broker rejects a request."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ UNAUTHORIZED_ACCESS: Final = "amqp:unauthorized-access"
 
 
 class Refusal(Exception):
-    """An address, or a wish about it, that is not granted."""
+    """An attach or message is rejected. ``error`` is sent to the peer."""
 
     def __init__(self, condition: str, description: str, info: Mapping[Any, Any] | None = None) -> None:
         super().__init__(description)
@@ -27,9 +27,9 @@ class Refusal(Exception):
 
 
 class Unroutable(Refusal):
-    """A message that nothing is bound for, and that its exchange does not discard."""
+    """No binding matches a message, and its exchange does not discard such messages."""
 
     def __init__(self, description: str, *, released: bool) -> None:
         super().__init__(NOT_FOUND, description)
         self.released = released
-        """It is given back to its sender, not rejected."""
+        """Whether the outcome is ``released`` instead of ``rejected``."""

@@ -1,8 +1,9 @@
-"""What a headers exchange matches: the application properties of a message, and nothing else of it.
+"""Match application properties against the bindings of a headers exchange.
 
-Decided (exchanges and policy, 1.6): ``x-match`` must be there and be ``all`` or ``any``, in any case of letters; other
-arguments that begin with ``x-`` are passed over; an entry without a value asks for presence; numbers are equal by
-value, whatever their widths, and booleans equal booleans only; ``any`` of nothing matches nothing.
+* ``x-match`` is required and must be ``all`` or ``any`` (case-insensitive). Other ``x-`` arguments are ignored.
+* An entry without a value tests for presence.
+* Numbers compare by value regardless of width. Booleans equal only booleans.
+* ``any`` with no entries matches nothing.
 """
 
 from __future__ import annotations
@@ -18,42 +19,41 @@ from jmsish.codec.message.selectors import property_scanner
 from jmsish.types import Char, Decimal32, Timestamp
 
 X_MATCH: Final = "x-match"
-_LEAST, _MOST = -(1 << 63), (1 << 64) - 1
+_MIN_INTEGER, _MAX_INTEGER = -(1 << 63), (1 << 64) - 1
 
 
 class Special(Enum):
-    """Values that equal themselves only, where Python would find more equal."""
+    """Markers that equal only themselves, unlike Python's ``True == 1``."""
 
     TRUE = "true"
     FALSE = "false"
     PRESENT = "present"
-    """Of an entry: any value will do."""
+    """In a binding: any value matches."""
     NULL = "null"
-    """Of a message: there, but nothing."""
+    """In a message: the property is present and null."""
     COMPOUND = "compound"
-    """Of a message: a value that no entry can have."""
+    """In a message: a list, map or array, which no binding value can equal."""
 
 
 @dataclass(frozen=True, slots=True)
 class Criteria:
-    """What a binding asks of the properties of a message: all of its entries, or any."""
+    """The conditions of one binding. A message must meet all of them or any of them."""
 
     every: bool
     entries: tuple[tuple[str, Any], ...]
-    """Names, in their order, and what their values are compared as."""
+    """Property names, sorted, with their comparable values."""
     shape: tuple[tuple[str, bool], ...] = field(compare=False)
-    """The names, each with whether presence will do: bindings of one shape are looked up together."""
+    """Each name and whether it only tests presence. Bindings of the same shape share a lookup table."""
     values: tuple[Any, ...] = field(compare=False)
-    """What is compared, in the order of the shape."""
+    """The values to compare, in the order of ``shape``."""
 
     @classmethod
     def read(cls, arguments: Mapping[str, Any]) -> Criteria:
-        """From the arguments of a binding; ``ValueError`` says which is wrong."""
+        """Parse binding arguments. Raise ``ValueError`` naming an invalid one."""
         modes = [value for name, value in arguments.items() if name.lower() == X_MATCH]
         if len(modes) != 1:
             raise ValueError(
-                f"a binding of a headers exchange needs the argument {X_MATCH!r} once: 'all' or 'any'; "
-                f"this one has it {len(modes)} times"
+                f"a headers binding needs exactly one {X_MATCH!r} argument ('all' or 'any'); found {len(modes)}"
             )
         mode = modes[0].lower() if isinstance(modes[0], str) else modes[0]
         if mode not in ("all", "any"):
@@ -71,22 +71,22 @@ def _entry(name: str, value: Any) -> Any:
     compared = comparable(value)
     if compared is Special.COMPOUND:
         raise ValueError(
-            f"the argument {name!r} has a value that no property of a message has ({type(value).__name__}): "
-            "a number, a boolean, a text, octets or None is"
+            f"the argument {name!r} has the unsupported type {type(value).__name__}: "
+            "expected a number, boolean, string, bytes or None"
         )
-    if type(compared) is int and not _LEAST <= compared <= _MOST:
-        raise ValueError(f"the argument {name!r} is too large for a number of 64 bits: {compared}")
+    if type(compared) is int and not _MIN_INTEGER <= compared <= _MAX_INTEGER:
+        raise ValueError(f"the argument {name!r} is too large for 64 bits: {compared}")
     return compared
 
 
-def comparable(value: Any) -> Any:  # hot: run for each property of each message that is looked at
-    """What a value is compared as: equal exactly if the values are, and fit to be looked up."""
-    kind = type(value)
-    if kind is str or kind is int or kind is float:
+def comparable(value: Any) -> Any:  # hot path: runs for every inspected property
+    """Return a hashable key that equals another exactly when the AMQP values match."""
+    value_type = type(value)
+    if value_type is str or value_type is int or value_type is float:
         return value
     if value is None:
         return Special.NULL
-    if kind is bool:
+    if value_type is bool:
         return Special.TRUE if value else Special.FALSE
     if isinstance(value, Timestamp):
         return ("timestamp", int(value))
@@ -99,29 +99,29 @@ def comparable(value: Any) -> Any:  # hot: run for each property of each message
     if isinstance(value, str):
         return str(value)
     if isinstance(value, Decimal32):
-        return (kind.__name__, bytes(value))
+        return (value_type.__name__, bytes(value))
     if isinstance(value, (bytes, UUID)):
         return bytes(value) if isinstance(value, bytes) else value
     return Special.COMPOUND
 
 
 Reader = Callable[[bytes], "dict[str, Any]"]
-"""The properties of a message that somebody asks about, comparable."""
+"""Extracts selected application properties from a message, as comparable values."""
 
 
 def reader(names: frozenset[str]) -> Reader:
-    """What reads the application properties of these names; a message that cannot be read has none."""
+    """Return a reader for the named properties. It treats a malformed message as having none."""
     if not names:
         return lambda payload: {}
     scan = property_scanner(names)
 
     def read(payload: bytes) -> dict[str, Any]:
         try:
-            found = scan(payload)
+            properties = scan(payload)
         except (ValueError, IndexError, struct_error):
             return {}
-        for name, value in found.items():
-            found[name] = comparable(value)
-        return found
+        for name, value in properties.items():
+            properties[name] = comparable(value)
+        return properties
 
     return read

@@ -1,45 +1,48 @@
-"""Lines of the log that a peer can have written as often as it likes: so many in a while, and then how many there were.
+"""Limit the rate and length of log records that a peer can trigger.
 
-Who is kept out, or has its work undone, chooses how often; and shall not fill the disk with that, nor hide in it what
-others do. (Of refused links it is each connection that is counted: :func:`~jmsish.broker.links.authorization.is_told`.)
+A peer decides how often it is refused and which names it uses. It must not be able to fill the disk that way, or to
+drown out records about other peers.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["Told"]
-
 MOST: Final = 100
-"""Lines of one kind in a while."""
+"""Records of one category per window."""
 WHILE: Final = 60.0
-"""Seconds."""
+MAX_LOGGED_CHARS: Final = 300
 
 
-class _Kind:
-    __slots__ = ("since", "told", "untold")
+def shortened(text: str) -> str:
+    """Truncate text supplied by a peer to a length suitable for the log."""
+    return text if len(text) <= MAX_LOGGED_CHARS else f"{text[:MAX_LOGGED_CHARS]}…"
+
+
+class _Window:
+    __slots__ = ("logged", "start", "suppressed")
 
     def __init__(self, now: float) -> None:
-        self.since = now
-        self.told = self.untold = 0
+        self.start = now
+        self.logged = self.suppressed = 0
 
 
 class Told:
-    """What the log was told of each kind. No clock: time is an argument."""
+    """Rate-limits log records by category and counts those it suppresses."""
 
     def __init__(self) -> None:
-        self._kinds: dict[str, _Kind] = {}
+        self._windows: dict[str, _Window] = {}
 
-    def more(self, kind: str, now: float) -> str | None:
-        """What a line of this kind has at its end; ``None`` where there is to be no line."""
-        there = self._kinds.get(kind)
-        if there is None:
-            there = self._kinds[kind] = _Kind(now)
-        if not 0 <= now - there.since < WHILE:
-            there.since, there.told = now, 0
-        if there.told >= MOST:
-            there.untold += 1
+    def more(self, category: str, now: float) -> str | None:
+        """Return the suffix (often empty) to append to a record, or None if the record must be suppressed."""
+        window = self._windows.get(category)
+        if window is None:
+            window = self._windows[category] = _Window(now)
+        if not 0 <= now - window.start < WHILE:
+            window.start, window.logged = now, 0
+        if window.logged >= MOST:
+            window.suppressed += 1
             return None
-        there.told += 1
-        untold, there.untold = there.untold, 0
-        return f" ({untold} more like this had no line)" if untold else ""
+        window.logged += 1
+        suppressed, window.suppressed = window.suppressed, 0
+        return f" ({suppressed} similar records suppressed)" if suppressed else ""

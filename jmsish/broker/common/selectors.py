@@ -1,55 +1,51 @@
-"""Selectors from outside: how long they may be, and what it costs to ask one about a message.
+"""Size limits and cost estimates for selectors supplied by peers.
 
-A selector takes some 20 µs for each ten characters to be read, two hundred octets a character to be kept, and for each
-message that it is asked about a tenth of a microsecond a character. The texts of a list behind IN cost little of all
-that, so they do not count: what is left of a selector is its structure.
+Per character, a selector takes about 2 µs to parse, 200 bytes to keep and 0.1 µs to evaluate. The string literals of
+an IN list cost far less, so a selector's *size* excludes literals and commas.
 """
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Refusal
 from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
 
-if TYPE_CHECKING:
-    from jmsish.broker.server.connection import ServerConnection
-
-__all__ = ["check_room", "read_selector", "structure_of", "weight_of"]
-
 MOST_STRUCTURE: Final = 8192
-"""Characters of the structure of one selector: two or three thousand words."""
+"""Size limit for one selector: two to three thousand tokens."""
 MOST_OF_A_CONNECTION: Final = 1 << 19
-"""Of the selectors of all links of a connection: fifty for each of ten thousand links."""
-_UNIT: Final = 16
-"""So much structure costs as much as the look at a message without which no selector can be asked."""
-_TEXTS: Final = re.compile(r"'[^']*'|,")
+"""Limit for all selectors of a connection: 50 characters for each of 10,000 links."""
+_CHARS_PER_COST_UNIT: Final = 16
+"""Evaluating this many characters costs as much as reading the message's properties."""
+_LITERALS_AND_COMMAS: Final = re.compile(r"'[^']*'|,")
 
 
 def structure_of(text: str | None) -> int:
-    """Characters of a selector beside its texts and commas."""
-    return 0 if text is None else len(_TEXTS.sub("", text))
+    """Return the length of a selector without its string literals and commas."""
+    return 0 if text is None else len(_LITERALS_AND_COMMAS.sub("", text))
 
 
 def weight_of(size: int) -> int:
-    """What a look at a message costs by a selector of so much structure."""
-    return 1 + size // _UNIT
+    """Return the relative cost of evaluating a selector of this size."""
+    return 1 + size // _CHARS_PER_COST_UNIT
 
 
 def read_selector(text: str | None) -> Selector | None:
-    """The selector of a text, or None if it wants everything; ``InvalidSelectorError`` for a fault, or too much."""
+    """Parse a selector; None selects everything. Raise ``InvalidSelectorError`` if it is invalid or too large."""
     size = structure_of(text)
     if size > MOST_STRUCTURE:
         raise InvalidSelectorError(
-            f"a selector of {size} characters, its texts and commas not counted: the limit is {MOST_STRUCTURE}"
+            f"the selector has {size} characters, excluding string literals and commas; the limit is {MOST_STRUCTURE}"
         )
     return Selector.parse(text)
 
 
-def check_room(connection: ServerConnection, size: int) -> None:
-    """There may be one more selector of that size on the connection."""
-    if size and connection.selecting + size > MOST_OF_A_CONNECTION:
-        text = f"the selectors of a connection have at most {MOST_OF_A_CONNECTION} characters together"
+def check_room(used: int, size: int) -> None:
+    """Reject a selector that would take a connection, whose selectors total ``used``, over its limit."""
+    if size and used + size > MOST_OF_A_CONNECTION:
+        text = (
+            f"the selectors of a connection would total {used + size} characters; the limit is {MOST_OF_A_CONNECTION}"
+        )
         raise Refusal(RESOURCE_LIMIT_EXCEEDED, text)

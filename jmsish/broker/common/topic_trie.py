@@ -1,12 +1,11 @@
-"""Topic words: how keys and patterns are split, and a tree that finds all patterns that match a key.
+"""Topic patterns, and a trie that finds all patterns matching a routing key.
 
-A word may be empty. ``*`` alone in a word stands for exactly one word, ``#`` alone for any number, none included;
-beside other characters both are ordinary (exchanges and policy, 1.5). One matcher serves all that has patterns.
+Keys and patterns consist of dot-separated words, which may be empty. A word ``*`` matches exactly one word and ``#``
+matches zero or more. Inside a longer word both are ordinary characters.
 
-Theory of operation.  The tree is persistent: to add or remove a pattern makes a new tree that shares all but one path
-with the old, so whoever holds the old one goes on reading it undisturbed. A key is followed through the tree word by
-word, all branches at once: a set of nodes becomes the set of their successors. Nothing is ever tried twice, so a
-pattern costs at most its own length for each word of the key, however many ``#`` it has.
+The trie is immutable: adding or removing a pattern returns a new trie that shares all but one path with the old one.
+Lookup follows all branches at once, word by word, without backtracking. A pattern therefore costs at most its own
+length per word of the key, however many ``#`` it contains.
 """
 
 from __future__ import annotations
@@ -20,19 +19,20 @@ V = TypeVar("V")
 ONE: Final = "*"
 ANY: Final = "#"
 LONGEST: Final = 256
-"""Words that a pattern or a key may have: what bounds the cost of a malicious pattern for a malicious key."""
-_FILLED: Final = 4
+"""Limit for patterns and keys. It bounds the cost of matching hostile input."""
+_LOAD_FACTOR: Final = 4
 
 
 def words_of(key: str) -> list[str]:
-    """The words of a key or pattern; the empty string is one empty word."""
+    """Split a key or pattern. The empty string is one empty word."""
     return key.split(".")
 
 
 def normalised(pattern: str) -> str:
-    """The one spelling of all patterns that say the same: in each run of wildcards the stars first, then one hash.
+    """Return the canonical form of a pattern: each run of wildcards becomes its stars followed by at most one hash.
 
-    ``ValueError`` for a pattern of more than 256 words.
+    Raises:
+        ValueError: The pattern has more than 256 words.
     """
     words = words_of(pattern)
     if len(words) > LONGEST:
@@ -53,9 +53,9 @@ def normalised(pattern: str) -> str:
 
 
 class PersistentMap(Generic[V]):
-    """Names, or other keys, and what they stand for; :meth:`put` and :meth:`without` make another, and leave this one.
+    """An immutable mapping whose update methods return a modified copy.
 
-    About as many buckets as each holds entries, so that one change copies about twice the square root of all.
+    It has about sqrt(n) buckets of sqrt(n) entries, so one update copies about 2 * sqrt(n) references.
     """
 
     __slots__ = ("buckets", "mask", "size")
@@ -82,10 +82,10 @@ class PersistentMap(Generic[V]):
         return self._with(index, {key: value for key, value in bucket.items() if key != name}, self.size - 1)
 
     def _with(self, index: int, bucket: dict[Any, V], size: int) -> PersistentMap[V]:
-        return PersistentMap(_fitting((*self.buckets[:index], bucket, *self.buckets[index + 1 :]), size), size)
+        return PersistentMap(_resized((*self.buckets[:index], bucket, *self.buckets[index + 1 :]), size), size)
 
     def changed(self, values: Mapping[Any, V | None]) -> PersistentMap[V]:
-        """With many put, or taken away where the value is None: each bucket is copied once."""
+        """Apply many updates, copying each bucket once. A value of None removes its key."""
         buckets = list(self.buckets)
         copied: set[int] = set()
         for name, value in values.items():
@@ -98,50 +98,49 @@ class PersistentMap(Generic[V]):
             else:
                 buckets[index][name] = value
         size = sum(map(len, buckets))
-        return PersistentMap(_fitting(tuple(buckets), size), size)
+        return PersistentMap(_resized(tuple(buckets), size), size)
 
     def items(self) -> Iterator[tuple[Any, V]]:
         for bucket in self.buckets:
             yield from bucket.items()
 
 
-def _fitting(buckets: tuple[dict[Any, V], ...], size: int) -> tuple[dict[Any, V], ...]:
-    """As many buckets as so many entries need."""
-    while size > _FILLED * len(buckets) ** 2:
-        buckets = _spread(buckets, len(buckets) * 2)
-    while len(buckets) > 1 and size < len(buckets) ** 2 // _FILLED:
-        buckets = _spread(buckets, len(buckets) // 2)
+def _resized(buckets: tuple[dict[Any, V], ...], size: int) -> tuple[dict[Any, V], ...]:
+    """Grow or shrink the bucket count to suit ``size`` entries."""
+    while size > _LOAD_FACTOR * len(buckets) ** 2:
+        buckets = _rehashed(buckets, len(buckets) * 2)
+    while len(buckets) > 1 and size < len(buckets) ** 2 // _LOAD_FACTOR:
+        buckets = _rehashed(buckets, len(buckets) // 2)
     return buckets
 
 
-def _spread(buckets: tuple[dict[Any, V], ...], count: int) -> tuple[dict[Any, V], ...]:
-    fresh: tuple[dict[Any, V], ...] = tuple({} for _ in range(count))
+def _rehashed(buckets: tuple[dict[Any, V], ...], count: int) -> tuple[dict[Any, V], ...]:
+    result: tuple[dict[Any, V], ...] = tuple({} for _ in range(count))
     for bucket in buckets:
         for name, value in bucket.items():
-            fresh[hash(name) & (count - 1)][name] = value
-    return fresh
+            result[hash(name) & (count - 1)][name] = value
+    return result
 
 
 class Node(Generic[T]):
-    """A place in the tree, never changed once it is made: what ends here, and what goes on from here."""
+    """An immutable trie node: the items whose pattern ends here, and the children for words, ``*`` and ``#``."""
 
     __slots__ = ("any", "here", "one", "words")
 
     def __init__(
         self,
-        here: tuple[T, ...] = (),
+        items_here: tuple[T, ...] = (),
         words: PersistentMap[Node[T]] | None = None,
         one: Node[T] | None = None,
         any: Node[T] | None = None,
     ) -> None:
-        self.here = here
+        self.here = items_here
         self.words = words
         self.one = one
         self.any = any
 
     @property
     def is_bare(self) -> bool:
-        """Nothing ends here and nothing goes on."""
         return not (self.here or self.words or self.one or self.any)
 
     def child(self, word: str) -> Node[T] | None:
@@ -152,7 +151,7 @@ class Node(Generic[T]):
         return None if self.words is None else self.words.get(word)
 
     def with_child(self, word: str, child: Node[T] | None) -> Node[T]:
-        """This node with another child at a word of a pattern, or without one."""
+        """Return a copy with the child for ``word`` replaced, or removed if ``child`` is None."""
         if word == ONE:
             return Node(self.here, self.words, child, self.any)
         if word == ANY:
@@ -164,30 +163,30 @@ class Node(Generic[T]):
             words = words.without(word)
         return Node(self.here, words if words is not None and words.size else None, self.one, self.any)
 
-    def with_here(self, here: tuple[T, ...]) -> Node[T]:
-        return Node(here, self.words, self.one, self.any)
+    def with_items(self, items_here: tuple[T, ...]) -> Node[T]:
+        return Node(items_here, self.words, self.one, self.any)
 
 
 def added(root: Node[T], pattern: str, item: T) -> Node[T]:
-    """The tree with an item more at a normalised pattern."""
+    """Return the trie with an item added under a normalised pattern."""
     path, node = _path(root, words_of(pattern))
-    return _rebuilt(path, node.with_here((*node.here, item)))
+    return _rebuild_path(path, node.with_items((*node.here, item)))
 
 
 def removed(root: Node[T], pattern: str, item: T) -> Node[T]:
-    """The tree without the item at a normalised pattern, and without the branch that only led to it."""
+    """Return the trie without an item under a normalised pattern, pruning empty branches."""
     return _removed(root, words_of(pattern), item)
 
 
 def _removed(root: Node[T], words: list[str], item: T) -> Node[T]:
     path, node = _path(root, words)
-    here = node.here
-    at = here.index(item)
-    return _rebuilt(path, node.with_here(here[:at] + here[at + 1 :]))
+    items_here = node.here
+    position = items_here.index(item)
+    return _rebuild_path(path, node.with_items(items_here[:position] + items_here[position + 1 :]))
 
 
 def removed_all(root: Node[T], items: Iterable[tuple[str, T]]) -> Node[T]:
-    """The tree without many items, each at its normalised pattern: each node is copied once."""
+    """Return the trie without the given (normalised pattern, item) pairs, copying each node once."""
     return _without(root, [(words_of(pattern), item) for pattern, item in items], 0)
 
 
@@ -195,14 +194,14 @@ def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Nod
     if len(items) == 1:
         ((words, item),) = items
         return _removed(node, words[depth:], item)
-    gone: set[int] = set()
+    removed_ids: set[int] = set()
     by_word: dict[str, list[tuple[list[str], T]]] = {}
     for words, item in items:
         if len(words) == depth:
-            gone.add(id(item))
+            removed_ids.add(id(item))
         else:
             by_word.setdefault(words[depth], []).append((words, item))
-    here = tuple(item for item in node.here if id(item) not in gone) if gone else node.here
+    items_here = tuple(item for item in node.here if id(item) not in removed_ids) if removed_ids else node.here
     children: dict[str, Node[T] | None] = {}
     for word, group in by_word.items():
         child = node.child(word)
@@ -210,8 +209,8 @@ def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Nod
         child = _without(child, group, depth + 1)
         children[word] = None if child.is_bare else child
     one, any = children.pop(ONE, node.one), children.pop(ANY, node.any)
-    words_ = node.words if node.words is None or not children else node.words.changed(children)
-    return Node(here, words_ if words_ is not None and words_.size else None, one, any)
+    remaining = node.words if node.words is None or not children else node.words.changed(children)
+    return Node(items_here, remaining if remaining is not None and remaining.size else None, one, any)
 
 
 def _path(root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], Node[T]]:
@@ -223,27 +222,28 @@ def _path(root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], N
     return path, node
 
 
-def _rebuilt(path: list[tuple[Node[T], str]], node: Node[T]) -> Node[T]:
+def _rebuild_path(path: list[tuple[Node[T], str]], node: Node[T]) -> Node[T]:
     for parent, word in reversed(path):
         node = parent.with_child(word, None if node.is_bare else node)
     return node
 
 
-def found(root: Node[T], key: str) -> list[T]:  # hot: run for every key that did not come lately
-    """All items whose pattern matches the key, each once.
+def found(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key that is not cached
+    """Return each item whose pattern matches the key, once.
 
-    A node is reached from its one parent only, so none can be in the set twice; but a ``#`` is reached again whenever
-    its parent is (it also stands for no word at all), and stays once it is reached. None follows another directly.
+    A node has one parent, so ordinary nodes cannot be reached twice in a step. A ``#`` node is reached whenever its
+    parent is and stays active afterwards, so those are deduplicated. Normalised patterns never have two ``#`` in a
+    row.
     """
     current = [root]
-    lasting: list[Node[T]] = []
-    known: set[int] = set()
+    hash_nodes: list[Node[T]] = []
+    seen: set[int] = set()
     if root.any is not None:
-        known.add(id(root.any))
-        lasting.append(root.any)
+        seen.add(id(root.any))
+        hash_nodes.append(root.any)
     for word in key.split("."):
         following = []
-        for node in current + lasting if lasting else current:
+        for node in current + hash_nodes if hash_nodes else current:
             words = node.words
             if words is not None:
                 child = words.buckets[hash(word) & words.mask].get(word)
@@ -254,62 +254,61 @@ def found(root: Node[T], key: str) -> list[T]:  # hot: run for every key that di
         current = following
         for node in current:
             branch = node.any
-            if branch is not None and id(branch) not in known:
-                known.add(id(branch))
-                lasting.append(branch)
-        if not current and not lasting:
+            if branch is not None and id(branch) not in seen:
+                seen.add(id(branch))
+                hash_nodes.append(branch)
+        if not current and not hash_nodes:
             return []
-    if not lasting and len(current) == 1:
+    if not hash_nodes and len(current) == 1:
         return list(current[0].here)
-    return [item for node in current + lasting for item in node.here]
+    return [item for node in current + hash_nodes for item in node.here]
 
 
 def is_endless(key: str) -> bool:
-    """Whether a key has more words than any pattern may have. Nothing is looked up by such a key."""
+    """Return whether a key exceeds the word limit. Such keys are never looked up."""
     return len(key) >= LONGEST and key.count(".") >= LONGEST
 
 
 def matcher(pattern: str) -> Callable[[str], bool]:
-    """What tells whether a key matches one pattern; an endless key does not. ``ValueError`` for an illegal pattern."""
+    """Return a predicate for one pattern. Overlong keys never match. Raise ``ValueError`` for an invalid pattern."""
     root: Node[bool] = added(Node(), normalised(pattern), True)
     return lambda key: not is_endless(key) and bool(found(root, key))
 
 
 def matches(pattern: str, key: str) -> bool:
-    """Whether one pattern matches one key."""
     return matcher(pattern)(key)
 
 
 def covers(pattern: str, other: str) -> bool:
-    """Whether one pattern matches whatever another one matches; True is certain, False errs where wildcards mingle.
+    """Return whether ``pattern`` matches every key that ``other`` matches.
 
-    The words of the other are followed through the pattern as those of a key are, but that a ``#`` stands for any
-    number of words, which only a ``#`` can match, and a ``*`` for a word that nobody knows.
+    True is always right. False can be wrong when both patterns mix wildcards. ``other`` is matched like a key,
+    except that only ``#`` matches its ``#`` and only a wildcard matches its ``*``.
     """
     steps = words_of(pattern)
     reached = _after_hashes(steps, {0})
     for word in words_of(other):
         following = set()
-        for at in reached:
-            step = steps[at] if at < len(steps) else None
+        for position in reached:
+            step = steps[position] if position < len(steps) else None
             if step == ANY:
-                following.add(at)
+                following.add(position)
             elif word != ANY and step in (ONE, word):
-                following.add(at + 1)
+                following.add(position + 1)
         reached = _after_hashes(steps, following)
     return len(steps) in reached
 
 
 def _after_hashes(steps: list[str], reached: set[int]) -> set[int]:
-    """Each place, and those behind a ``#``, which may stand for no word."""
-    every = set(reached)
-    for at in sorted(reached):
-        while at < len(steps) and steps[at] == ANY:
-            at += 1
-            every.add(at)
-    return every
+    """Extend a set of pattern positions with those reachable by matching ``#`` to no word."""
+    positions = set(reached)
+    for position in sorted(reached):
+        while position < len(steps) and steps[position] == ANY:
+            position += 1
+            positions.add(position)
+    return positions
 
 
 def has_wildcard(key: str) -> bool:
-    """Whether a key would be a wildcard, were it a pattern."""
+    """Return whether any word of the key is ``*`` or ``#``."""
     return (ONE in key or ANY in key) and any(word in (ONE, ANY) for word in words_of(key))

@@ -39,8 +39,8 @@ from jmsish.codec.transactions import (
 from jmsish.engine import events
 
 if TYPE_CHECKING:
+    from jmsish.broker.emulation.broker import EmulatedBroker
     from jmsish.broker.management.node import ManagementNode
-    from jmsish.broker.server.broker import Broker
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -54,9 +54,8 @@ class ImitatingConnection(ServerConnection):
 
     control_kind = ImitatingCoordinator
 
-    def __init__(self, broker: Broker, *terms: Any) -> None:
+    def __init__(self, broker: EmulatedBroker, *terms: Any) -> None:
         super().__init__(broker, *terms)
-        assert broker.imitation is not None
         self.imitation: Imitation = broker.imitation
         self._stuck: dict[OutgoingLink, list[Entry]] = {}
         """What a receiver gave another outcome than accepted in a transaction, and is ignored until its link ends."""

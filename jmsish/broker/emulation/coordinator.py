@@ -9,6 +9,7 @@ from jmsish.broker.links.transactions import UNKNOWN_ID
 from jmsish.codec.transactions import AmqpError
 
 if TYPE_CHECKING:
+    from jmsish.broker.emulation.connection import ImitatingConnection
     from jmsish.broker.server.connection import ServerConnection
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
@@ -19,10 +20,10 @@ class ImitatingCoordinator(ControlLink):
 
     __slots__ = ("_way",)
 
-    def __init__(self, connection: ServerConnection, link: Link) -> None:
-        super().__init__(connection, link)
-        imitation = connection.broker.imitation
-        assert imitation is not None
+    def __init__(self, connection: ImitatingConnection, link: Link) -> None:
+        host: ServerConnection = connection
+        super().__init__(host, link)
+        imitation = connection.imitation
         self.capabilities, self.credit = imitation.coordinator_capabilities, imitation.coordinator_credit
         self._way = imitation.unknown_transaction
 

@@ -49,4 +49,4 @@ class IdleWatch:
                 f"00:{minutes:02}:{seconds:02}.",
             )
         )
-        self._broker.touch(terminal.connection if isinstance(terminal, OutgoingLink) else terminal._connection)
+        (terminal.connection if isinstance(terminal, OutgoingLink) else terminal._connection).touched()

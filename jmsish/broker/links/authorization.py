@@ -1,21 +1,22 @@
-"""What is granted of links: how many there may be, which addresses they may have, and what each message may say.
+"""Enforce a connection's permissions on links: their number, their addresses and the messages they carry.
 
-Nearly all is decided once, when a link is attached. Two things have to be asked of each message, and are asked only on
-links whose grant demands it: where a message goes that says so itself, and whose user-id it has.
+Most checks run once, at attach. Two run per message, and only if the permissions require it: the destination on an
+anonymous link, and the user id.
 
-Which address is checked: the one that the peer wrote, as it is (``orders``, ``prices``, ``prices/eu.fr``, a JMS topic
-by its name). A link to the coordinator has none: it is always allowed, and not counted. The management node has rights
-of its own (``may_manage``). A temporary node may always be used by the connection that made it.
+Addresses are checked exactly as the peer wrote them (``orders``, ``prices``, ``prices/eu.fr``). Coordinator links
+are always allowed and not counted. The management node has its own permission, ``may_manage``. A connection may
+always use the temporary nodes that it created.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Refusal
-from jmsish.broker.common.names import MANAGEMENT, TEMPORARY
+from jmsish.broker.common.log_limiter import shortened
+from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.config.acl import Decision
 from jmsish.broker.exchanges.bindings import FANOUT, HEADERS
 from jmsish.broker.exchanges.registry import AMQ_TOPIC, Exchange
@@ -26,161 +27,153 @@ from jmsish.codec.message.sections import check_order
 from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target
 
 if TYPE_CHECKING:
+    from jmsish.broker.links.interfaces import AddressSubject, PolicySubject
     from jmsish.broker.nodes.dynamic import NodeWishes
     from jmsish.broker.nodes.filters import Wanted
     from jmsish.broker.nodes.registry import Topic
     from jmsish.broker.nodes.subscriptions import Content
-    from jmsish.broker.router.connection import RouterConnection
     from jmsish.broker.security.permissions import Grant
-    from jmsish.broker.server.base_connection import Guest
-    from jmsish.broker.server.connection import ServerConnection
     from jmsish.engine.native.link import Link
 
 LINK_DISALLOWED: Final = "link disallowed by local policy"
 SESSION_DISALLOWED: Final = AmqpError(RESOURCE_LIMIT_EXCEEDED, "session disallowed by local policy")
 TOLD_EACH: Final = 10
-"""So many refused links of a connection have a line each in the log."""
-LONGEST_TOLD: Final = 300
-"""Characters of what a peer has written, in a line of the log."""
+"""The first this many denials of a connection are all logged."""
 _log = logging.getLogger("jmsish.broker")
 
 
-def shortened(text: str) -> str:
-    """As much of what a peer may have written as a log should have."""
-    return text if len(text) <= LONGEST_TOLD else f"{text[:LONGEST_TOLD]}…"
-
-
 class LinkDenied(Refusal):
-    """A link that policy refuses. The peer is told the sentence, the log why."""
+    """Policy denies a link. The peer gets a generic description; the reason goes to the log."""
 
-    def __init__(self, why: str, condition: str = UNAUTHORIZED_ACCESS, description: str = LINK_DISALLOWED) -> None:
+    def __init__(self, reason: str, condition: str = UNAUTHORIZED_ACCESS, description: str = LINK_DISALLOWED) -> None:
         super().__init__(condition, description)
-        self.why = why
+        self.why = reason
 
 
-def is_told(times: int) -> bool:
-    """Whether the log has a line for what happened so many times: the first ten, then the 100th, the 1,000th…."""
-    return times <= TOLD_EACH or 10 ** (len(str(times)) - 1) == times
+def is_told(denials: int) -> bool:
+    """Return whether to log this occurrence: the first ten, then the 100th, the 1,000th and so on."""
+    return denials <= TOLD_EACH or 10 ** (len(str(denials)) - 1) == denials
 
 
-def note_denied(connection: ServerConnection | RouterConnection, link: Link, denied: Refusal) -> None:
-    """Count a refused link, and tell the log: of the first of a connection each, then of the 100th, the 1,000th….
-
-    Who is refused chooses the names and how often, and shall not fill the disk with either.
-    """
+def note_denied(connection: PolicySubject, link: Link, denied: Refusal) -> None:
+    """Count and log a denied link. The peer controls names and frequency, so both are limited in the log."""
     grant = connection.grant
     connection.broker.denials.link_denied(grant.vhost, sender=not link.is_sender)
-    connection.links_denied = times = connection.links_denied + 1
-    if not is_told(times):
+    connection.links_denied = denials = connection.links_denied + 1
+    if not is_told(denials):
         return
-    what = "receiver" if link.is_sender else "sender"
-    why = denied.why if isinstance(denied, LinkDenied) else denied
+    role = "receiver" if link.is_sender else "sender"
+    reason = denied.why if isinstance(denied, LinkDenied) else denied
     _log.warning(
         "the %s %r of %s is denied to %s: %s%s",
-        what, shortened(link.name), connection.peer, _who(grant), shortened(str(why)), _more("links", times),
+        role, shortened(link.name), connection.peer, _describe_user(grant), shortened(str(reason)),
+        _count_suffix("links", denials),
     )  # fmt: skip
 
 
-def note_session_denied(connection: Guest, there: int) -> None:
-    """The same of a session that is one too many, where ``there`` are."""
+def note_session_denied(connection: PolicySubject, count: int) -> None:
+    """Count and log a session that was denied because the connection already has ``count``."""
     grant = connection.grant
     connection.broker.denials.session_denied(grant.vhost)
-    connection.sessions_denied = times = connection.sessions_denied + 1
-    if is_told(times):
+    connection.sessions_denied = denials = connection.sessions_denied + 1
+    if is_told(denials):
         _log.warning(
-            "a session of %s is denied to %s: it has %d, and at most %d%s",
-            connection.peer, _who(grant), there, grant.max_sessions, _more("sessions", times),
+            "a session of %s is denied to %s: it has %d sessions; the limit is %d%s",
+            connection.peer, _describe_user(grant), count, grant.max_sessions, _count_suffix("sessions", denials),
         )  # fmt: skip
 
 
-def _who(grant: Grant) -> str:
+def _describe_user(grant: Grant) -> str:
     return f"the user {shortened(grant.user)!r}, in the group {grant.group!r} of {grant.vhost!r}"
 
 
-def _more(what: str, times: int) -> str:
-    if times < TOLD_EACH:
+def _count_suffix(role: str, denials: int) -> str:
+    if denials < TOLD_EACH:
         return ""
-    return f" ({times} {what} of this connection; further ones are counted, and told now and then)"
+    return f" ({denials} {role} denied on this connection; further denials are counted but rarely logged)"
 
 
-def check_count(connection: ServerConnection | RouterConnection, link: Link) -> None:
-    """There may be one link more."""
-    caps = connection.broker.config.caps
-    if caps.max_links and connection.engine.remote_link_count > caps.max_links:
-        # Nobody's policy, and not a line in the log for each frame of a flood.
+def check_count(connection: PolicySubject, link: Link) -> None:
+    """Reject a link that exceeds the limits on link count or name length."""
+    limits = connection.broker.config.caps
+    if limits.max_links and connection.engine.remote_link_count > limits.max_links:
+        # A broker limit rather than a policy decision. It is not logged, because a flood would log every frame.
         connection.broker.denials.link_denied(connection.grant.vhost, sender=not link.is_sender)
-        raise Refusal(RESOURCE_LIMIT_EXCEEDED, f"a connection has at most {caps.max_links} links")
+        raise Refusal(
+            RESOURCE_LIMIT_EXCEEDED, f"a connection may have at most {limits.max_links} links (limits.max_links)"
+        )
     length = len(link.name.encode())
-    if length > caps.max_name_length:
-        text = f"the name of a link has {length} octets, and at most {caps.max_name_length}"
+    if length > limits.max_name_length:
+        text = f"the link name has {length} bytes; the limit is {limits.max_name_length} (limits.max_name_length)"
         raise Refusal(INVALID_FIELD, text, {"field": "name"})
     grant = connection.grant
-    most = grant.max_receivers if link.is_sender else grant.max_senders
-    if most is None or isinstance(link.remote_target, Coordinator):
+    limit = grant.max_receivers if link.is_sender else grant.max_senders
+    if limit is None or isinstance(link.remote_target, Coordinator):
         return
-    if connection.engine.remote_link_count <= most:
-        return  # they are not even looked at, which for thousands would take as long as all the rest
-    there = connection.count_links(receivers=link.is_sender)
-    if there >= most:
-        what = "receivers" if link.is_sender else "senders"
-        raise LinkDenied(f"it has {there} {what}, and at most {most}", RESOURCE_LIMIT_EXCEEDED)
+    if connection.engine.remote_link_count <= limit:
+        return  # skip counting, which is slow with thousands of links
+    count = connection.count_links(receivers=link.is_sender)
+    if count >= limit:
+        role = "receivers" if link.is_sender else "senders"
+        raise LinkDenied(f"it has {count} {role}; the limit is {limit}", RESOURCE_LIMIT_EXCEEDED)
 
 
-def check_source(connection: ServerConnection, source: Source) -> None:
-    """The peer may receive from there."""
+def check_source(connection: AddressSubject, source: Source) -> None:
+    """Require permission to receive from a source."""
     grant = connection.grant
     if source.dynamic:
         _check_dynamic(grant)
     elif source.address is not None and not grant.sources(source.address):
-        if not _is_own(connection, source.address):
+        if not connection.temporaries.owns(source.address):
             raise LinkDenied(f"it may not receive from {source.address!r}")
 
 
-def check_bindings(connection: ServerConnection, topic: Topic, wanted: Sequence[Wanted]) -> None:
-    """What a subscription binds beside the key of its address may be received, too.
+def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[Wanted]) -> None:
+    """Require permission for the bindings that a subscription's filters add to its address.
 
-    Whoever may receive from a whole exchange may bind what they like. In fanout and headers exchanges a key divides
-    nothing, so that an address with one means the whole.
+    Permission for a whole exchange covers any binding. Fanout and headers exchanges ignore keys, so an address with
+    a key needs permission for the whole exchange.
     """
     exchange, sources = topic.exchange, connection.grant.sources
-    if topic.key is None or sources(exchange.name) or _is_own(connection, exchange.name):
+    if topic.key is None or sources(exchange.name) or connection.temporaries.owns(exchange.name):
         return
     if exchange.type in (FANOUT, HEADERS):
-        raise LinkDenied(f"it may not receive from {exchange.name!r}, of which a key is no part")
-    for each in wanted[1:]:  # the first is the address itself
-        if not _may_have_key(sources, exchange, each.key):
-            raise LinkDenied(f"it may not receive from {exchange.name}/{each.key}, which its filter asks for")
+        raise LinkDenied(f"it may not receive from all of {exchange.name!r}, and that exchange ignores keys")
+    for binding in bindings[1:]:  # the first is the address itself
+        if not _allows_key(sources, exchange, binding.key):
+            raise LinkDenied(f"it may not receive from {exchange.name}/{binding.key}, which its filter asks for")
 
 
-def check_superseded(connection: ServerConnection, name: str, content: Content) -> None:
-    """A subscription may give way to another of its name, and with it what it has collected.
+def check_superseded(connection: AddressSubject, name: str, content: Content) -> None:
+    """Require permission to replace a subscription, which discards its messages.
 
-    Names are told apart by the container-id, which a client chooses: so it takes whoever may receive what is lost.
+    Subscription names are scoped by container id, which any client can choose. The client must therefore be allowed
+    to receive the messages that would be lost.
     """
-    if not all(may_receive_key(connection, content.exchange, each.key) for each in content.wanted):
+    if not all(may_receive_key(connection, content.exchange, binding.key) for binding in content.wanted):
         raise LinkDenied(f"it may not end the subscription {name!r}, which is for {content}")
 
 
-def may_receive_key(connection: ServerConnection, exchange: Exchange, key: str) -> bool:
-    """Whether a connection may have a binding of an exchange with this key."""
+def may_receive_key(connection: AddressSubject, exchange: Exchange, key: str) -> bool:
+    """Return whether the connection may bind to an exchange with this key."""
     sources = connection.grant.sources
-    if sources(exchange.name) or _is_own(connection, exchange.name):
+    if sources(exchange.name) or connection.temporaries.owns(exchange.name):
         return True
-    return exchange.type not in (FANOUT, HEADERS) and _may_have_key(sources, exchange, key)
+    return exchange.type not in (FANOUT, HEADERS) and _allows_key(sources, exchange, key)
 
 
-def _may_have_key(sources: Decision, exchange: Exchange, key: str) -> bool:
+def _allows_key(sources: Decision, exchange: Exchange, key: str) -> bool:
     return sources(f"{exchange.name}/{key}") or (exchange.name == AMQ_TOPIC and sources(key))
 
 
-def check_wishes(connection: ServerConnection, wishes: NodeWishes) -> None:
-    """What goes nowhere at a dynamic node goes no further than its maker may send."""
-    if wishes.alternate is not None and not may_send(connection, wishes.alternate):
-        raise LinkDenied(f"it may not send to {wishes.alternate!r}, as an alternate exchange")
+def check_wishes(connection: AddressSubject, options: NodeWishes) -> None:
+    """Require permission to send to the alternate exchange of a dynamic node."""
+    if options.alternate is not None and not may_send(connection, options.alternate):
+        raise LinkDenied(f"it may not send to {options.alternate!r}, as an alternate exchange")
 
 
-def check_target(connection: ServerConnection, target: Target) -> None:
-    """The peer may send there."""
+def check_target(connection: AddressSubject, target: Target) -> None:
+    """Require permission to send to a target."""
     grant = connection.grant
     if target.dynamic:
         _check_dynamic(grant)
@@ -191,19 +184,19 @@ def check_target(connection: ServerConnection, target: Target) -> None:
         raise LinkDenied(f"it may not send to {target.address!r}")
 
 
-def check_management(connection: ServerConnection, *, receives: bool) -> None:
-    """The peer may use the management node."""
+def check_management(connection: AddressSubject, *, receives: bool) -> None:
+    """Require permission to use the management node."""
     grant = connection.grant
     if not grant.may_ask_management(grant.sources if receives else grant.targets):
         raise LinkDenied("it may not manage (may_manage)")
 
 
-def may_send(connection: ServerConnection, address: str) -> bool:
-    """Whether messages of this connection may go there."""
+def may_send(connection: AddressSubject, address: str) -> bool:
+    """Return whether the connection may send to an address."""
     grant = connection.grant
     if address == MANAGEMENT:
         return grant.may_ask_management(grant.targets)
-    return grant.targets(address) or _is_own(connection, address)
+    return grant.targets(address) or connection.temporaries.owns(address)
 
 
 def _check_dynamic(grant: Grant) -> None:
@@ -213,35 +206,19 @@ def _check_dynamic(grant: Grant) -> None:
         raise LinkDenied("it may not create queues (may_create)")
 
 
-def _is_own(connection: ServerConnection, address: str) -> bool:
-    """Whether a temporary node of this name was made by this very connection; of a topic any key may be said."""
-    if not address.startswith(TEMPORARY):
-        return False
-    name = address.partition("/")[0]
-    return any(node.name == name for node in connection.temporaries)
-
-
 class ScreenedIntake(Intake):
-    """Reads what comes on a link whose messages may have no other user-id than that of who is connected."""
+    """A parser that rejects messages whose user-id differs from the authenticated user."""
 
     __slots__ = ("_user",)
 
-    def __init__(self, connection: ServerConnection) -> None:
-        super().__init__(connection.broker.now)
-        self._user = connection.grant.user.encode()
+    def __init__(self, now: Callable[[], float], user: str) -> None:
+        super().__init__(now)
+        self._user = user.encode()
 
     def read(self, payload: bytes) -> int | Arrival:
-        """As of any message; Refusal where it says to be another's."""
         bare = bare_offset(payload)
         user: Any = property_at(payload, bare, USER_ID)
         if user is not None and user != self._user:
-            raise Refusal(UNAUTHORIZED_ACCESS, "the user-id of the message is not that of its connection")
+            raise Refusal(UNAUTHORIZED_ACCESS, "the user-id of the message does not match the authenticated user")
         check_order(payload, bare)
         return super().read(payload)
-
-
-def intake_of(connection: ServerConnection) -> Intake:
-    """What reads the messages of a link."""
-    if connection.grant.allow_user_id_proxy:
-        return Intake(connection.broker.now)
-    return ScreenedIntake(connection)

@@ -1,4 +1,4 @@
-"""The coordinator: control links, on which transactions are declared and discharged (Part 4)."""
+"""The transaction coordinator: control links on which clients declare and discharge (AMQP part 4)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jmsish.codec.transactions import (
 )
 
 if TYPE_CHECKING:
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.links.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
@@ -30,47 +30,47 @@ CAPABILITIES: Final = ("amqp:local-transactions", "amqp:multi-txns-per-ssn", "am
 _CREDIT: Final = 1000
 _ID_LENGTH: Final = 16
 SECOND: Final = 1
-"""rcv-settle-mode: the resource settles only when the controller has (Part 2, 2.8.3)."""
+"""The rcv-settle-mode in which the receiver settles only after the sender (AMQP 2.8.3)."""
 REJECTED: Final = "amqp:rejected:list"
 
 
 def allows_rejected(source: object) -> bool:
-    """Whether the sender's source can take the outcome rejected; one that lists no outcomes is taken to."""
+    """Return whether a sender's source supports ``rejected``. One that lists no outcomes is assumed to."""
     return not isinstance(source, Source) or source.outcomes is None or REJECTED in source.outcomes
 
 
 class ControlLink:
-    """One link to the coordinator. Its transactions live as long as it does (4.1)."""
+    """A link to the coordinator. Its transactions end when it does (AMQP 4.1)."""
 
     __slots__ = ("_connection", "_held", "_link", "_owned", "_waiting", "capabilities", "credit", "over")
 
-    def __init__(self, connection: ServerConnection, link: Link) -> None:
+    def __init__(self, connection: LinkHost, link: Link) -> None:
         self._connection = connection
         self._link = link
         self._owned: dict[bytes, Transaction] = {}
         self._held: deque[tuple[Delivery, DeliveryState]] = deque()
-        """Answers that wait until a message acquired under a transaction is given up before the peer (T86)."""
+        """Responses that wait until a transfer acquired in a rolled-back transaction has been aborted."""
         self._waiting: dict[Transaction, None] = {}
-        """Those whose commit waits for messages that wait for a frozen exchange."""
+        """Transactions whose commit waits for messages parked at a frozen exchange."""
         self.over = False
-        """Detached; what was still on its way is dropped."""
+        """The link is detached, and transfers still in flight are dropped."""
         self.capabilities: tuple[str, ...] = CAPABILITIES
         self.credit = _CREDIT
 
     def attach(self) -> None:
-        """Answer with what works here (T11), whatever was desired."""
+        """Attach with the supported capabilities, regardless of those requested."""
         link = self._link
         link.rcv_settle_mode = link.remote_rcv_settle_mode
         link.attach(source=link.remote_source, target=Coordinator(self.capabilities))
         link.flow(self.credit)
 
     def posted(self, delivery: Delivery) -> None:
-        """A control message: a declare or a discharge."""
+        """Handle a declare or discharge."""
         link = self._link
         if link.credit * 2 <= self.credit:
             link.flow(self.credit)
         if delivery.remote_settled:
-            # "This message MUST NOT be sent settled"; where it is, the coordinator detaches (4.2, 4.3).
+            # Control messages "MUST NOT be sent settled"; the coordinator detaches (AMQP 4.2, 4.3).
             return self._detach(AmqpError("amqp:not-allowed", "a control message must not be sent settled"))
         if delivery.remote_state is not None:
             return self._detach(AmqpError("amqp:not-allowed", "a control message cannot be part of a transaction"))
@@ -85,12 +85,14 @@ class ControlLink:
 
     def _declare(self, delivery: Delivery, command: Declare) -> None:
         if command.global_id is not None:
-            # Only a coordinator of distributed transactions takes one (4.5.2), and errors are transaction-errors (4.2).
-            self._refuse(delivery, AmqpError(UNKNOWN_ID, "only local transactions: no global-id can be joined"))
+            # A global id needs distributed transactions (AMQP 4.5.2). The condition must be a transaction error (4.2).
+            self._refuse(delivery, AmqpError(UNKNOWN_ID, "global-id is not supported: only local transactions are"))
             return
-        most = self._connection.broker.config.caps.max_transactions
-        if most and len(self._connection.transactions) >= most:
-            text = f"{most} transactions are declared on this connection and not discharged, and at most so many"
+        limit = self._connection.broker.config.caps.max_transactions
+        if limit and len(self._connection.transactions) >= limit:
+            text = (
+                f"this connection already has {limit} open transactions, which is the limit (limits.max_transactions)"
+            )
             self._refuse(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
             return
         txn_id = token_bytes(_ID_LENGTH)
@@ -107,7 +109,7 @@ class ControlLink:
             # "It is an error for the controller to attempt to discharge a transaction against which a partial
             # delivery has been posted. Should this happen, the control link MUST be terminated" (4.4.1).
             self._owned[command.txn_id] = transaction
-            return self._detach(AmqpError(ROLLBACK, "discharged while a message of it was still on its way"))
+            return self._detach(AmqpError(ROLLBACK, "the transaction was discharged during an incomplete transfer"))
         del self._connection.transactions[command.txn_id]
         if transaction.parked and not command.fail and transaction.failure is None:
             self._waiting[transaction] = None
@@ -116,27 +118,27 @@ class ControlLink:
         self._discharge_now(delivery, command, transaction)
 
     def unknown(self, delivery: Delivery) -> None:
-        """Answer the discharge of a transaction that there is not (4.3)."""
+        """Respond to the discharge of an unknown transaction (AMQP 4.3)."""
         self._refuse(delivery, AmqpError(UNKNOWN_ID, "this control link has no such transaction"))
 
     def _discharge_now(self, delivery: Delivery, command: Discharge, transaction: Transaction) -> None:
-        """No message of it waits for a frozen exchange any more."""
+        """Commit or roll back a transaction that no longer has to wait for parked messages."""
         self._waiting.pop(transaction, None)
-        self._connection.broker.touch(self._connection)
+        self._connection.touched()
         settlement = self._connection.broker.settlement
-        refusal = None if command.fail else transaction.refusal()
-        if refusal is not None:
-            transaction.mourn(str(refusal))
-        if command.fail or refusal is not None:
+        failure = None if command.fail else transaction.refusal()
+        if failure is not None:
+            transaction.mourn(str(failure))
+        if command.fail or failure is not None:
             transaction.roll_back(settlement)
         else:
             transaction.commit(settlement)
-        if refusal is not None:
-            return self._refuse(delivery, refusal)
+        if failure is not None:
+            return self._refuse(delivery, failure)
         self._answer(delivery, ACCEPTED)
         if not command.fail:
-            # What the poster has not settled yet is to show the outcome applied (4.4.4.1, T61). The answer comes first:
-            # some controllers take the next disposition for it, whatever it is about.
+            # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because
+            # some clients take the next disposition for it regardless of its delivery id.
             for posted, outcome in transaction.deliveries:
                 if not posted.remote_settled and not posted.link.mute:
                     posted.link.session.disposition(posted, outcome, settled=False)
@@ -154,21 +156,21 @@ class ControlLink:
         self._link.session.disposition(delivery, outcome, settled=mode != SECOND)
 
     def resume(self) -> None:
-        """Answer what waited, as far as nothing stands in the way any more."""
+        """Retry the held responses."""
         held, self._held = self._held, deque()
         for delivery, outcome in held:
             if not self.over:
                 self._answer(delivery, outcome)
 
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
-        """Rejected where the source takes that, else the link is detached with the error (T32, T42)."""
+        """Reject a control message, or detach with the error if the source does not support ``rejected``."""
         if allows_rejected(self._link.remote_source):
             self._answer(delivery, Rejected(error))
         else:
             self._detach(error)
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
-        """A control message that is larger than the link takes: Part 4 makes no exception of this link."""
+        """Reject an oversize control message. The size limit applies to this link like any other."""
         if not delivery.remote_settled and allows_rejected(self._link.remote_source):
             self._link.session.disposition(delivery, Rejected(error), settled=self._link.rcv_settle_mode != SECOND)
         self._detach(error)
@@ -178,16 +180,16 @@ class ControlLink:
         self.lost(f"the control link was ended: {error}")
 
     def terminate(self, error: AmqpError) -> None:
-        """Something was done that the coordinator must answer with the end of the control link (T46, T72)."""
+        """End the control link after a protocol violation in one of its transactions."""
         self._detach(error)
 
     def detached(self, closed: bool) -> None:
-        """The peer detached: "all such transactions are immediately rolled back" (4.1)."""
+        """Handle the peer's detach, which rolls back all open transactions (AMQP 4.1)."""
         self._link.detach(closed=closed)
         self.lost("the control link was detached")
 
     def lost(self, reason: str) -> None:
-        """The link is gone, by whatever way; the same holds for a mere detach: it cannot be resumed (T51)."""
+        """Roll back all transactions. A control link cannot be resumed, even after a non-closing detach."""
         self.over = True
         owned, self._owned = self._owned, {}
         settlement = self._connection.broker.settlement

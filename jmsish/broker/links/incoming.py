@@ -1,10 +1,8 @@
-"""Incoming links: what one sender posts: to a queue, to a topic, or to what each message names (anonymous relay).
+"""Incoming links: messages from one sender to a queue, a topic, or the address in each message (anonymous relay).
 
-Deliveries that wait for a frozen exchange: parked, unsettled, in the order in which they came over all links.
-
-What is parked uses up the credit of its link, so that a freeze holds no more than its senders may send. Messages of one
-link for one exchange never overtake one another: when the first of them waits further on its way (at an exchange that
-is bound to the first, or its alternate), those after it wait behind it.
+Deliveries for a frozen exchange are parked, unsettled, in arrival order across all links. They use up their link's
+credit, which bounds the memory that a freeze can hold. Messages from one link to one exchange never overtake each
+other: if the first waits further along its route, at a bound or alternate exchange, the others wait behind it.
 """
 
 from __future__ import annotations
@@ -36,9 +34,7 @@ from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, DeliverySta
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.freeze import Freezes
-    from jmsish.broker.links.transactions import Transaction
-    from jmsish.broker.queues.entries import Arrival
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.links.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
@@ -47,7 +43,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class Parked(Waiter):
-    """One delivery that waits."""
+    """A delivery that waits for a frozen exchange to thaw."""
 
     __slots__ = ("_freezes", "_track", "arrival", "delivery", "entry", "link", "transaction")
 
@@ -75,7 +71,7 @@ class Parked(Waiter):
             transaction.parked[self] = None
 
     def go(self) -> None:
-        """Be routed, as if it had arrived now."""
+        """Route the message as if it had just arrived."""
         first = self._track[0]
         if first is not self and first.gate is not None:
             return self._freezes.wait(self, first.gate)
@@ -85,51 +81,53 @@ class Parked(Waiter):
         except GateClosed as closed:
             self._freezes.wait(self, closed.gate)
         except Exception:
-            # Whose freeze has ended now is not to hear of it; whoever sent this is.
-            _log.exception("a fault met a message that had waited for a frozen exchange")
+            # Report the error to the sender, not to the client that ended the freeze.
+            _log.exception("internal error while routing a message that waited for a frozen exchange")
             self.leave()
-            link.detach(AmqpError("amqp:internal-error", "the message met a fault of the broker"))
+            link.detach(AmqpError("amqp:internal-error", "internal broker error; see the broker's log"))
 
     def leave(self) -> None:
-        """It waits no more, and its transaction no more for it."""
+        """Stop waiting, and let the transaction continue."""
         self.give_up()
-        track = self._track
-        if track and track[0] is self:
-            track.popleft()
-        elif self in track:
-            track.remove(self)
+        backlog = self._track
+        if backlog and backlog[0] is self:
+            backlog.popleft()
+        elif self in backlog:
+            backlog.remove(self)
         else:
             return
         link = self.link
         link.waiting -= 1
-        if not track:
+        if not backlog:
             del link.parked[self.entry]
         if self.transaction is not None:
             self.transaction.unparked(self)
 
     @property
     def outlives_its_link(self) -> bool:
-        """Its sender was done with it, or has it in a transaction ("what it posted stays", T52)."""
+        """Whether the message survives a detach, as pre-settled and transactional ones do."""
         return self.delivery.remote_settled or self.transaction is not None
 
     def forget(self) -> None:
-        """Its transaction is rolled back."""
+        """Discard the message because its transaction rolled back."""
         self.leave()
         self.link.excuse(self)
 
     def stop(self) -> None:
-        """The broker stops: it was not taken."""
+        """Release the message to its sender because the broker is stopping."""
         self.leave()
         self.link.give_back(self)
 
 
 CREDIT: Final = 1000
-"""Granted to a sender, and topped up at half."""
+"""Credit granted to a sender, replenished when half is used."""
 SMALL_CREDIT: Final = 10
-"""Where a queue counts octets and holds its senders back: what may still come when it is full. And to the
-management node, which does each request at once: with no more can one peer keep all others waiting."""
+"""Credit for blocking queues with a byte limit, where it bounds the overshoot, and for request nodes, where it keeps
+one peer from monopolising the broker.
+"""
 
 DECODE_ERROR: Final = "amqp:decode-error"
+_INVALID_STATE: Final = AmqpError("amqp:invalid-field", "the state of a transfer must be transactional-state or absent")
 
 
 class IncomingLink:
@@ -140,33 +138,30 @@ class IncomingLink:
         "sink", "topic", "unroutable", "waiting",
     )  # fmt: skip
 
-    def __init__(
-        self, connection: ServerConnection, link: Link, queue: Queue | None, topic: Topic | None = None
-    ) -> None:
+    def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
         self._connection = connection
         self._link = link
         self._intake = connection.intake()
         self._second = link.rcv_settle_mode == 1
         self._fed = False
         self._recent: tuple[Queue, ...] = ()
-        """Where the last message went, if its subject decided; on an anonymous link, see `_remember`."""
+        """The queues that recent messages went to. They determine credit when the link has no fixed destination."""
         self._starving: list[Queue] | None = None
-        """Full queues that will tell when there is room."""
+        """Full queues that will call back when they have space."""
         self.queue = queue
         self.topic = topic
-        """Without a queue; without either each message says where it goes (anonymous relay)."""
+        """If both ``queue`` and ``topic`` are None, each message carries its address."""
         self.made: Queue | Exchange | None = None
-        """The queue or topic that was made for it, and goes with it."""
+        """The dynamic node that this link created."""
         self.over = False
-        """Detached; what was still on its way is dropped."""
+        """The link is detached, and transfers still in flight are dropped."""
         self.parked: dict[object, deque[Parked]] = {}
-        """What waits for a frozen exchange, by the exchange it was sent to, each in the order it came."""
+        """Parked deliveries in arrival order, by the exchange they were sent to."""
         self.waiting = 0
-        """How many of them there are."""
         self.unroutable: str | None = None
-        """What is to become of its messages that go nowhere, whatever their exchange says."""
+        """Overrides the exchange's policy for unroutable messages."""
         self.sink: Sink | None = None
-        """What takes its messages where that is neither queue nor topic."""
+        """Set if the target is a request node."""
         if queue is not None:
             if queue.producers is NOBODY:
                 queue.producers = {}
@@ -177,41 +172,41 @@ class IncomingLink:
     # --- credit
 
     def top_up(self) -> None:
-        """Grant credit, unless the queue is full and holds its senders back; it tells when it is not any more.
+        """Grant credit, unless a blocking queue is full. Such a queue calls again when it has space.
 
-        Called once all input is worked off: the engine has counted what came, the queue has it.
+        Runs after a batch of input, when the engine's credit and the queue's depth both reflect the same messages.
         """
         self._fed = False
         if self._starving:
             self._stop_waiting()
         queue, link = self.queue, self._link
-        most = self._connection.broker.config.caps.max_unsettled
-        if 0 < most < len(link.session.incoming):
-            text = f"a session has sent {len(link.session.incoming)} messages and not settled them, where {most} may be"
+        limit = self._connection.broker.config.caps.max_unsettled
+        if 0 < limit < len(link.session.incoming):
+            text = f"the session has {len(link.session.incoming)} unsettled sends; limits.max_unsettled is {limit}"
             link.session.fail(AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
             return
         credit = CREDIT
         if queue is not None:
             queue = queue.inbox
             if queue.settings.overflow == "block":
-                credit = self._room_in(queue)
+                credit = self._credit_for(queue)
         elif self.sink is None:
-            inboxes = dict.fromkeys(each.inbox for each in self._fed_queues(self.topic))
-            blocking = [each for each in inboxes if each.settings.overflow == "block"]
-            credit = max(0, min(map(self._room_in, blocking), default=CREDIT) - self.waiting)
+            destinations = dict.fromkeys(item.inbox for item in self._target_queues(self.topic))
+            blocking = [item for item in destinations if item.settings.overflow == "block"]
+            credit = max(0, min(map(self._credit_for, blocking), default=CREDIT) - self.waiting)
         else:
             credit = max(0, SMALL_CREDIT - self.waiting)
-        # What was said before others filled the queue, or before it was known to be the one that messages go to, is
-        # taken back: "the receiver MAY decrease the link-credit" (2.6.7).
+        # Revoke credit that was granted before other senders filled the queue or before the destination was known (AMQP
+        # 2.6.7 allows this).
         if link.credit > credit or (credit and link.credit * 2 <= credit):
             self._grant(credit)
 
     def _grant(self, credit: int) -> None:
         self._link.flow(credit)
-        self._connection.broker.touch(self._connection)
+        self._connection.touched()
 
-    def _room_in(self, queue: Queue) -> int:
-        """The credit that a queue allows which holds its senders back; for none at all it says when to ask again."""
+    def _credit_for(self, queue: Queue) -> int:
+        """Return the credit that a blocking queue allows. If it is full, register for a callback."""
         if queue.is_full:
             if queue.starved is None:
                 queue.starved = []
@@ -226,15 +221,15 @@ class IncomingLink:
             credit = max(1, min(credit, settings.max_messages - queue.depth))
         return credit
 
-    def _fed_queues(self, topic: Topic | None) -> Iterable[Queue]:
-        """The queues that this link's messages go to: by its key, or else those that the last ones went to."""
+    def _target_queues(self, topic: Topic | None) -> Iterable[Queue]:
+        """Return the queues bound to the link's key, or else those that recent messages went to."""
         queues = None if topic is None or topic.key is None else topic.exchange.reach(topic.key)
         return [queue for queue in self._recent if not queue.deleted] if queues is None else queues
 
     # --- messages
 
     def posted(self, delivery: Delivery) -> None:
-        """A whole message has arrived."""
+        """Handle a complete message."""
         link = self._link
         try:
             if not delivery.payload or delivery.message_format:
@@ -243,13 +238,13 @@ class IncomingLink:
             queue = self.queue
             target: Sink
             if queue is None:
-                target = self._find(delivery, arrival)
+                target = self._find_target(delivery, arrival)
                 if not isinstance(target, Routed):
-                    self._check_room(target, delivery, arrival)
+                    self._check_capacity(target, delivery, arrival)
             else:
                 target = queue
                 if queue.limited or queue.deleted:
-                    self._check_room(queue, delivery, arrival)
+                    self._check_capacity(queue, delivery, arrival)
         except ValueError as error:
             self._refuse(delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
             return
@@ -273,8 +268,8 @@ class IncomingLink:
             self._fed = True
             self._connection.fed.append(self)
 
-    def _find(self, delivery: Delivery, arrival: int | Arrival) -> Sink:
-        """Where a message goes on a link that has no queue of its own."""
+    def _find_target(self, delivery: Delivery, arrival: int | Arrival) -> Sink:
+        """Return the destination of a message on a link that is not attached to a queue."""
         payload = delivery.payload
         if self.sink is not None:
             return self.sink
@@ -287,9 +282,9 @@ class IncomingLink:
             raise Refusal(
                 UNAUTHORIZED_ACCESS, f"messages may not be sent to {address!r}", {"delivery-tag": delivery.tag}
             )
-        own = self._connection.own_node(address)
-        if own is not None:
-            return own.requests(self._connection)
+        request_node = self._connection.own_node(address)
+        if request_node is not None:
+            return request_node.requests(self._connection)
         try:
             node = self._connection.broker.router.resolve(address, kind, self._connection.grant)
         except Refusal as refusal:
@@ -304,7 +299,7 @@ class IncomingLink:
         return routed
 
     def _remember(self, queues: Iterable[Queue]) -> None:
-        """On an anonymous link: the queues with limits that messages went to since credit was last granted."""
+        """Track the limited queues that an anonymous link has sent to since credit was last granted."""
         limited = [queue for queue in queues if queue.limited]
         if self._recent and not self._fed:
             self._recent = ()
@@ -315,7 +310,7 @@ class IncomingLink:
         exchange = topic.exchange
         if self.parked and exchange in self.parked:
             first = self.parked[exchange][0].gate
-            if first is not None:  # else it is the first of them itself, whose turn has come
+            if first is not None:  # otherwise this is the first parked message itself, being resumed
                 raise GateClosed(first, exchange)
         history = None if isinstance(arrival, int) else arrival.history
         key = subject_of(payload) if topic.key is None else topic.key
@@ -326,30 +321,30 @@ class IncomingLink:
         if self.topic is not None:
             self._recent = routed.queues
         if not routed.queues and unroutable != DISCARD:
-            what = f"nothing that is bound to {exchange.name!r} takes a message with the key {key!r}"
-            raise Unroutable(what, released=unroutable == RELEASE)
-        why = routed.refusal(1, len(payload))
-        if why is not None:
+            description = f"no binding of the exchange {exchange.name!r} matches the message with the key {key!r}"
+            raise Unroutable(description, released=unroutable == RELEASE)
+        reason = routed.refusal(1, len(payload))
+        if reason is not None:
             exchange.refuse()
-            raise Refusal(RESOURCE_LIMIT_EXCEEDED, why)
+            raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
-            _check_time(routed.present)
+            _check_delay_allowed(routed.present)
         return routed
 
-    def _check_room(self, queue: Sink, delivery: Delivery, arrival: int | Arrival) -> None:
-        why = queue.refusal(1, len(delivery.payload))
-        if why is not None:
-            gone = isinstance(queue, Queue) and queue.deleted
-            condition = RESOURCE_DELETED if gone else RESOURCE_LIMIT_EXCEEDED
-            raise Refusal(condition, why)
+    def _check_capacity(self, queue: Sink, delivery: Delivery, arrival: int | Arrival) -> None:
+        reason = queue.refusal(1, len(delivery.payload))
+        if reason is not None:
+            deleted = isinstance(queue, Queue) and queue.deleted
+            condition = RESOURCE_DELETED if deleted else RESOURCE_LIMIT_EXCEEDED
+            raise Refusal(condition, reason)
         if isinstance(queue, Queue) and not isinstance(arrival, int) and arrival.due:
-            _check_time((queue,))
+            _check_delay_allowed((queue,))
 
     def _post_with_state(self, target: Sink, arrival: int | Arrival, delivery: Delivery) -> None:
-        """A transfer that carries a state: one of a transaction, or nothing that changes anything."""
+        """Handle a transfer that carries a delivery state. Only a transactional state is valid."""
         state = delivery.remote_state
         if not isinstance(state, TransactionalState):
-            self._refuse(delivery, AmqpError("amqp:invalid-field", "a message cannot be sent with this state"))
+            self._refuse(delivery, _INVALID_STATE)
             return
         transaction = self._transaction_of(state, delivery)
         if transaction is not None:
@@ -359,12 +354,12 @@ class IncomingLink:
         transaction.posts.append((target, arrival, delivery.payload))
         if not isinstance(target, Queue):
             transaction.copies += max(0, len(target.present) - 1)
-        self._connection.broker.worked(transaction)
+        transaction.record_activity()
         if not (delivery.remote_settled or self.over):
-            self._answer_in(transaction, delivery, ACCEPTED)
+            self._answer_in_transaction(transaction, delivery, ACCEPTED)
 
     def _transaction_of(self, state: TransactionalState, delivery: Delivery) -> Transaction | None:
-        """The transaction that a transfer names; an unknown one ends the link, its message dropped (T60)."""
+        """Return the transfer's transaction. If it is unknown or ambiguous, close the link and drop the message."""
         transaction = self._connection.transactions.get(state.txn_id)
         if transaction is None:
             self.detach(AmqpError(UNKNOWN_ID, "the transfer names a transaction that this connection does not have"))
@@ -381,8 +376,8 @@ class IncomingLink:
         second = self._second if mode is None else mode == 1
         self._link.session.disposition(delivery, state, not second)
 
-    def _answer_in(self, transaction: Transaction, delivery: Delivery, outcome: DeliveryState) -> None:
-        """The outcome there will be if the transaction commits (T55); what stays unsettled hears of it again then."""
+    def _answer_in_transaction(self, transaction: Transaction, delivery: Delivery, outcome: DeliveryState) -> None:
+        """Send the provisional outcome of a post. An unsettled delivery gets the final one at commit."""
         self._answer(delivery, TransactionalState(transaction.id, outcome))
         if not delivery.settled:
             transaction.deliveries.append((delivery, outcome))
@@ -396,10 +391,10 @@ class IncomingLink:
         released: bool = False,
         transaction: Transaction | None = None,
     ) -> None:
-        """The message is not taken: rejected, or where the sender cannot hear that, the link ends with the error.
+        """Reject a message, or close the link with the error if the sender cannot receive that outcome.
 
-        A settled post that fails must not let its transaction commit (T57); an unsettled one is told so (T58).
-        ``allowed`` says whether rejected may be the answer at all, ``released`` that released is to be, if it may.
+        A pre-settled post that fails makes its transaction rollback-only. An unsettled one just gets the outcome.
+        ``allowed=False`` forces the close, and ``released`` prefers that outcome if the source supports it.
         """
         state = delivery.remote_state
         if isinstance(state, TransactionalState) and transaction is None:
@@ -413,7 +408,7 @@ class IncomingLink:
             if transaction is None:
                 self._answer(delivery, outcome)
             else:
-                self._answer_in(transaction, delivery, outcome)
+                self._answer_in_transaction(transaction, delivery, outcome)
             self.top_up()
             return
         if transaction is not None:
@@ -424,15 +419,14 @@ class IncomingLink:
             self.detach(error)
 
     def _refuse_format(self, delivery: Delivery) -> None:
-        """Octets that are no message at all, or one whose sections are not those of Part 3: the sender goes wrong."""
-        what = f"the message-format {delivery.message_format}" if delivery.message_format else "a delivery of no octets"
-        self._refuse(delivery, AmqpError(NOT_IMPLEMENTED, f"{what} is not implemented here"), allowed=False)
+        """Refuse a delivery that is empty or not in the standard message format."""
+        description = f"message-format {delivery.message_format}" if delivery.message_format else "an empty delivery"
+        self._refuse(delivery, AmqpError(NOT_IMPLEMENTED, f"{description} is not supported"), allowed=False)
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
-        """A message that is larger than the link takes: rejected, where the sender can hear that, and the link ends.
+        """Reject an oversize message, if the sender can receive that outcome, and close the link.
 
-        In a transaction it is as with any message that is refused: one sent settled lets it no longer commit (T57), of
-        another its sender is told, as of an outcome in the transaction (T58). One taken back is no part of it.
+        The effect on a transaction is as in :meth:`_refuse`. An aborted delivery is not part of one.
         """
         state = delivery.remote_state
         transaction = None
@@ -442,7 +436,7 @@ class IncomingLink:
             if transaction is None:
                 self._answer(delivery, Rejected(error))
             else:
-                self._answer_in(transaction, delivery, Rejected(error))
+                self._answer_in_transaction(transaction, delivery, Rejected(error))
         elif transaction is not None:
             transaction.fail(ROLLBACK, f"a message of the transaction was refused: {error}")
         self.detach(error)
@@ -450,26 +444,26 @@ class IncomingLink:
     # --- parked
 
     def _park(self, delivery: Delivery, arrival: int | Arrival, closed: GateClosed) -> None:
-        """An exchange on the way is frozen: the message waits there, in the order in which all came."""
+        """Park a message at the frozen exchange on its route."""
         state = delivery.remote_state
         transaction = None
         if state is not None:
             if not isinstance(state, TransactionalState):
-                self._refuse(delivery, AmqpError("amqp:invalid-field", "a message cannot be sent with this state"))
+                self._refuse(delivery, _INVALID_STATE)
                 return
             transaction = self._transaction_of(state, delivery)
             if transaction is None:
                 return
-            self._connection.broker.worked(transaction)
+            transaction.record_activity()
         freezes = self._connection.broker.freezes
         freezes.wait(Parked(self, freezes, delivery, arrival, closed.entry, transaction), closed.gate)
 
     def let_in(self, parked: Parked) -> None:
-        """What was parked is routed; GateClosed where it has to wait on."""
+        """Route a parked message. Raise ``GateClosed`` if it meets another frozen exchange."""
         delivery, arrival, transaction = parked.delivery, parked.arrival, parked.transaction
         try:
-            target = self._find(delivery, arrival)
-            self._check_room(target, delivery, arrival)
+            target = self._find_target(delivery, arrival)
+            self._check_capacity(target, delivery, arrival)
         except Refusal as refusal:
             self._refuse_parked(parked, refusal)
         else:
@@ -483,84 +477,82 @@ class IncomingLink:
                 if not delivery.remote_settled:
                     self._answer(delivery, ACCEPTED)
         parked.leave()
-        self._connection.broker.touch(self._connection)
+        self._connection.touched()
         if not self.over:
             self.top_up()
 
-    def _refuse_parked(self, parked: Parked, refusal: Refusal) -> None:
+    def _refuse_parked(self, parked: Parked, rejection: Refusal) -> None:
         transaction = parked.transaction
         if not self.over:
-            released = isinstance(refusal, Unroutable) and refusal.released
-            self._refuse(parked.delivery, refusal.error, released=released, transaction=transaction)
+            released = isinstance(rejection, Unroutable) and rejection.released
+            self._refuse(parked.delivery, rejection.error, released=released, transaction=transaction)
         elif transaction is not None:
-            transaction.fail(ROLLBACK, f"a message of the transaction was refused: {refusal.error}")
+            transaction.fail(ROLLBACK, f"a message of the transaction was refused: {rejection.error}")
 
     def excuse(self, parked: Parked) -> None:
-        """A parked message was undone with its transaction: its outcome in it matters to nobody, but settles it."""
+        """Settle a parked message whose transaction rolled back. The provisional outcome no longer matters."""
         assert parked.transaction is not None
         if not (self.over or parked.delivery.remote_settled):
             self._answer(parked.delivery, TransactionalState(parked.transaction.id, ACCEPTED))
-            self._connection.broker.touch(self._connection)
+            self._connection.touched()
         if not self.over:
             self.top_up()
 
     def give_back(self, parked: Parked) -> None:
-        """A parked message is not taken, for the broker stops."""
+        """Release a parked message because the broker is stopping."""
         if not (self.over or parked.delivery.remote_settled or parked.transaction is not None):
             self._answer(parked.delivery, RELEASED)
 
     def is_amid(self, txn_id: bytes) -> bool:
-        """Whether a message of this transaction has arrived in part."""
+        """Return whether a message of this transaction has only partly arrived."""
         delivery = None if self.over else self._link.current
         state = None if delivery is None else delivery.remote_state
         return isinstance(state, TransactionalState) and state.txn_id == txn_id
 
-    # --- the end
+    # --- closing
 
     def detach(self, error: AmqpError) -> None:
-        """End the link from here."""
-        self._miss_unfinished()
+        """Close the link from this side."""
+        self._drop_partial()
         self._link.detach(closed=True, error=error)
-        self._forget()
+        self._unregister()
 
     def detached(self, closed: bool) -> None:
-        """The sender detached; what it posted stays (T52)."""
+        """Handle the sender's detach. Its posts stay in their transactions."""
         self._link.detach(closed=closed)
-        self._forget()
+        self._unregister()
         if closed and self.made is not None:
-            self._connection.delete_temporary(self.made)
+            self._connection.temporaries.release(self.made)
 
     def lost(self) -> None:
-        """Session or connection are over."""
+        """Handle the end of the session or connection."""
         if self._link.session.discarding:
-            self._miss_unfinished()
-        self._forget()
+            self._drop_partial()
+        self._unregister()
 
-    def _miss_unfinished(self) -> None:
-        """What has begun to arrive will not be whole here. One that is too large has an answer of its own."""
-        link, half = self._link, self._link.current
-        if half is not None and not (self.over or half.oversize):
-            self._connection.missed(link.session, f"the link {link.name!r}", half.remote_state)
+    def _drop_partial(self) -> None:
+        """Fail the transaction of a partly received message. Oversize messages are handled separately."""
+        link, partial = self._link, self._link.current
+        if partial is not None and not (self.over or partial.oversize):
+            self._connection.missed(link.session, f"the link {link.name!r}", partial.remote_state)
 
     def lost_queue(self) -> None:
-        """The queue was deleted."""
         assert self.queue is not None
-        self._lose(f"the queue {self.queue.name!r} was deleted")
+        self._detach_deleted(f"the queue {self.queue.name!r} was deleted")
 
     def lost_exchange(self) -> None:
-        """The exchange was deleted."""
         assert self.topic is not None
-        self._lose(f"the exchange {self.topic.exchange.name!r} was deleted")
+        self._detach_deleted(f"the exchange {self.topic.exchange.name!r} was deleted")
 
-    def _lose(self, description: str) -> None:
+    def _detach_deleted(self, description: str) -> None:
         if self._connection.ended:
-            return  # it hears that the connection is closed, and of its temporary nodes nothing besides
+            return  # the peer gets the connection's close, with no detach for its temporary nodes
         self.detach(AmqpError(RESOURCE_DELETED, description))
-        self._connection.broker.touch(self._connection)
+        self._connection.touched()
 
-    def _forget(self) -> None:
+    def _unregister(self) -> None:
         self.over = True
-        for parked in [each for track in self.parked.values() for each in track if not each.outlives_its_link]:
+        for parked in [item for backlog in self.parked.values() for item in backlog if not item.outlives_its_link]:
             parked.leave()
         queue = self.queue
         if queue is not None:
@@ -573,19 +565,21 @@ class IncomingLink:
             self.topic.exchange.leave(self)
 
     def _stop_waiting(self) -> None:
-        starving, self._starving = self._starving, None
-        for queue in starving or ():
+        blocked_on, self._starving = self._starving, None
+        for queue in blocked_on or ():
             if queue.starved and self in queue.starved:
                 queue.starved.remove(self)
 
 
 def _allows_released(source: object) -> bool:
-    """Whether the sender's source can take the outcome released; one that lists no outcomes is taken to."""
+    """Return whether a sender's source supports ``released``. One that lists no outcomes is assumed to."""
     return not isinstance(source, Source) or source.outcomes is None or "amqp:released:list" in source.outcomes
 
 
-def _check_time(queues: Iterable[Queue]) -> None:
-    """Refusal where one of them takes no message that is for later."""
+def _check_delay_allowed(queues: Iterable[Queue]) -> None:
+    """Reject a delayed message if one of the queues does not allow delays."""
     for queue in queues:
         if not queue.inbox.settings.delayed_delivery:
-            raise Refusal(PRECONDITION_FAILED, f"the queue {queue.name!r} takes no message that is for later")
+            raise Refusal(
+                PRECONDITION_FAILED, f"the queue {queue.name!r} does not accept delayed messages (delayed_delivery)"
+            )

@@ -1,7 +1,4 @@
-"""What a receiver says of its deliveries: one range of dispositions is one put-back.
-
-Outgoing links: messages of one queue to one receiver, and what its dispositions and its end do to them.
-"""
+"""Outgoing links: deliver the messages of one queue to one receiver, and apply the receiver's dispositions."""
 
 from __future__ import annotations
 
@@ -11,12 +8,12 @@ from sys import maxsize
 from typing import TYPE_CHECKING, Any
 
 from jmsish.broker.common.annotations import for_delivery, head_for_delivery, most_unsettled, too_many_notes
-from jmsish.broker.common.scheduler import GivingBack
 from jmsish.broker.common.selectors import weight_of
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Transaction, Work
 from jmsish.broker.queues.dispatch import Consumer, ask, enter, leave
 from jmsish.broker.queues.entries import ACQUIRED, Entry, History
 from jmsish.broker.queues.groups import Selects
+from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.codec.transactions import (
@@ -34,17 +31,17 @@ from jmsish.engine.native.delivery import UNSENT
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.registry import Exchange
+    from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.nodes.subscriptions import Subscription
-    from jmsish.broker.server.connection import ServerConnection
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
 
 
 FRAME_ALLOWANCE = 64
-"""What a transfer takes beside its payload, roughly."""
+"""Approximate bytes of a transfer frame besides the payload."""
 LARGE = 1 << 20
-"""A message of more octets is in memory once, also while it is sent with another header than it came with."""
+"""Messages above this many bytes are not copied when their header is rewritten."""
 
 
 class OutgoingLink(Consumer):
@@ -71,7 +68,7 @@ class OutgoingLink(Consumer):
 
     def __init__(
         self,
-        connection: ServerConnection,
+        connection: LinkHost,
         link: Link,
         queue: Queue,
         *,
@@ -81,37 +78,35 @@ class OutgoingLink(Consumer):
         priority: int = 0,
     ) -> None:
         self._largest = link.remote_max_message_size or maxsize
-        """What the receiver takes at most, in octets."""
-        wanted = _fitting(self._largest, selects)
-        super().__init__(number, queue, copies=copies, selects=wanted, priority=priority)
+        predicate = _with_size_limit(self._largest, selects)
+        super().__init__(number, queue, copies=copies, selects=predicate, priority=priority)
         self.session = link.session
         self.connection = connection
-        self._touched = connection.broker.touched
+        self._touched = connection.output_set()
         self.link = link
         self.presettled = link.snd_settle_mode == 1
         source = link.remote_source
         self.default_outcome: DeliveryState | None = source.default_outcome if isinstance(source, Source) else None
         self.transaction: Transaction | None = None
-        """What it acquires belongs to it (4.4.3)."""
+        """The transaction in which the link acquires messages (AMQP 4.4.3)."""
         self.made: Queue | Exchange | None = None
-        """The queue or topic that was made for it, and goes with it."""
+        """The dynamic node that this link created."""
         self.subscription: Subscription | None = None
-        """Whose queue it reads, if it is one of a subscription."""
+        """The subscription that owns the queue, if any."""
         self.by_name = False
-        """It reads that queue by its name: the subscription does not end because it is closed."""
+        """The link addressed the queue directly, so closing it does not unsubscribe."""
         self._most_unsettled = most_unsettled(self.default_outcome, connection.broker.config.caps.max_unsettled)
         self.gone = False
-        """Link or session are over: nothing can be said to the receiver any more."""
+        """The link or session has ended, so no more frames can be sent."""
         self._returned: list[Entry] | None = None
         self._selecting = 0
         self._since = link.session.next_delivery_id
-        """No delivery of it is older."""
+        """Lower bound for the ids of this link's deliveries."""
         self._left: list[Delivery] | None = None
-        """What was unsettled when its receiver detached."""
         enter(self)
 
     def bear(self, size: int) -> None:
-        """It selects by so much, which its connection answers for as long as it is there."""
+        """Charge the size of the link's selector to the connection until the link ends."""
         self._selecting = size
         self.connection.selecting += size
         self.weight = weight_of(size)
@@ -138,9 +133,9 @@ class OutgoingLink(Consumer):
 
     @property
     def is_full(self) -> bool:
-        """The session has all the unsettled messages it may have: it settles some before it gets more.
+        """Whether the session has reached its limit of unsettled messages.
 
-        That is no want of room, which a drain would wait for: who settles only after the drain would wait for ever.
+        A drain does not wait for this to clear. A receiver that settles only after draining would deadlock.
         """
         return len(self.link.session.outgoing) >= self._most_unsettled
 
@@ -154,25 +149,25 @@ class OutgoingLink(Consumer):
             payload = for_delivery(payload, history.count, history.expires, self.connection.broker.now())
         size = len(payload)
         if size > self._largest:
-            entry.bar(self.id, self.queue.consumers)  # it is for others
+            entry.bar(self.id, self.queue.consumers)  # too large for this receiver
             self.queue.put_back(entry)
             return
         connection = self.connection
         self._touched[connection] = None
         connection.room -= size + FRAME_ALLOWANCE
         if self.transaction is not None:
-            self._deliver_in(self.transaction, payload, entry)
+            self._deliver_in_transaction(self.transaction, payload, entry)
         elif not self.presettled:
             self.link.send(payload, context=entry)
         else:
             self.presettled_sent(self.link.send(payload, settled=True, context=entry), entry)
 
     def _deliver_large(self, entry: Entry, payload: bytes, history: History) -> None:
-        """The same, with a header written anew in front of octets that are not copied for it."""
+        """Deliver a message with a rewritten header without copying its body."""
         head, start = head_for_delivery(payload, history.count, history.expires, self.connection.broker.now())
         size = len(head) + len(payload) - start
         if size > self._largest:
-            entry.bar(self.id, self.queue.consumers)  # it is for others
+            entry.bar(self.id, self.queue.consumers)  # too large for this receiver
             self.queue.put_back(entry)
             return
         self._touched[self.connection] = None
@@ -182,7 +177,7 @@ class OutgoingLink(Consumer):
         delivery = self.link.send_anew(head, payload, start, state=state, settled=self.presettled, context=entry)
         if transaction is not None:
             transaction.acquire(self, delivery, entry)
-            self.connection.broker.worked(transaction)
+            transaction.record_activity()
         elif self.presettled:
             self.presettled_sent(delivery, entry)
 
@@ -197,22 +192,22 @@ class OutgoingLink(Consumer):
         return True
 
     def presettled_sent(self, delivery: Delivery | None, entry: Entry) -> None:
-        """A pre-settled message is sent, or its transaction committed: nothing stays acquired, once all frames left."""
+        """Settle a pre-settled message that was sent or committed, as soon as its last frame is out."""
         if delivery is not None and self.link.session.blocks(self.link):
             self.connection.half_sent.append((self, delivery, entry))
         else:
             self.settle_sent(entry)
 
     def settle_sent(self, entry: Entry) -> None:
-        """A pre-settled message meets the default outcome as it leaves (3.5.3, W1): nothing stays acquired."""
+        """Apply the default outcome to a pre-settled message that has been sent (AMQP 3.5.3)."""
         default = self.default_outcome
         if default is None or isinstance(default, Accepted):
             self.queue.archive(entry)
             return
         if entry.state != ACQUIRED:
             return
-        # What goes back would come again at once, and again while credit lasts. It is kept from this link until the
-        # receiver asks anew with a flow, or for good if it said undeliverable-here (W3); others may have it.
+        # A requeued message would come straight back for as long as credit lasts. Bar it from this link until the next
+        # flow, or permanently for undeliverable-here. Other consumers can still get it.
         entry.bar(self.id, self.queue.consumers)
         if not (isinstance(default, Modified) and default.undeliverable_here):
             if self._returned is None:
@@ -221,22 +216,22 @@ class OutgoingLink(Consumer):
         settlement = self.connection.broker.settlement
         settlement.apply_default(self, entry, default, seen=True)
 
-    def _deliver_in(self, transaction: Transaction, payload: bytes, entry: Entry) -> None:
+    def _deliver_in_transaction(self, transaction: Transaction, payload: bytes, entry: Entry) -> None:
         state = TransactionalState(transaction.id)
         delivery = self.link.send(payload, state=state, settled=self.presettled, context=entry)
         transaction.acquire(self, delivery, entry)
-        self.connection.broker.worked(transaction)
+        transaction.record_activity()
 
     def drained(self) -> None:
         self._touched[self.connection] = None
         self.link.drained()
 
-    # --- what the receiver says
+    # --- flow and settlement
 
     def flowed(self, properties: Mapping[Any, Any] | None) -> None:
-        """Credit, drain or the transaction to acquire under has changed."""
+        """Handle a change of credit, drain flag or acquiring transaction."""
         link = self.link
-        if properties is not None and not self._take_transaction(properties):
+        if properties is not None and not self._update_transaction(properties):
             return
         if self._returned:
             returned, self._returned = self._returned, None
@@ -244,8 +239,8 @@ class OutgoingLink(Consumer):
         if link.credit > 0 or link.drain:
             ask(self, drain=link.drain)
 
-    def _take_transaction(self, properties: Mapping[Any, Any]) -> bool:
-        """A flow with properties names the transaction of what is acquired from now on, or none (4.4.3, T80, T91)."""
+    def _update_transaction(self, properties: Mapping[Any, Any]) -> bool:
+        """Set or clear the acquiring transaction from flow properties (AMQP 4.4.3). Return False if it is unknown."""
         txn_id = properties.get("txn-id")
         transaction = self.connection.transactions.get(txn_id) if isinstance(txn_id, bytes) else None
         if txn_id is not None and transaction is None:
@@ -260,7 +255,7 @@ class OutgoingLink(Consumer):
         return True
 
     def apply_settled_without_state(self, settlement: Settlement, entry: Entry) -> None:
-        """Settled without an outcome: the default outcome where one was given, else as released (W6)."""
+        """Apply the default outcome to a delivery settled without one. With no default, release it."""
         if self.presettled and self.default_outcome is None:
             self.queue.archive(entry)
         elif self.default_outcome is not None:
@@ -269,25 +264,25 @@ class OutgoingLink(Consumer):
             self.queue.put_back(entry)
 
     def confirm(self, delivery: Delivery | None, outcome: DeliveryState) -> None:
-        """Settle what the receiver has not: after a commit its state is the outcome applied (T61, T73)."""
+        """Settle a delivery with its committed outcome, unless the receiver has already settled it."""
         if delivery is not None and not delivery.remote_settled and not delivery.settled and not self.gone:
             self.link.session.disposition(delivery, outcome, settled=True)
 
     def withdraw(self, delivery: Delivery | None) -> None:
-        """An acquisition was undone: the delivery is over (T89), and what of it is not sent yet never will be (T86)."""
-        if delivery is not None and not self.gone and self._is_under_way(delivery):
+        """End a delivery whose acquisition was rolled back, aborting it if it is not fully sent."""
+        if delivery is not None and not self.gone and self._is_partly_sent(delivery):
             self.link.abort(delivery)
         else:
             self.confirm(delivery, RELEASED)
 
-    def _is_under_way(self, delivery: Delivery) -> bool:
-        """Whether frames of it wait for the window. A consumer is given nothing more while some do, so they are few."""
+    def _is_partly_sent(self, delivery: Delivery) -> bool:
+        """Return whether frames still wait for the window. Dispatch stops while any do, so the scan is short."""
         return any(item.delivery is delivery for item in (*self.link.session.backlog, *self.link.held))
 
-    # --- the end
+    # --- closing
 
     def detach(self, error: AmqpError) -> None:
-        """End the link from here; what the receiver holds is put back as at any loss."""
+        """Close the link from this side and apply the default outcome to its unsettled deliveries."""
         self.link.detach(closed=True, error=error)
         self.leave_queue()
         self.give_back()
@@ -298,35 +293,35 @@ class OutgoingLink(Consumer):
         self.leave_queue()
         self.gone = True
         if self.connection.ended:
-            return  # it hears that the connection is closed, and of its temporary nodes nothing besides
+            return  # the peer gets the connection's close, with no detach for its temporary nodes
         subscription = self.subscription
-        what = f"the queue {self.queue.name!r}"
+        node = f"the queue {self.queue.name!r}"
         if subscription is not None and subscription.content.exchange.deleted:
-            what = f"the exchange {subscription.content.exchange.name!r}"
-        error = AmqpError("amqp:resource-deleted", f"{what} was deleted")
+            node = f"the exchange {subscription.content.exchange.name!r}"
+        error = AmqpError("amqp:resource-deleted", f"{node} was deleted")
         self.link.detach(closed=True, error=error)
-        self.connection.broker.touch(self.connection)
+        self.connection.touched()
 
     def detached(self, closed: bool) -> None:
-        """The receiver detached (W16): deliveries stay with the session; of a closed link, for a second at most."""
-        # A link that the engine ended, because it was stolen, was not closed by its receiver: what it read stays.
-        ends = closed and self.link.fault is None and not self.by_name
-        refusal = self.subscription.refuses_close() if ends and self.subscription is not None else None
+        """Handle the receiver's detach. Deliveries stay with the session, only briefly if the link was closed."""
+        # A stolen link was ended by the engine, not closed by its receiver, so its subscription stays.
+        unsubscribes = closed and self.link.fault is None and not self.by_name
+        error = self.subscription.refuses_close() if unsubscribes and self.subscription is not None else None
         self.leave_queue()
-        self.link.detach(closed=closed, error=refusal)
+        self.link.detach(closed=closed, error=error)
         self.gone = True
         self.take_back_unsent()
         if self.subscription is not None:
-            self.subscription.detached(ends)
+            self.subscription.detached(unsubscribes)
         if closed:
             if self.made is not None:
-                self.connection.delete_temporary(self.made)
+                self.connection.temporaries.release(self.made)
             self._left = self._unsettled()
             if self._left:
                 self.connection.grant_grace(self)
 
     def leave_queue(self) -> None:
-        """Take no more messages, and acquire under no transaction."""
+        """Stop consuming and leave the acquiring transaction."""
         leave(self)
         self.connection.selecting -= self._selecting
         self._selecting = 0
@@ -336,27 +331,29 @@ class OutgoingLink(Consumer):
             self.transaction = None
 
     def give_back(self) -> None:
-        """The default outcome for all that is still unsettled on this link, and an end of these deliveries."""
+        """Apply the default outcome to all unsettled deliveries and forget them."""
         session = self.link.session
-        mine = self._unsettled() if self._left is None else self._left
+        deliveries = self._unsettled() if self._left is None else self._left
         self._left = []
         self.gone = True
         self.take_back_unsent()
         broker = self.connection.broker
-        broker.portions.begin(GivingBack(broker.settlement, mine, {self.link: self}, session))
+        broker.portions.begin(AbandonJob(broker.settlement, deliveries, {self.link: self}, session))
 
     def _unsettled(self) -> list[Delivery]:
-        """Its deliveries that are unsettled. What its session had before it is not looked at: that may be much."""
+        """Return the link's unsettled deliveries, without scanning the session's older ones, which can be many."""
         link, session = self.link, self.link.session
         sent = (session.next_delivery_id - self._since) & 0xFFFFFFFF
-        mine = [delivery for delivery in islice(reversed(session.outgoing.values()), sent) if delivery.link is link]
-        mine.reverse()
-        return mine
+        deliveries = [
+            delivery for delivery in islice(reversed(session.outgoing.values()), sent) if delivery.link is link
+        ]
+        deliveries.reverse()
+        return deliveries
 
     def take_back_unsent(self) -> None:
-        """What was queued for the link, or lost in mid-transfer, is back whatever the default outcome (W2).
+        """Requeue messages that were not fully sent, whatever the default outcome.
 
-        Of what was lost in mid-transfer a part may have been read already: it counts as the default outcome says (D5).
+        The receiver may have read part of an interrupted transfer, so a ``modified`` default still applies to it.
         """
         for delivery in self.link.unsent:
             entry, default = delivery.context, self.default_outcome
@@ -368,7 +365,7 @@ class OutgoingLink(Consumer):
                 self.queue.put_back(entry)
 
     def give_up(self, settlement: Settlement, delivery: Delivery) -> None:
-        """Nothing more will be heard of a delivery; one that is part of a transaction stays with it (T52)."""
+        """Apply the default outcome to a delivery that will get no disposition, unless a transaction holds it."""
         entry = delivery.context
         if not isinstance(entry, Entry) or entry.state != ACQUIRED:
             return
@@ -381,7 +378,7 @@ class OutgoingLink(Consumer):
 
 
 class AnswerLink(OutgoingLink):
-    """A link by which the answers of a node of the broker's own come: their queue goes with it, however it goes."""
+    """A link for the responses of a request node. Its private queue is deleted with it."""
 
     __slots__ = ()
 
@@ -391,41 +388,79 @@ class AnswerLink(OutgoingLink):
             self.connection.broker.router.delete(self.queue)
 
 
-def _fitting(largest: int, selects: Selects | None) -> Selects | None:
-    """What a receiver selects that takes messages of so many octets: a deep queue is looked through slice by slice.
+class AbandonJob:
+    """Applies the default outcome, in order, to deliveries that will get no disposition.
 
-    One that was given back may have a header of a few octets more than it came with: that is seen as it is delivered.
+    If ``session`` is given, it is still live, and deliveries that its receiver settles meanwhile are skipped.
     """
-    if largest == maxsize:
+
+    __slots__ = ("_consumers", "_deliveries", "_pause", "_session", "_settlement")
+
+    def __init__(
+        self,
+        settlement: Settlement,
+        deliveries: list[Delivery],
+        consumers: Mapping[Link, OutgoingLink],
+        session: EngineSession | None = None,
+    ) -> None:
+        self._settlement = settlement
+        self._deliveries = deliveries[::-1]  # popped from the end, so that each is freed once processed
+        self._consumers = consumers
+        self._session = session
+        self._pause = DispatchPause(consumer.queue for consumer in consumers.values())
+
+    def go_on(self, budget: int) -> int:
+        settlement, session, deliveries = self._settlement, self._session, self._deliveries
+        count = min(budget, len(deliveries))
+        for _ in range(count):
+            delivery = deliveries.pop()
+            if session is not None and session.outgoing.get(delivery.id) is not delivery:
+                continue
+            consumer = self._consumers.get(delivery.link)
+            if consumer is not None:
+                consumer.give_up(settlement, delivery)
+            if session is not None:
+                session.forget(delivery)
+        if not count:
+            self._pause.lift()
+        return count
+
+
+def _with_size_limit(max_size: int, selects: Selects | None) -> Selects | None:
+    """Add the receiver's size limit to its selector, so that a deep queue is scanned in slices.
+
+    A redelivered message can have a slightly longer header. ``deliver`` checks the final size.
+    """
+    if max_size == maxsize:
         return selects
     if selects is None:
-        return lambda payload, count: len(payload) <= largest
-    return lambda payload, count: len(payload) <= largest and selects(payload, count)
+        return lambda payload, count: len(payload) <= max_size
+    return lambda payload, count: len(payload) <= max_size and selects(payload, count)
 
 
 _TERMINAL = (Accepted, Released, Modified, Rejected)
 
 
 def disposed(
-    connection: ServerConnection,
+    connection: LinkHost,
     session: EngineSession,
     deliveries: list[Delivery],
     state: DeliveryState | None,
     settled: bool,
 ) -> None:
-    """Apply a receiver's disposition to these outgoing deliveries, unsettled until now."""
+    """Apply a receiver's disposition to previously unsettled deliveries."""
     if settled and session.backlog and not isinstance(state, TransactionalState):
         _stop_sending(session, deliveries)
     if type(state) is Accepted and settled:
         _accept(connection, deliveries, state)
         return
-    deliveries = [delivery for delivery in deliveries if not _is_over(delivery)]
+    deliveries = [delivery for delivery in deliveries if not _is_decided(delivery)]
     if not deliveries:
         return
     rest = session.engine.rest
     excess = too_many_notes(state, len(deliveries) if rest is None else len(deliveries) + len(rest))
     if excess is not None:
-        _give_up(connection, deliveries)
+        _abandon(connection, deliveries)
         session.fail(excess)
         return
     if isinstance(state, TransactionalState):
@@ -439,14 +474,14 @@ def disposed(
 
 
 def comes_back(state: DeliveryState | None, settled: bool) -> bool:
-    """Whether a message may come back to its queue, or become a dead letter, by what is said of it."""
+    """Return whether a disposition can requeue or dead-letter a message."""
     if isinstance(state, (Accepted, TransactionalState)):
         return False
     return settled or isinstance(state, _TERMINAL)
 
 
-def _give_up(connection: ServerConnection, deliveries: list[Delivery]) -> None:
-    """The session ends for what was said of them: they are not settled by it, and go as all go that it has."""
+def _abandon(connection: LinkHost, deliveries: list[Delivery]) -> None:
+    """Apply the default outcome to the deliveries of an invalid disposition, like the rest of the failing session."""
     for delivery in deliveries:
         consumer = delivery.link.context
         if isinstance(consumer, OutgoingLink):
@@ -454,36 +489,39 @@ def _give_up(connection: ServerConnection, deliveries: list[Delivery]) -> None:
 
 
 def _stop_sending(session: EngineSession, deliveries: list[Delivery]) -> None:
-    """Who settles a message before it is whole wants no more of it. (In a transaction it settles to begin with: D4.)"""
-    under_way = [item.delivery for item in session.backlog]
+    """Abort transfers that the receiver settled before they were complete.
+
+    Transactional dispositions are exempt, because a streaming receiver settles those at the start.
+    """
+    partly_sent = [item.delivery for item in session.backlog]
     for delivery in deliveries:
-        if delivery in under_way:
+        if delivery in partly_sent:
             session.abort(delivery)
 
 
-def _is_over(delivery: Delivery) -> bool:
-    """Decided or given up here already, perhaps by what was read together with the disposition: it comes too late."""
+def _is_decided(delivery: Delivery) -> bool:
+    """Return whether a disposition comes too late, possibly because of an earlier frame in the same batch."""
     entry = delivery.context
     if not isinstance(entry, Entry):
         return delivery.settled
     return entry.state != ACQUIRED or (isinstance(entry.work, Work) and entry.work.delivery is None)
 
 
-def _accept(connection: ServerConnection, deliveries: list[Delivery], state: DeliveryState) -> None:
-    """The usual case, kept short."""
+def _accept(connection: LinkHost, deliveries: list[Delivery], state: DeliveryState) -> None:
+    """Handle the common case: accepted and settled."""
     for delivery in deliveries:
         entry = delivery.context
         if entry is None:
             continue
         if entry.work is not None:
-            if _is_over(delivery):
+            if _is_decided(delivery):
                 continue
-            _part_from_transaction(entry)
+            _abort_enlisting_transaction(entry)
         delivery.link.context.queue.archive(entry)
 
 
 def _apply(
-    connection: ServerConnection,
+    connection: LinkHost,
     session: EngineSession,
     deliveries: list[Delivery],
     state: DeliveryState | None,
@@ -493,16 +531,16 @@ def _apply(
     for delivery in deliveries:
         consumer, entry = delivery.link.context, delivery.context
         if not isinstance(entry, Entry):
-            # A browser's copy: nothing was acquired, so nothing changes; it is settled if the receiver waits for it.
+            # A browser's copy acquired nothing. Just settle it if the receiver is waiting for that.
             if not settled and state is not None:
                 session.disposition(delivery, state, settled=True)
             continue
         if isinstance(entry.work, Work):
             if not isinstance(state, _TERMINAL):
-                # No outcome is given: what was said in the transaction stands (2.7.6), and cannot be changed any more.
+                # Without a new outcome the transactional one stands (AMQP 2.7.6), and settling makes it final.
                 entry.work.settled = entry.work.settled or settled
                 continue
-            _part_from_transaction(entry)
+            _abort_enlisting_transaction(entry)
         if entry.state != ACQUIRED:
             continue
         if state is not None and settlement.apply(consumer, entry, state):
@@ -512,10 +550,10 @@ def _apply(
             consumer.apply_settled_without_state(settlement, entry)
 
 
-def _part_from_transaction(entry: Entry) -> None:
-    """A plain outcome for what is enlisted in a live transaction: both cannot hold (T78, treated as T72).
+def _abort_enlisting_transaction(entry: Entry) -> None:
+    """Resolve a non-transactional outcome for an enlisted delivery.
 
-    The transaction is rolled back with its control link; then the outcome applies to what the rollback left.
+    The two conflict, so the control link ends and the transaction rolls back. The outcome then applies as usual.
     """
     work = entry.work
     if isinstance(work, Work):
@@ -527,7 +565,7 @@ def _end_control(transaction: Transaction, description: str) -> None:
 
 
 def _retire(
-    connection: ServerConnection,
+    connection: LinkHost,
     transaction: Transaction,
     deliveries: list[Delivery],
     outcome: DeliveryState | None,
@@ -544,15 +582,15 @@ def _retire(
             work.settled = work.settled or settled
             continue
         transaction.retire(consumer, delivery, entry, outcome, settled)
-    connection.broker.worked(transaction)
+    transaction.record_activity()
     if conflict:
-        # "the delivery MUST NOT be associated with a different non discharged transaction than the outcome. If this
-        # happens then the control link MUST be terminated" (4.4.2). What else the disposition named is undone with it.
+        # A delivery must not be in two transactions: "the control link MUST be terminated" (AMQP 4.4.2). The other
+        # deliveries of this disposition roll back with it.
         _end_control(transaction, "a delivery of another transaction was given an outcome in this one")
 
 
-def _refuse_unknown(connection: ServerConnection, deliveries: list[Delivery], settled: bool) -> None:
-    """An outcome in an unknown transaction: the message is available again, and the link ends saying why (T77)."""
+def _refuse_unknown(connection: LinkHost, deliveries: list[Delivery], settled: bool) -> None:
+    """Handle an outcome in an unknown transaction: requeue the messages and close their links with the error."""
     settlement = connection.broker.settlement
     links: dict[OutgoingLink, None] = {}
     for delivery in deliveries:

@@ -1,39 +1,27 @@
-"""Messages that are larger than a connection may send, and what they bring upon it (DISPATCH-975).
+"""Handle messages that exceed a connection's size limit (compare DISPATCH-975).
 
-Theory of operation.  The limit is the grant's, resolved at the open; the engine announces it in the attach of each link
-on which the peer sends (the relay's, the management node's and the coordinator's too), counts, and reports the delivery
-at the transfer that goes beyond it. The broker forwards nothing of a message before it is whole, so nothing of this
-one is anywhere: it is in no queue, no exchange and no transaction. What follows depends on the grant's `on_oversize`.
+The limit is fixed when the connection opens. The engine announces it on every incoming link and reports the first
+transfer that exceeds it. The broker routes only complete messages, so no part of an oversize message reaches a queue
+or transaction. The ``on_oversize`` setting decides what happens next.
 
-`"connection"`: the delivery is rejected, its link and then the connection are closed, in this order, at that transfer
-and not at the end of the delivery, which may have none. What came in the same batch behind it is dropped, as is what
-still comes, until the peer has closed or :data:`~jmsish.broker.server.connection.FAREWELL` is over.
+``"connection"``: the broker rejects the delivery, closes the link and closes the connection. It does so at once,
+since the delivery may never end. Further input is dropped.
 
-`"link"`: the rest of the delivery is read and dropped first, because some peers cannot bear an answer in the middle of
-a delivery, or send the rest on a handle that they have seen closed. Then it is rejected and its link closed; the rest
-of the connection goes on. A delivery whose end does not come is answered so after :data:`PATIENCE` seconds. One of
-which more than 64 MiB were dropped closes the connection after all.
+``"link"``: the broker first reads and discards the rest, because some peers cannot handle a response in mid-delivery
+or keep sending on a closed handle. Then:
 
-=========  =======  =====================================================================
-the delivery        what becomes of it
-is           when
-=========  =======  =====================================================================
-read over  whole    rejected, the link closed
-read over  aborted  the link closed: an abort takes a message back, not that it was too large
-read over  late     rejected, the link closed; what still comes for it is dropped
-read over  flood    as ``"connection"``
-read over  gone     nothing: its link, session or connection has ended
-=========  =======  =====================================================================
+* If the delivery completes or does not end in time, it is rejected and the link closes.
+* If it is aborted, the link still closes.
+* If more than 64 MiB have been discarded, the connection closes as above.
 """
 
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.links.authorization import shortened
-from jmsish.broker.security.admission import Denials
-from jmsish.broker.security.permissions import Grant
+from jmsish.broker.common.log_limiter import shortened
+from jmsish.broker.links.interfaces import PolicySubject
 from jmsish.codec.conditions import CONNECTION_FORCED, MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.transactions import AmqpError
 from jmsish.types import Symbol, ULong
@@ -48,47 +36,25 @@ LINK: Final = "link"
 """The value of `on_oversize` that leaves the connection open."""
 DESCRIPTION: Final = "Message size exceeded"
 PATIENCE: Final = 10.0
-"""Seconds after which a delivery without an end is answered in the middle."""
-
-
-class Home(Protocol):
-    """What is asked of the broker, or the router."""
-
-    denials: Denials
-
-
-class Limited(Protocol):
-    """What is asked of the connection."""
-
-    grant: Grant
-
-    @property
-    def broker(self) -> Home:
-        """Where the denial is counted."""
-
-    def touched(self) -> None:
-        """There is output."""
-
-    def close(self, error: AmqpError | None) -> None:
-        """Say goodbye."""
+"""Seconds to wait for the end of an oversize delivery before rejecting it anyway."""
 
 
 class Oversize:
-    """The messages of one connection that were too large, as far as they are not answered."""
+    """Tracks the oversize deliveries of one connection until they are rejected."""
 
-    __slots__ = ("_read_over",)
+    __slots__ = ("_discarding",)
 
     def __init__(self) -> None:
-        self._read_over: dict[Delivery, float | None] = {}
-        """Deliveries whose end is awaited, and until when; None as long as no time has passed."""
+        self._discarding: dict[Delivery, float | None] = {}
+        """The deadline of each delivery being discarded. None until the next tick sets it."""
 
-    def begun(self, connection: Limited, link: Link, delivery: Delivery) -> None:
-        """A delivery has gone beyond the limit."""
+    def begun(self, connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+        """Handle a delivery that has just exceeded the limit."""
         if _is_gone(link):
             return
         grant = connection.grant
         _log.info(
-            "a message on the link %r of %r is larger than %d octets and is refused",
+            "rejecting a message on the link %r of %r: it is larger than %d bytes",
             shortened(link.name), connection, link.max_message_size,
         )  # fmt: skip
         connection.broker.denials.message_size_denied(grant.vhost)
@@ -97,11 +63,11 @@ class Oversize:
         elif delivery.complete:
             _refuse(connection, link, delivery)
         else:
-            self._read_over[delivery] = None
+            self._discarding[delivery] = None
 
-    def ended(self, connection: Limited, link: Link, delivery: Delivery) -> None:
-        """Nothing more comes of it, or so much came that nobody waits for its end."""
-        self._read_over.pop(delivery, None)
+    def ended(self, connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+        """Handle an oversize delivery that has ended or has exceeded the discard limit."""
+        self._discarding.pop(delivery, None)
         if _is_gone(link):
             return
         if delivery.complete:
@@ -109,25 +75,24 @@ class Oversize:
         else:
             _close(connection, link, delivery)
 
-    def pass_time(self, connection: Limited, now: float) -> float | None:
-        """Let time pass (monotonic seconds); when to come back."""
-        for delivery, due in list(self._read_over.items()):
+    def pass_time(self, connection: PolicySubject, now: float) -> float | None:
+        """Reject overdue deliveries and return the next deadline, in monotonic seconds."""
+        for delivery, due in list(self._discarding.items()):
             if _is_gone(delivery.link):
-                del self._read_over[delivery]
+                del self._discarding[delivery]
             elif due is None:
-                self._read_over[delivery] = now + PATIENCE
+                self._discarding[delivery] = now + PATIENCE
             elif due <= now:
-                del self._read_over[delivery]
+                del self._discarding[delivery]
                 _refuse(connection, delivery.link, delivery)
-        return min((due for due in self._read_over.values() if due is not None), default=None)
+        return min((due for due in self._discarding.values() if due is not None), default=None)
 
     def __bool__(self) -> bool:
-        """Whether there are any."""
-        return bool(self._read_over)
+        return bool(self._discarding)
 
 
-def _refuse(connection: Limited, link: Link, delivery: Delivery) -> None:
-    """Rejected, then its link closed, both saying why."""
+def _refuse(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+    """Reject the delivery and close its link."""
     info = {Symbol("max-message-size"): ULong(link.max_message_size)}
     error = AmqpError(MESSAGE_SIZE_EXCEEDED, DESCRIPTION, info)
     link.context.refuse_oversize(delivery, error)
@@ -135,12 +100,12 @@ def _refuse(connection: Limited, link: Link, delivery: Delivery) -> None:
     connection.touched()
 
 
-def _close(connection: Limited, link: Link, delivery: Delivery) -> None:
+def _close(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
     _refuse(connection, link, delivery)
     connection.close(AmqpError(CONNECTION_FORCED, DESCRIPTION))
 
 
 def _is_gone(link: Link) -> bool:
-    """Whether nobody answers for the link any more; the peer may have detached it in the same batch, to no avail."""
-    terminal = link.context
-    return terminal is None or terminal.over or not hasattr(terminal, "refuse_oversize")
+    """Return whether the link has no live handler. A detach later in the same batch does not count."""
+    handler = link.context
+    return handler is None or handler.over or not hasattr(handler, "refuse_oversize")

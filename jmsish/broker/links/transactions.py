@@ -1,7 +1,7 @@
-"""A local transaction: what is posted and what is retired in it, done as one step or not at all (Part 4).
+"""Local transactions: posts and retirements that take effect together or not at all (AMQP part 4).
 
-Commit first checks everything that can fail, then applies what cannot: first the retirements, then the posts, which
-take their sequence numbers only now (redelivery b.5, 10).
+A commit first checks everything that can fail. It then applies the retirements and finally the posts, which only now
+get their positions in the queues.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
     from jmsish.broker.links.coordinator import ControlLink
     from jmsish.broker.links.incoming import Parked
+    from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.links.outgoing import OutgoingLink
-    from jmsish.broker.server.connection import ServerConnection
     from jmsish.engine.native.delivery import Delivery
 
 ROLLBACK = "amqp:transaction:rollback"
@@ -31,31 +31,30 @@ UNKNOWN_ID = "amqp:transaction:unknown-id"
 _log = logging.getLogger("jmsish.broker")
 
 
-class Stand(Protocol):
-    """What takes messages in place of a queue: for several that a message is routed to, or the management node."""
+class VirtualSink(Protocol):
+    """A destination other than a single queue: the result of routing, or a request node."""
 
     @property
     def present(self) -> tuple[Queue, ...]:
-        """The queues it stands for."""
+        """The queues behind it that still exist."""
 
     def append(self, payload: bytes, priority: int) -> None:
-        """A message without a past."""
+        """Accept a message that has only a priority."""
 
     def add(self, arrival: Arrival) -> None:
-        """A message with all that its header and annotations ask."""
+        """Accept a message with delivery options."""
 
-    def refusal(self, messages: int, octets: int) -> str | None:
-        """Why so much more cannot come in, or None."""
+    def refusal(self, messages: int, size: int) -> str | None:
+        """Return why this many messages and bytes do not fit, or None."""
 
 
-Sink = Queue | Stand
-"""What takes messages."""
+Sink = Queue | VirtualSink
 Post = tuple[Sink, int | Arrival, bytes]
-"""A message that waits for the commit: where it goes (routed when it came), what it asks there, its octets."""
+"""A message awaiting commit: its destination (routed on arrival), its priority or options, and its bytes."""
 
 
 class Work:
-    """A delivery taken part in a transaction: acquired under it, or given an outcome under it, or both."""
+    """An outgoing delivery that was acquired or given an outcome in a transaction, or both."""
 
     __slots__ = ("acquired", "consumer", "delivery", "entry", "outcome", "settled", "transaction")
 
@@ -67,7 +66,7 @@ class Work:
         self.entry = entry
         self.outcome: DeliveryState | None = None
         self.settled = delivery.settled
-        """The peer cannot change its mind: one of the ends settled, or its link or session is gone."""
+        """The outcome is final: one side has settled, or the link or session has ended."""
         self.acquired = False
         """Acquired under the transaction (4.4.3)."""
 
@@ -80,51 +79,63 @@ class Transaction:
         "parked", "posts", "resume", "work",
     )  # fmt: skip
 
-    def __init__(self, txn_id: bytes, connection: ServerConnection, control: ControlLink) -> None:
+    def __init__(self, txn_id: bytes, connection: LinkHost, control: ControlLink) -> None:
         self.id = txn_id
         self.connection = connection
         self.control = control
         self.began = 0.0
-        """When the first work came in, 0 before (D15)."""
+        """Time of the first work, or 0. The timeout starts here, since clients declare well before they need to."""
         self.last = 0.0
-        """When the last work came in, where the broker has a limit to idleness."""
+        """Time of the latest work. Maintained only if a timeout is set."""
         self.limits: list[Timed] = []
-        """What ends it when its time is over, where it has a limit."""
         self.posts: list[Post] = []
         self.copies = 0
-        """What posts to topics are more than one: a commit puts a message into each queue it was routed to."""
+        """Extra copies that the commit must enqueue for posts routed to several queues."""
         self.work: list[Work] = []
         self.acquirers: list[OutgoingLink] = []
-        """Links whose credit belongs to it (4.4.3)."""
+        """Links that acquire messages in this transaction (AMQP 4.4.3)."""
         self.deliveries: list[tuple[Delivery, DeliveryState]] = []
-        """Posted deliveries that are not settled, and the state they are to show after the commit (T61)."""
+        """Unsettled posts and the outcome to report for each after the commit."""
         self.failure: AmqpError | None = None
         """Set once it can only be rolled back."""
         self.parked: dict[Parked, None] = {}
-        """Messages posted in it that wait for a frozen exchange: a commit waits for them."""
+        """Posts waiting at a frozen exchange. A commit waits for them."""
         self.resume: Callable[[], None] | None = None
-        """The commit that waits."""
+        """Continues a commit once nothing is parked."""
 
     def fail(self, condition: str, description: str) -> None:
-        """From now on it can only be rolled back; the first cause is kept."""
+        """Mark the transaction rollback-only. The first cause is kept."""
         if self.failure is None:
             self.failure = AmqpError(condition, description)
 
     @property
     def size(self) -> int:
-        """How much a discharge has to do: posts, further copies of them, and retirements."""
+        """The number of posts, extra copies and retirements."""
         return len(self.posts) + self.copies + len(self.work)
 
-    def outgrow(self, limit: int) -> None:
-        """It has become too large: it can only be rolled back, and what it posted is dropped already."""
-        self.fail(ROLLBACK, f"it has more than {limit:,} posts and retirements (policy.max_transaction_size)")
-        self.posts.clear()
-        self.copies = 0
+    def record_activity(self) -> None:
+        """Enforce the size limit after new work, and start the timeouts configured at the time of the first work."""
+        broker = self.connection.broker
+        config = broker.config
+        limit = config.max_transaction_size
+        if limit and self.size > limit:
+            self.fail(ROLLBACK, f"it has more than {limit:,} posts and retirements (policy.max_transaction_size)")
+            self.posts.clear()
+            self.copies = 0
+        if not self.began:
+            self.began = broker.now()
+            for seconds, idle in ((config.transaction_timeout, False), (config.transaction_idle_timeout, True)):
+                if seconds:
+                    timer = _Timeout(self, seconds, idle=idle)
+                    broker.remind(self.began + seconds, timer)
+                    self.limits.append(timer)
+        if self.limits:
+            self.last = broker.now()
 
     def retire(
         self, consumer: OutgoingLink, delivery: Delivery, entry: Entry, outcome: DeliveryState | None, settled: bool
     ) -> None:
-        """Enlist the outcome of a delivery; without one the default outcome will apply (T76)."""
+        """Enlist the outcome of a delivery. Without an outcome, the link's default applies."""
         work = entry.work
         if not isinstance(work, Work):
             work = Work(self, consumer, delivery, entry)
@@ -134,46 +145,46 @@ class Transaction:
         work.settled = work.settled or settled
 
     def acquire(self, consumer: OutgoingLink, delivery: Delivery, entry: Entry) -> None:
-        """A message is acquired under the transaction as it is sent (4.4.3)."""
+        """Enlist a message that is acquired in the transaction as it is sent (AMQP 4.4.3)."""
         work = Work(self, consumer, delivery, entry)
         work.acquired = True
         entry.work = work
         self.work.append(work)
 
     def refusal(self) -> AmqpError | None:
-        """Why it cannot be committed, or None: everything that can fail is found here."""
+        """Return why the transaction cannot commit, or None."""
         if self.failure is not None:
             return self.failure
-        why = self._lack_of_room()
-        if why:
-            return AmqpError(ROLLBACK, why)
+        reason = self._capacity_error()
+        if reason:
+            return AmqpError(ROLLBACK, reason)
         for work in self.work:
             queue = work.consumer.queue
-            # What was taken from a subscription that has ended since is gone with it, and that is what was wanted.
+            # Closing a subscriber before the commit is legal, and deletes the messages anyway.
             if queue.deleted and not queue.name.startswith(SUBSCRIPTION):
-                return AmqpError(ROLLBACK, f"the queue {queue.name!r} is gone")
+                return AmqpError(ROLLBACK, f"the queue {queue.name!r} was deleted")
         return None
 
-    def _lack_of_room(self) -> str | None:
-        sums: dict[Sink, list[int]] = {}
+    def _capacity_error(self) -> str | None:
+        by_target: dict[Sink, list[int]] = {}
         for target, _, payload in self.posts:
-            total = sums.setdefault(target, [0, 0])
+            total = by_target.setdefault(target, [0, 0])
             total[0] += 1
             total[1] += len(payload)
-        # One queue may be the target of some posts, and one of several that others are routed to.
-        of_queues: dict[Queue, list[int]] = {}
-        for target, (messages, octets) in sums.items():
+        # A queue can receive some posts directly and others through an exchange.
+        by_queue: dict[Queue, list[int]] = {}
+        for target, (messages, size) in by_target.items():
             for queue in (target,) if isinstance(target, Queue) else target.present:
-                total = of_queues.setdefault(queue, [0, 0])
+                total = by_queue.setdefault(queue, [0, 0])
                 total[0] += messages
-                total[1] += octets
-        return next(filter(None, (queue.refusal(*total) for queue, total in of_queues.items())), None)
+                total[1] += size
+        return next(filter(None, (queue.refusal(*total) for queue, total in by_queue.items())), None)
 
     def commit(self, settlement: Settlement) -> None:
-        """Apply all of it; nothing here can fail. Posted messages become visible last."""
+        """Apply all work, which cannot fail at this point. Posts become visible last."""
         work, posts = self._end()
-        for each in work:
-            _commit(each, settlement)
+        for item in work:
+            _commit(item, settlement)
         for queue, arrival, payload in posts:
             if isinstance(arrival, int):
                 queue.append(payload, arrival)
@@ -181,7 +192,7 @@ class Transaction:
                 queue.add(arrival)
 
     def unparked(self, parked: Parked) -> None:
-        """A message waits no more."""
+        """Note that a post is no longer parked, and resume a waiting commit after the last one."""
         self.parked.pop(parked, None)
         resume = self.resume
         if resume is not None and not self.parked:
@@ -189,43 +200,66 @@ class Transaction:
             resume()
 
     def roll_back(self, settlement: Settlement) -> None:
-        """Undo all of it: what was posted never was, what was retired is as its settlement says (1.9)."""
+        """Discard the posts and undo the retirements."""
         self.resume = None
         for parked in list(self.parked):
             parked.forget()
         work, _ = self._end()
-        for each in work:
-            _roll_back(each, settlement)
+        for item in work:
+            _roll_back(item, settlement)
 
     def time_out(self, settlement: Settlement, description: str) -> None:
-        """Too long open or idle: undone now, and never to be committed, though its id is known on."""
+        """Roll back now. The id stays known, so that a later commit fails with the timeout."""
         self.fail(TIMEOUT, description)
         self.mourn(description)
         self.roll_back(settlement)
 
     def mourn(self, reason: str) -> None:
-        """Say in the log that work is about to be undone which nobody asked to undo."""
+        """Log a rollback that the client did not request, if it undoes any work."""
         if not (self.posts or self.work):
             return
         broker = self.connection.broker
-        more = broker.told.more("rollback", broker.now())
-        if more is not None:
+        suffix = broker.told.more("rollback", broker.now())
+        if suffix is not None:
             _log.warning(
-                "transaction %s of %r is rolled back: %s (%d posted, %d taken)%s",
-                self.id.hex(), self.connection.container_id, reason, len(self.posts), len(self.work), more,
+                "transaction %s of %r is rolled back: %s (%d sent, %d received)%s",
+                self.id.hex(), self.connection.container_id, reason, len(self.posts), len(self.work), suffix,
             )  # fmt: skip
 
     def _end(self) -> tuple[list[Work], list[Post]]:
-        # "When a transaction is discharged, the txn-id of any link endpoints will be cleared"; not its credit (4.4.3).
+        # Discharge clears the txn-id of link endpoints but not their credit (AMQP 4.4.3).
         for link in self.acquirers:
             link.transaction = None
         self.acquirers.clear()
-        for limit in self.limits:
-            self.connection.broker.dismiss(limit)
+        for timer in self.limits:
+            self.connection.broker.dismiss(timer)
         self.limits.clear()
         work, posts = self.work, self.posts
         self.work, self.posts = [], []
         return work, posts
+
+
+class _Timeout:
+    """Rolls a transaction back once it has been open, or idle, for too long."""
+
+    __slots__ = ("_idle", "_seconds", "_transaction")
+
+    def __init__(self, transaction: Transaction, seconds: float, *, idle: bool) -> None:
+        self._transaction = transaction
+        self._seconds = seconds
+        self._idle = idle
+
+    def on_time(self, now: float) -> None:
+        transaction = self._transaction
+        connection = transaction.connection
+        if connection.transactions.get(transaction.id) is not transaction:
+            return
+        if self._idle and transaction.last + self._seconds > now:
+            connection.broker.remind(transaction.last + self._seconds, self)
+            return
+        state = "idle" if self._idle else "open"
+        transaction.time_out(connection.broker.settlement, f"it was {state} longer than {self._seconds:g} s")
+        connection.touched()
 
 
 def _commit(work: Work, settlement: Settlement) -> None:
@@ -239,7 +273,7 @@ def _commit(work: Work, settlement: Settlement) -> None:
         consumer.presettled_sent(work.delivery, entry)
     elif work.settled:
         consumer.apply_settled_without_state(settlement, entry)
-    # Otherwise acquired and not disposed of, or only in part: it stays with the receiver (T89).
+    # Otherwise the delivery has no terminal outcome yet and stays with the receiver.
 
 
 def _roll_back(work: Work, settlement: Settlement) -> None:
@@ -251,11 +285,11 @@ def _roll_back(work: Work, settlement: Settlement) -> None:
         _undo_acquisition(work, settlement)
     elif work.settled:
         settlement.apply_default(consumer, entry, consumer.default_outcome, seen=True)
-    # Otherwise unsettled: it is the receiver's again, as if it had said nothing (T74).
+    # An unsettled delivery stays with the receiver, as if it had given no outcome (AMQP 4.4.4.2).
 
 
 def _undo_acquisition(work: Work, settlement: Settlement) -> None:
-    """Acquisition and outcome are both undone: the message is back (T87-T89), counted if an outcome was given."""
+    """Requeue a message acquired in the transaction. It counts as a failed delivery only if it had an outcome."""
     entry, consumer = work.entry, work.consumer
     default = consumer.default_outcome
     if work.outcome is None:

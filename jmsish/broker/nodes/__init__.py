@@ -1,0 +1,1 @@
+"""Address resolution and the life cycle of queues, temporary nodes and subscriptions."""

@@ -1,8 +1,8 @@
-"""Dynamic nodes: what may be asked of a node that is made for a link, and how long it lives (Part 3, 3.5.9 to 3.5.13).
+"""Properties and lifetime policies of dynamic nodes (AMQP 3.5.9 to 3.5.13).
 
-Theory of operation.  A node usually goes with the link that made it; the connection sees to that. One that is to
-outlive its link has a :class:`Lifetime`, which looks whether its end has come after a link of the node has gone, and
-after a message of it has, where that matters: at the next turn of the clock, for then nobody is in the midst of it.
+By default a dynamic node is deleted with the link that created it. A queue with another policy gets a
+:class:`Lifetime`, which rechecks the policy when a link or message leaves. The check runs from a timer, so that the
+queue is never deleted in the middle of an operation on it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _POLICIES: Final[Mapping[Any, int]] = {
     "amqp:delete-on-no-messages:list": NO_MESSAGES,
     "amqp:delete-on-no-links-or-messages:list": NO_LINKS_OR_MESSAGES,
 }
-"""By the descriptors of lifetime policies, their codes."""
+"""Lifetime policy codes by numeric or symbolic descriptor."""
 _FIELD: Final = {"field": "dynamic-node-properties"}
 _POLICY: Final = Symbol("lifetime-policy")
 _MODES: Final = Symbol("supported-dist-modes")
@@ -44,18 +44,18 @@ _ALTERNATE: Final = "alternate-exchange"
 
 @dataclass(frozen=True, slots=True)
 class NodeWishes:
-    """What is to be true of a node that is made, and what is said of it in the answer."""
+    """The settings of a dynamic node."""
 
     topic: bool = False
     exclusive: bool = False
-    """Only the connection that makes it receives from it."""
+    """Only the creating connection may receive from it."""
     type: str = TOPIC
-    """Of an exchange."""
+    """The exchange type, if the node is a topic."""
     durable: bool = False
     alternate: str | None = None
     lifetime: int = ON_CLOSE
     properties: Mapping[Any, Any] | None = None
-    """Those of the wishes that are honoured, and the lifetime policy in force."""
+    """The properties for the broker's attach: those honoured, plus the lifetime policy in effect."""
 
     @property
     def queue_settings(self) -> QueueSettings:
@@ -66,59 +66,58 @@ class NodeWishes:
         return ExchangeSettings(durable=self.durable, alternate=self.alternate)
 
     @classmethod
-    def read(cls, asked: Mapping[Any, Any] | None, *, topic: bool, exclusive: bool, exchanges: Exchanges) -> NodeWishes:
-        """The wishes of ``dynamic-node-properties``. Refusal names one that is illegal."""
-        asked = {} if asked is None else asked
+    def read(
+        cls, requested: Mapping[Any, Any] | None, *, topic: bool, exclusive: bool, exchanges: Exchanges
+    ) -> NodeWishes:
+        """Parse ``dynamic-node-properties``, rejecting invalid values."""
+        requested = {} if requested is None else requested
         granted: dict[Any, Any] = {}
-        flags = {name: _flag(asked, name, granted) for name in ("durable", "exclusive")}
+        flags = {name: _read_flag(requested, name, granted) for name in ("durable", "exclusive")}
         durable = bool(flags["durable"])
-        lifetime = _lifetime(asked, durable, granted)
-        _note_modes(asked, topic, granted)
-        wishes = cls(
+        lifetime = _read_lifetime(requested, durable, granted)
+        _grant_modes(requested, topic, granted)
+        options = cls(
             topic, exclusive or bool(flags["exclusive"]), durable=durable, lifetime=lifetime, properties=granted
         )
-        return wishes._with_exchange(asked, granted, exchanges) if topic else wishes
+        return options._with_exchange(requested, granted, exchanges) if topic else options
 
-    def _with_exchange(self, asked: Mapping[Any, Any], granted: dict[Any, Any], exchanges: Exchanges) -> NodeWishes:
-        """What only exchanges have: a type, and an alternate."""
-        type, alternate = asked.get(_TYPE), asked.get(_ALTERNATE)
+    def _with_exchange(self, requested: Mapping[Any, Any], granted: dict[Any, Any], exchanges: Exchanges) -> NodeWishes:
+        """Add the exchange type and alternate exchange."""
+        type, alternate = requested.get(_TYPE), requested.get(_ALTERNATE)
         if type is not None:
             if type not in TYPES:
                 hint = near_miss(str(type), TYPES)
-                raise Refusal(INVALID_FIELD, f"{_TYPE}: {type!r} is none ({hint})", _FIELD)
+                raise Refusal(INVALID_FIELD, f"{_TYPE}: {type!r} is not an exchange type ({hint})", _FIELD)
             granted[Symbol(_TYPE)] = type
         if alternate is not None:
             if not isinstance(alternate, str):
-                raise Refusal(INVALID_FIELD, f"{_ALTERNATE}: it is the name of one, not {alternate!r}", _FIELD)
+                raise Refusal(INVALID_FIELD, f"{_ALTERNATE}: expected an exchange name, not {alternate!r}", _FIELD)
             if exchanges.get(alternate) is None:
                 raise Refusal(NOT_FOUND, f"{_ALTERNATE}: there is no exchange {alternate!r}", _FIELD)
             granted[Symbol(_ALTERNATE)] = alternate
         return replace(self, type=str(type or TOPIC), alternate=None if alternate is None else str(alternate))
 
 
-def _flag(asked: Mapping[Any, Any], name: str, granted: dict[Any, Any]) -> bool | None:
-    value = asked.get(name)
+def _read_flag(requested: Mapping[Any, Any], name: str, granted: dict[Any, Any]) -> bool | None:
+    value = requested.get(name)
     if value is None:
         return None
     if not isinstance(value, bool):
-        raise Refusal(INVALID_FIELD, f"{name}: it is true or false, not {value!r}", _FIELD)
+        raise Refusal(INVALID_FIELD, f"{name}: expected true or false, not {value!r}", _FIELD)
     granted[Symbol(name)] = value
     return value
 
 
-def _lifetime(asked: Mapping[Any, Any], durable: bool, granted: dict[Any, Any]) -> int:
-    """The lifetime policy in force: what is asked for, else what auto-delete says, else on close if it is not durable.
-
-    3.5.9: "the value of this entry MUST be of a type which provides the lifetime-policy archetype".
-    """
-    policy, auto_delete = asked.get(_POLICY), _flag(asked, "auto-delete", granted)
+def _read_lifetime(requested: Mapping[Any, Any], durable: bool, granted: dict[Any, Any]) -> int:
+    """Return the lifetime policy: the explicit one, else from ``auto-delete``, else delete-on-close unless durable."""
+    policy, auto_delete = requested.get(_POLICY), _read_flag(requested, "auto-delete", granted)
     if policy is not None:
         known = isinstance(policy, Described) and isinstance(policy.descriptor, (int, str))
         code = _POLICIES.get(policy.descriptor) if known else None
         if code is None:
-            raise Refusal(INVALID_FIELD, f"{_POLICY}: {policy!r} is none", _FIELD)
+            raise Refusal(INVALID_FIELD, f"{_POLICY}: {policy!r} is not a lifetime policy", _FIELD)
         if auto_delete is False:
-            del granted[Symbol("auto-delete")]  # it is deleted, as the policy says
+            del granted[Symbol("auto-delete")]  # the policy overrides it
         granted[_POLICY] = policy
         return code
     if auto_delete is False or (durable and auto_delete is None):
@@ -128,58 +127,56 @@ def _lifetime(asked: Mapping[Any, Any], durable: bool, granted: dict[Any, Any]) 
     return code
 
 
-def _note_modes(asked: Mapping[Any, Any], topic: bool, granted: dict[Any, Any]) -> None:
-    """Which distribution modes the node has is not for its maker to choose; who asks for some hears which it has."""
-    modes = asked.get(_MODES)
+def _grant_modes(requested: Mapping[Any, Any], topic: bool, granted: dict[Any, Any]) -> None:
+    """Answer a request for distribution modes with those that the node has. The peer cannot choose them."""
+    modes = requested.get(_MODES)
     if modes is None:
         return
     for mode in modes if isinstance(modes, (list, Array)) else (modes,):
         if not isinstance(mode, Symbol):
-            raise Refusal(INVALID_FIELD, f"{_MODES}: {mode!r} is no symbol", _FIELD)
+            raise Refusal(INVALID_FIELD, f"{_MODES}: {mode!r} is not a symbol", _FIELD)
     granted[_MODES] = Symbol("copy") if topic else Array([Symbol("move"), Symbol("copy")], 0xA3)
 
 
 # --- lifetimes
 
 
-class Keeper(Protocol):
-    """What a lifetime asks of the broker."""
+class _TimerService(Protocol):
+    """The broker's clock and timers."""
 
     def now(self) -> float:
-        """Seconds since the epoch."""
+        """Return seconds since the epoch."""
 
-    def remind(self, due: float, timed: Timed) -> None:
-        """Call ``timed.on_time`` then."""
+    def remind(self, due: float, target: Timed) -> None:
+        """Call the target at time ``due``."""
 
-    def dismiss(self, timed: Timed) -> None:
-        """Never call it again."""
+    def dismiss(self, target: Timed) -> None:
+        """Cancel all timers of a target."""
 
 
-class Deleter(Protocol):
-    """Who deletes queues."""
-
+class _QueueDeleter(Protocol):
     def delete(self, queue: Queue) -> None:
         """Remove a queue."""
 
 
 class Lifetime:
-    """How long one dynamic queue lives, that does not go with its link."""
+    """Applies the lifetime policy of a dynamic queue that can outlive its link."""
 
     __slots__ = ("_asked", "_home", "is_orphan", "policy", "queue")
 
-    def __init__(self, home: Lifetimes, queue: Queue, policy: int) -> None:
-        self._home = home
+    def __init__(self, lifetimes: Lifetimes, queue: Queue, policy: int) -> None:
+        self._home = lifetimes
         self._asked = False
         self.queue = queue
         self.policy = policy
         self.is_orphan = False
-        """The link that made it is no more."""
+        """The link that created the queue has closed."""
 
-    def look(self) -> None:
-        """Something has gone: see at the next turn of the clock whether that was the last of it."""
+    def schedule_check(self) -> None:
+        """Recheck the policy at the next tick."""
         if not self._asked and self.policy != PERMANENT:
             self._asked = True
-            self._home.keeper.remind(self._home.keeper.now(), self)
+            self._home.timers.remind(self._home.timers.now(), self)
 
     def on_time(self, now: float) -> None:
         self._asked = False
@@ -192,62 +189,66 @@ class Lifetime:
         if queue.starved is None:
             queue.starved = []
         if self not in queue.starved:
-            queue.starved.append(self)  # told when a message goes
+            queue.starved.append(self)  # poses as a blocked producer to learn when a message leaves
 
     @property
     def _is_unlinked(self) -> bool:
-        """3.5.12 looks at the link that made it, 3.5.11 and 3.5.13 at all; one that is detached may come again."""
+        """Whether the policy's condition on links holds.
+
+        Delete-on-no-messages considers only the creating link, the others all links. A creating link that detached
+        without closing still counts.
+        """
         if self.policy == NO_MESSAGES or not self.is_orphan:
             return self.is_orphan
         return not (self.queue.consumers or self.queue.producers)
 
     def top_up(self) -> None:
-        """A message has gone."""
-        self.look()
+        """Recheck after a message has left the queue."""
+        self.schedule_check()
 
     def lost_queue(self) -> None:
-        """Nothing is left to look after."""
+        """Do nothing: the timer is cancelled when the queue is unregistered."""
 
 
 class Lifetimes:
-    """The dynamic nodes that may outlive the links that made them."""
+    """Tracks the dynamic nodes that can outlive the links that created them."""
 
-    def __init__(self, keeper: Keeper, deleter: Deleter) -> None:
-        self.keeper = keeper
+    def __init__(self, timers: _TimerService, deleter: _QueueDeleter) -> None:
+        self.timers = timers
         self.deleter = deleter
         self._by_queue: dict[Queue, Lifetime] = {}
         self._exchanges: dict[Exchange, int] = {}
-        """Those that will outlive their links, and by which policy."""
+        """The policy of each such exchange."""
 
     def begin(self, node: Queue | Exchange, policy: int) -> None:
-        """A node was made by a link, to live by this policy."""
+        """Register a new node and its policy."""
         if policy == ON_CLOSE:
             return
         if isinstance(node, Queue):
             self._by_queue[node] = Lifetime(self, node, policy)
-        elif policy != NO_MESSAGES:  # an exchange keeps none
+        elif policy != NO_MESSAGES:  # an exchange never holds messages
             self._exchanges[node] = policy
 
     def left(self, queue: Queue) -> None:
-        """A link of a queue has gone."""
+        """Recheck a queue after one of its links has ended."""
         if self._by_queue:
             lifetime = self._by_queue.get(queue)
             if lifetime is not None:
-                lifetime.look()
+                lifetime.schedule_check()
 
     def orphaned(self, node: Queue | Exchange) -> bool:
-        """The link that made a node was closed, or its session is over; whether the node goes on all the same."""
+        """Note that a node's creating link has ended, and return whether the node survives."""
         if isinstance(node, Exchange):
-            return self._leave_alone(node)
+            return self._orphan_exchange(node)
         lifetime = self._by_queue.get(node)
         if lifetime is None:
             return False
         lifetime.is_orphan = True
-        lifetime.look()
+        lifetime.schedule_check()
         return True
 
-    def _leave_alone(self, exchange: Exchange) -> bool:
-        """It keeps no messages: from now on it goes with the last link and binding, or it stays."""
+    def _orphan_exchange(self, exchange: Exchange) -> bool:
+        """Make the exchange auto-delete unless it is permanent, and return whether it survives its link."""
         policy = self._exchanges.pop(exchange, None)
         if policy in (NO_LINKS, NO_LINKS_OR_MESSAGES) and not exchange.deleted:
             exchange.change(replace(exchange.settings, auto_delete=True))
@@ -255,7 +256,7 @@ class Lifetimes:
         return policy is not None
 
     def forget(self, queue: Queue) -> None:
-        """A queue was deleted."""
+        """Unregister a deleted queue."""
         lifetime = self._by_queue.pop(queue, None)
         if lifetime is not None:
-            self.keeper.dismiss(lifetime)
+            self.timers.dismiss(lifetime)

@@ -1,11 +1,10 @@
-"""The filters of a source: what a receiver asks for, and which of it is in force (Part 3, 3.5.3, 3.5.8).
+"""Parse the filters of a source and decide which of them apply (AMQP 3.5.3, 3.5.8).
 
-A filter is known by its descriptor, never by its key in the map (M57): a code or a symbol, of the registered name or
-an older one (M59). What is not known here is not in force, and left out of the answer: "the sending endpoint sets the
-filter actually in place, including any filters defaulted at the node" (M61).
+A filter is identified by its descriptor (numeric, registered symbol or legacy symbol), never by its key in the map.
+Unknown filters are ignored and omitted from the broker's attach, which lists "the filter actually in place".
 
-Three of them say which messages of an exchange are wanted, and become bindings; each fits some types of exchange only
-(exchanges and policy, 1.7). A string without a descriptor is one that fits wherever keys are looked at.
+The three legacy binding filters become bindings, and each suits only some exchange types. A plain string suits any
+exchange that routes by key.
 """
 
 from __future__ import annotations
@@ -46,14 +45,14 @@ _CODES: Final = {
 _BINDING_KINDS: Final[Mapping[Any, str]] = {
     **{code: kind for kind, code in _CODES.items()}, **{name: kind for kind, name in _NAMES.items()}
 }  # fmt: skip
-"""By the descriptors of the filters that bind, the type of exchange that each was made for."""
+"""The exchange type that each binding filter descriptor was designed for."""
 PLAIN: Final = "plain"
-"""The kind of a filter that is a string, and nothing else is said of it."""
-_FITTING: Final = {DIRECT: (DIRECT, TOPIC, PLAIN), TOPIC: (TOPIC, PLAIN), HEADERS: (HEADERS,), FANOUT: ()}
-"""The kinds of filters that fit an exchange of a type. One for topics asks a direct exchange for that very key."""
-_AT_QUEUES: Final = (DIRECT, TOPIC, PLAIN)
+"""The kind of a filter that is a string without a descriptor."""
+_SUPPORTED_KINDS: Final = {DIRECT: (DIRECT, TOPIC, PLAIN), TOPIC: (TOPIC, PLAIN), HEADERS: (HEADERS,), FANOUT: ()}
+"""Filter kinds by exchange type. A direct exchange takes a topic pattern as a literal key."""
+_QUEUE_KINDS: Final = (DIRECT, TOPIC, PLAIN)
 DEFAULT_KEYS: Final = {DIRECT: "", TOPIC: ANY, HEADERS: "", FANOUT: ""}
-"""The key of a subscription that asks for none, by the type of its exchange."""
+"""The binding key, by exchange type, of a subscription that specifies none."""
 _EVERYTHING: Final = {X_MATCH: "all"}
 _DEFAULT_SUBJECT: Final = Symbol("default-subject-filter")
 _DEFAULT_HEADERS: Final = Symbol("default-headers-filter")
@@ -63,7 +62,7 @@ _SOURCE: Final = {Symbol("field"): Symbol("source")}
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """A binding that a subscription wants: its key in normal form, and of a headers exchange what it asks."""
+    """One binding of a subscription: a normalised key and, for a headers exchange, the criteria."""
 
     key: str
     criteria: Criteria | None = None
@@ -74,68 +73,65 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
-    """A filter that says what is wanted of an exchange, or by its subject of a queue."""
+class BindingFilter:
+    """A filter that becomes a binding at an exchange, or selects by subject at a queue."""
 
     name: Any
     """Its key in the map."""
     filter: Any
-    """As it came."""
+    """The value as received."""
     kind: str
     value: Any
-    """A key or pattern; of a headers filter the arguments of a binding."""
+    """A key or pattern, or the binding arguments of a headers filter."""
 
 
 @dataclass(frozen=True, slots=True)
 class Filters:
-    """The filters of one source that are in force."""
+    """The filters in effect for one source."""
 
     selector: str | None = None
-    """Its text; None where all is wanted."""
+    """The selector text, or None to select everything."""
     selects: Callable[[bytes, int], bool] | None = None
     size: int = 0
-    """What it takes to select: characters of the selector's structure, and of a pattern."""
+    """The combined size of selector and pattern, as a measure of evaluation cost."""
     no_local: bool = False
     granted: Mapping[Any, Any] = field(default_factory=dict)
-    """As asked for, under the keys and with the descriptors that the peer used."""
-    wishes: tuple[Wish, ...] = ()
-    """Those of which the node has to say whether they are in force: :meth:`at_queue`, :meth:`at_exchange`."""
+    """The accepted filters, with the keys and descriptors that the peer used."""
+    binding_filters: tuple[BindingFilter, ...] = ()
+    """Filters that depend on the node. :meth:`at_queue` and :meth:`at_exchange` resolve them."""
 
     @classmethod
-    def read(cls, wished: Mapping[Any, Any] | None) -> Filters:
-        """The filters of a source. Refusal for a selector that is none, and for a binding that cannot be.
-
-        Of two of a kind the first is in force.
-        """
+    def read(cls, requested: Mapping[Any, Any] | None) -> Filters:
+        """Parse a filter set, rejecting invalid selectors and bindings. Of two filters of one kind, the first wins."""
         granted: dict[Any, Any] = {}
-        wishes: list[Wish] = []
+        binding_filters: list[BindingFilter] = []
         text: str | None = None
-        no_local = chosen = False
-        for key, value in (wished or {}).items():
-            wish = _wish(key, value)
-            if wish is not None:
-                wishes.append(wish)
+        no_local = has_selector = False
+        for key, value in (requested or {}).items():
+            binding_filter = _parse_binding_filter(key, value)
+            if binding_filter is not None:
+                binding_filters.append(binding_filter)
                 continue
             descriptor = value.descriptor if isinstance(value, Described) else None
             if not isinstance(descriptor, (int, str)):
                 continue
-            if descriptor in SELECTOR and not chosen:
-                chosen = True
-                text = _selector_in(value.value)
+            if descriptor in SELECTOR and not has_selector:
+                has_selector = True
+                text = _selector_text(value.value)
             elif descriptor in NO_LOCAL and not no_local:
-                # A list by its registration, a string from Qpid JMS: what it holds says nothing (M58).
+                # The value is irrelevant. It is registered as a list, but Qpid JMS sends a string.
                 no_local = True
             else:
                 continue
             granted[key] = value
-        selector = _parsed(text)
+        selector = _parse_selector(text)
         if selector is None:
-            return cls(None, None, 0, no_local, granted, tuple(wishes))
+            return cls(None, None, 0, no_local, granted, tuple(binding_filters))
         size = structure_of(selector.text)
-        return cls(selector.text, predicate(selector), size, no_local, granted, tuple(wishes))
+        return cls(selector.text, predicate(selector), size, no_local, granted, tuple(binding_filters))
 
     def without_no_local(self) -> Filters:
-        """What is left of them where nothing is local: at a queue, and to those who share a subscription."""
+        """Drop the no-local filter, which does not apply to queues or shared subscriptions."""
         if not self.no_local:
             return self
         granted = {
@@ -145,55 +141,57 @@ class Filters:
         return replace(self, no_local=False, granted=granted)
 
     def at_queue(self) -> Filters:
-        """Those in force at a queue: there a subject filter selects, by the words that topic exchanges go by."""
-        wish = self._first(_AT_QUEUES)
-        if wish is None:
+        """Return the filters in effect at a queue, where a key or pattern selects by subject."""
+        binding_filter = self._first(_QUEUE_KINDS)
+        if binding_filter is None:
             return self
-        granted = {**self.granted, wish.name: wish.filter}
-        size = self.size + len(str(wish.value))
-        return replace(self, selects=_both(_by_subject(wish), self.selects), size=size, granted=granted)
+        granted = {**self.granted, binding_filter.name: binding_filter.filter}
+        size = self.size + len(str(binding_filter.value))
+        return replace(self, selects=_both(_by_subject(binding_filter), self.selects), size=size, granted=granted)
 
     def at_exchange(self, type: str, key: str | None) -> tuple[Filters, tuple[Wanted, ...]]:
-        """Those in force at an exchange, and the bindings that they are; ``key`` is that of the address, if it has one.
+        """Return the filters in effect at an exchange and the resulting bindings.
 
-        A key and a filter are two bindings; without either the default of the type is one, and is said.
+        The ``key`` from the address and a filter give one binding each. With neither, the default for the exchange
+        type is used and reported to the peer.
         """
-        wish = self._first(_FITTING[type])
+        binding_filter = self._first(_SUPPORTED_KINDS[type])
         granted = dict(self.granted)
-        if wish is not None:
-            granted[wish.name] = _converted(wish) if type == DIRECT else wish.filter
+        if binding_filter is not None:
+            granted[binding_filter.name] = (
+                _as_direct_filter(binding_filter) if type == DIRECT else binding_filter.filter
+            )
         if type == HEADERS:
-            arguments = _EVERYTHING if wish is None else wish.value
-            if wish is None:
+            arguments = _EVERYTHING if binding_filter is None else binding_filter.value
+            if binding_filter is None:
                 granted[_DEFAULT_HEADERS] = Described(_NAMES[HEADERS], dict(arguments))
-            wanted = (Wanted(key or "", Criteria.read(arguments), arguments),)
-            return replace(self, granted=granted), wanted
+            return replace(self, granted=granted), (Wanted(key or "", Criteria.read(arguments), arguments),)
         keys = [] if key is None else [_key_of_address(type, key)]
-        if wish is not None:
-            keys.append(normalised(wish.value) if type == TOPIC else wish.value)
+        if binding_filter is not None:
+            keys.append(normalised(binding_filter.value) if type == TOPIC else binding_filter.value)
         if not keys:
             keys.append(DEFAULT_KEYS[type])
             if type != FANOUT:
                 granted[_DEFAULT_SUBJECT] = Described(_NAMES[type], DEFAULT_KEYS[type])
-        return replace(self, granted=granted), tuple(Wanted(each) for each in dict.fromkeys(keys))
+        return replace(self, granted=granted), tuple(Wanted(item) for item in dict.fromkeys(keys))
 
-    def _first(self, kinds: tuple[str, ...]) -> Wish | None:
-        return next((wish for wish in self.wishes if wish.kind in kinds), None)
+    def _first(self, kinds: tuple[str, ...]) -> BindingFilter | None:
+        return next((binding_filter for binding_filter in self.binding_filters if binding_filter.kind in kinds), None)
 
 
-def _wish(name: Any, value: Any) -> Wish | None:
-    """The filter as one that binds; None where it is no such. Refusal where its value is illegal."""
+def _parse_binding_filter(name: Any, value: Any) -> BindingFilter | None:
+    """Parse a binding filter, rejecting an invalid value. Return None for any other filter."""
     if not isinstance(value, Described):
         is_text = isinstance(value, str) and not isinstance(value, (Symbol, Char))
-        return Wish(name, value, PLAIN, _pattern(name, value)) if is_text else None
+        return BindingFilter(name, value, PLAIN, _pattern(name, value)) if is_text else None
     kind = _BINDING_KINDS.get(value.descriptor) if isinstance(value.descriptor, (int, str)) else None
     if kind is None:
         return None
     if kind == HEADERS:
-        return Wish(name, value, kind, _arguments(name, value.value))
+        return BindingFilter(name, value, kind, _arguments(name, value.value))
     if not isinstance(value.value, str):
-        raise Refusal(INVALID_FIELD, f"the filter {name!s}: a key is a string, not {value.value!r}", _FILTER)
-    return Wish(name, value, kind, str(value.value) if kind == DIRECT else _pattern(name, value.value))
+        raise Refusal(INVALID_FIELD, f"the filter {name!s}: the key must be a string, not {value.value!r}", _FILTER)
+    return BindingFilter(name, value, kind, str(value.value) if kind == DIRECT else _pattern(name, value.value))
 
 
 def _pattern(name: Any, text: str) -> str:
@@ -205,14 +203,14 @@ def _pattern(name: Any, text: str) -> str:
 
 
 def _arguments(name: Any, value: Any) -> Mapping[str, Any]:
-    """The arguments of a binding that a headers filter asks for. Refusal for all that is illegal, nested values too."""
+    """Return the binding arguments of a headers filter, rejecting invalid or nested values."""
     if not isinstance(value, Mapping):
-        raise Refusal(INVALID_FIELD, f"the filter {name!s}: it is a map, not {value!r}", _FILTER)
-    for each in value:
-        if not isinstance(each, str):
-            raise Refusal(INVALID_FIELD, f"the filter {name!s}: its keys are strings, not {each!r}", _FILTER)
-    # A selector is a filter of its own; like all else that begins with "x-" it matches nothing.
-    arguments = {str(each): wanted for each, wanted in value.items() if each != SELECTOR_ARGUMENT}
+        raise Refusal(INVALID_FIELD, f"the filter {name!s}: expected a map, not {value!r}", _FILTER)
+    for item in value:
+        if not isinstance(item, str):
+            raise Refusal(INVALID_FIELD, f"the filter {name!s}: keys must be strings, not {item!r}", _FILTER)
+    # Selectors have their own filter. Here the argument is ignored, like all others that begin with "x-".
+    arguments = {str(key): expected for key, expected in value.items() if key != SELECTOR_ARGUMENT}
     try:
         Criteria.read(arguments)
     except ValueError as error:
@@ -220,12 +218,12 @@ def _arguments(name: Any, value: Any) -> Mapping[str, Any]:
     return arguments
 
 
-def _converted(wish: Wish) -> Any:
-    """What a direct exchange makes of a filter for topics: one for that very key, in the form that the peer used."""
-    if wish.kind != TOPIC:
-        return wish.filter
-    by_code = not isinstance(wish.filter.descriptor, str)
-    return Described(_CODES[DIRECT] if by_code else _NAMES[DIRECT], wish.value)
+def _as_direct_filter(binding_filter: BindingFilter) -> Any:
+    """Convert a topic filter to a direct filter for the same key, keeping the peer's descriptor style."""
+    if binding_filter.kind != TOPIC:
+        return binding_filter.filter
+    by_code = not isinstance(binding_filter.filter.descriptor, str)
+    return Described(_CODES[DIRECT] if by_code else _NAMES[DIRECT], binding_filter.value)
 
 
 def _key_of_address(type: str, key: str) -> str:
@@ -235,15 +233,17 @@ def _key_of_address(type: str, key: str) -> str:
         raise Refusal(INVALID_FIELD, f"the topic {key[:80]!r}: {error}", _SOURCE) from None
 
 
-def _by_subject(wish: Wish) -> Predicate:
-    """Whether a message has the subject that is wanted; one without any has the empty one."""
-    wanted: Callable[[str], bool] = {wish.value}.__contains__ if wish.kind == DIRECT else matcher(wish.value)
+def _by_subject(binding_filter: BindingFilter) -> Predicate:
+    """Return a predicate on the message subject. A missing subject counts as empty."""
+    matches: Callable[[str], bool] = (
+        {binding_filter.value}.__contains__ if binding_filter.kind == DIRECT else matcher(binding_filter.value)
+    )
 
     def selects(payload: bytes, count: int) -> bool:
         try:
-            return wanted(subject_of(payload))
+            return matches(subject_of(payload))
         except DecodeError:
-            return False  # whoever sent it: what cannot be read is wanted by nobody who looks at it
+            return False  # a malformed message matches no filter
 
     return selects
 
@@ -254,13 +254,13 @@ def _both(first: Predicate, second: Predicate | None) -> Predicate:
     return lambda payload, count: first(payload, count) and second(payload, count)
 
 
-def _selector_in(value: object) -> str:
+def _selector_text(value: object) -> str:
     if not isinstance(value, str):
-        raise Refusal(INVALID_FIELD, f"a selector is a string, not {value!r}", _FILTER)
+        raise Refusal(INVALID_FIELD, f"a selector must be a string, not {value!r}", _FILTER)
     return value
 
 
-def _parsed(text: str | None) -> Selector | None:
+def _parse_selector(text: str | None) -> Selector | None:
     try:
         return read_selector(text)
     except InvalidSelectorError as error:

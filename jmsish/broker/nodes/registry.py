@@ -1,4 +1,4 @@
-"""From addresses to queues and topics: made on first use or declared, temporary, deleted; and where dead letters go."""
+"""The registry of queues and exchanges: address resolution, creation, deletion and dead-letter routing."""
 
 from __future__ import annotations
 
@@ -24,27 +24,27 @@ from jmsish.errors import ResourceAllocationError
 
 QUEUE: Final = "queue"
 KINDS: Final = {"queue": QUEUE, "temporary-queue": QUEUE, "topic": TOPIC, "temporary-topic": TOPIC}
-"""Which kind of node a capability of a terminus asks for (M45)."""
+"""The kind of node that each terminus capability requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """What an address means where it means no queue: an exchange, with a key or with all of them."""
+    """A resolved address that refers to an exchange, optionally with a routing key."""
 
     exchange: Exchange
     key: str | None = None
-    """None: a sender's messages say it, each by its subject; a receiver gets them all."""
+    """If None, sent messages are routed by subject and a receiver gets all messages."""
     published: bool = False
-    """Asked for as a topic, by name: in JMS one publishes whether anybody subscribes or not."""
+    """The peer explicitly asked for a topic. In JMS, publishing succeeds even without subscribers."""
 
     @property
     def unroutable(self) -> str:
-        """What becomes of a message that nothing is bound for: what the exchange was told, or else nothing."""
+        """The policy for a published message that matches no binding: the exchange's setting, or else discard."""
         return self.exchange.settings.unroutable or DISCARD
 
 
 def kind_of(capabilities: Iterable[str]) -> str | None:
-    """The kind of node that a terminus asks for; both are none, and leave it to the address."""
+    """Return the kind of node that a terminus requests, or None if it requests neither or both."""
     kinds = {KINDS[name] for name in capabilities if name in KINDS}
     return kinds.pop() if len(kinds) == 1 else None
 
@@ -52,23 +52,23 @@ def kind_of(capabilities: Iterable[str]) -> str | None:
 class Router:
     """All queues by name, and the exchanges and subscriptions that lead to them."""
 
-    def __init__(self, config: BrokerConfig, home: Home) -> None:
+    def __init__(self, config: BrokerConfig, host: Home) -> None:
         self.queues: dict[str, Queue] = {}
         self.exchanges = Exchanges(self.queues)
-        self.freezes = Freezes(self.exchanges, home, self.exchange_of)
-        self.subscriptions = Subscriptions(self, home)
-        self.lifetimes = Lifetimes(home, self)
+        self.freezes = Freezes(self.exchanges, host, self.exchange_of)
+        self.subscriptions = Subscriptions(self, host)
+        self.lifetimes = Lifetimes(host, self)
         self.config = config
-        self._home = home
+        self._host = host
         for name, settings in config.queues.items():
             self._make(name, settings)
         config.declare_exchanges(self.exchanges)
 
     def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
-        """What an address means (3.5.1: it names a node), a queue made now if it may be; Refusal where nothing.
+        """Resolve an address, auto-creating a queue if allowed, or reject it.
 
-        An existing queue of exactly that name, an exchange of that name, ``exchange/key`` where the exchange exists,
-        else a queue made on first use. A topic is never a queue: if it is no exchange, it is a key of ``amq.topic``.
+        The order is: a queue of that name, an exchange of that name, ``exchange/key``, a new queue. An address
+        requested as a topic never resolves to a queue; if it names no exchange, it is a key of ``amq.topic``.
         """
         if kind != TOPIC:
             queue = self.queues.get(address)
@@ -78,9 +78,9 @@ class Router:
         if topic is not None:
             return replace(topic, published=kind == TOPIC)
         if address.startswith(TEMPORARY):
-            raise Refusal(NOT_FOUND, f"the temporary {kind or 'queue'} {address!r} is gone")
+            raise Refusal(NOT_FOUND, f"the temporary {kind or 'queue'} {address!r} no longer exists")
         if address.startswith(SUBSCRIPTION):
-            raise Refusal(NOT_FOUND, f"the subscription with the queue {address!r} is gone")
+            raise Refusal(NOT_FOUND, f"the subscription queue {address!r} no longer exists")
         if kind == TOPIC:
             if self.config.auto_create:
                 return Topic(self.exchanges.topic, address)
@@ -93,13 +93,13 @@ class Router:
         return self._make(address, self._usual(address))
 
     def check_room(self) -> None:
-        """There may be one queue more; Refusal where not. Queues for dead letters are made all the same."""
-        most = self.config.max_queues
-        if most and len(self.queues) >= most:
-            raise Refusal(RESOURCE_LIMIT_EXCEEDED, f"there are {len(self.queues)} queues, and max_queues is {most}")
+        """Reject a new queue if ``max_queues`` is reached. Dead-letter queues are created without this check."""
+        limit = self.config.max_queues
+        if limit and len(self.queues) >= limit:
+            raise Refusal(RESOURCE_LIMIT_EXCEEDED, f"there are {len(self.queues)} queues, and max_queues is {limit}")
 
     def exchange_of(self, address: str, capability: str) -> tuple[Exchange, str | None] | None:
-        """The exchange, and the key if it says one, that an address means; None for queues. Nothing is made."""
+        """Return the exchange and key of an address, or None for a queue. Never create anything."""
         kind = KINDS.get(capability)
         if kind != TOPIC and address in self.queues:
             return None
@@ -117,7 +117,7 @@ class Router:
         return None if exchange is None else Topic(exchange, key)
 
     def declare(self, name: str, settings: Mapping[str, Any]) -> Queue:
-        """The queue of that name with these settings; one that is there takes them over from now on."""
+        """Create a queue, or replace the settings of an existing one."""
         queue = self.queues.get(name) if isinstance(name, str) else None
         if queue is None:
             check_queue_name(name, "a queue")
@@ -126,37 +126,37 @@ class Router:
             try:
                 self.check_room()
             except Refusal as refusal:
-                raise ResourceAllocationError(f"the queue {name!r} cannot be made: {refusal}") from None
+                raise ResourceAllocationError(f"cannot create the queue {name!r}: {refusal}") from None
             return self._make(name, checked)
         queue.change(checked)
         return queue
 
-    def make_temporary(self, wishes: NodeWishes, owner: object) -> Queue | Exchange:
-        """A queue or exchange with a name nobody used before; with an owner, only that connection receives from it."""
+    def make_temporary(self, options: NodeWishes, owner: object) -> Queue | Exchange:
+        """Create a uniquely named queue or exchange. If it has an owner, only that connection may receive from it."""
         name = f"{TEMPORARY}{token_hex(16)}"
         node: Queue | Exchange
-        if wishes.topic:
-            node = self.exchanges.make(name, wishes.type, wishes.exchange_settings, owner)
+        if options.topic:
+            node = self.exchanges.make(name, options.type, options.exchange_settings, owner)
         else:
             self.check_room()
-            node = self._make(name, wishes.queue_settings, owner)
-        self.lifetimes.begin(node, wishes.lifetime)
+            node = self._make(name, options.queue_settings, owner)
+        self.lifetimes.begin(node, options.lifetime)
         return node
 
     def make_unlisted(self, owner: object) -> Queue:
-        """A queue that is none of those by name: not counted, not seen, and deleted by who asked for it."""
-        return Queue(f"{TEMPORARY}{token_hex(16)}", DEFAULT_SETTINGS, self._home, owner)
+        """Create a private queue that is neither listed nor counted. The caller must delete it."""
+        return Queue(f"{TEMPORARY}{token_hex(16)}", DEFAULT_SETTINGS, self._host, owner)
 
     def make_reserved(self, name: str) -> Queue:
-        """The queue of a subscription; who asks for it has looked whether there is room."""
+        """Create the queue of a subscription. The caller has checked ``max_queues``."""
         return self._make(name, DEFAULT_SETTINGS)
 
     def delete(self, queue: Queue) -> None:
-        """Remove a queue with all it owns; its consumers and producers lose it."""
+        """Delete a queue and its messages, and notify its consumers and producers."""
         if self.queues.get(queue.name) is queue:
             del self.queues[queue.name]
         queue.deleted = True
-        self._home.dismiss(queue)
+        self._host.dismiss(queue)
         self.exchanges.forget(queue)
         self.subscriptions.forget(queue)
         self.lifetimes.forget(queue)
@@ -166,14 +166,14 @@ class Router:
             producer.lost_queue()
         waiting, queue.starved = queue.starved, None
         for producer in waiting or ():
-            producer.top_up()  # it sends to a topic, and for want of this queue it need not wait
+            producer.top_up()  # a topic producer that this queue was blocking
         levels, queue.levels = queue.levels, []
         for level in levels:
             level.let_go()
         queue.calendar = queue.groups = None
 
     def delete_exchange(self, exchange: Exchange) -> None:
-        """Remove an exchange and all that subscribes to it; its producers lose it."""
+        """Delete an exchange and its subscriptions, and notify its producers."""
         queues = dict.fromkeys(bound.queue for bound in exchange.table if bound.queue is not None)
         self.exchanges.remove(exchange)
         self.freezes.deleted(exchange)
@@ -183,32 +183,32 @@ class Router:
                 self.delete(queue)
 
     def _usual(self, name: str) -> QueueSettings:
-        """What a queue has that is made by its use: what the configuration says, also where it was deleted since."""
+        """Return the settings for an auto-created queue. Configured settings still apply after a deletion."""
         return self.config.queues.get(name, DEFAULT_SETTINGS)
 
     def _make(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
-        queue = self.queues[name] = Queue(name, settings, self._home, owner)
+        queue = self.queues[name] = Queue(name, settings, self._host, owner)
         return queue
 
     # --- dead letters
 
     def bury(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
-        """Archive an entry in hand and put it into the dead-letter queue; what dies there is dropped (D13)."""
+        """Move an acquired entry to the dead-letter queue. If it is already in that queue, drop it."""
         entry.state = ACQUIRED
         queue.archive(entry)
         queue.dead_lettered += 1
-        self._carry(queue, entry, queue.settings.dead_letter, reason, error)
+        self._move_to(queue, entry, queue.settings.dead_letter, reason, error)
 
     def carry_expired(self, queue: Queue, entry: Entry) -> None:
-        """An expired message, archived already, goes to the expiry address, or nowhere."""
-        self._carry(queue, entry, queue.settings.expiry_address, EXPIRED, None)
+        """Move an expired, already removed message to the expiry address, if there is one."""
+        self._move_to(queue, entry, queue.settings.expiry_address, EXPIRED, None)
 
-    def _carry(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | None) -> None:
+    def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | None) -> None:
         if not name or name == queue.name or queue.deleted:
             return
         target = self.queues.get(name) or self._make(name, self._usual(name))
         subscription = self.subscriptions.of(queue)
         temporary = queue.name.startswith(TEMPORARY)
         kind = "subscription" if subscription is not None else "temporary-queue" if temporary else "queue"
-        content = None if subscription is None else subscription.content
-        target.add(dead_letter(queue, entry, reason, error, self._home.now(), kind, content))
+        topic = None if subscription is None else (subscription.content.topic, subscription.content.exchange.name)
+        target.add(dead_letter(queue.name, entry, reason, error, self._host.now(), kind, topic))

@@ -1,15 +1,15 @@
-"""Subscriptions: queues bound to an exchange, who may read them, and when they go.
+"""Topic subscriptions: queues bound to an exchange, their identity and their lifetime.
 
-A subscription is known by its name and the client id, if it is to outlive its link or to be shared; its link says both
-(M62): the name is that of the link, for a shared one what stands before the first ``|``, and the client id is the
-container-id, unless the capability ``global`` says that all share it. What its source says of expiry decides how long
-it lives (Part 3, 3.5.6): ``never`` is a durable subscription, anything else goes with link, session or connection.
-A link that is closed, not merely detached, takes the subscription along.
+A subscription is identified by name and client id, as in the AMQP JMS mapping. The name is the link name, up to the
+first ``|`` if shared. The client id is the container id, or none with the ``global`` capability.
+
+The source's expiry policy sets the lifetime (AMQP 3.5.6): ``never`` makes it durable, and the others tie it to the
+link, session or connection. A closing detach deletes the subscription; a non-closing one does not.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
@@ -19,7 +19,6 @@ from jmsish.broker.common.errors import NOT_ALLOWED, PRECONDITION_FAILED, RESOUR
 from jmsish.broker.common.names import SUBSCRIPTION
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.exchanges.registry import AMQ_TOPIC, Exchange
-from jmsish.broker.links.authorization import check_superseded
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, Wanted
 from jmsish.broker.queues.groups import Selects
 from jmsish.broker.queues.queue import Queue, QueueHome
@@ -28,7 +27,7 @@ from jmsish.codec.transactions import AmqpError, Source
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
     from jmsish.broker.nodes.registry import Router
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.security.permissions import Grant
     from jmsish.engine.native.link import Link
 
 NEVER: Final = "never"
@@ -37,31 +36,38 @@ CONNECTION_CLOSE: Final = "connection-close"
 
 
 class Home(QueueHome, Protocol):
-    """What queues and subscriptions ask of the broker they live in."""
+    """What nodes need from the broker."""
 
-    def remind(self, due: float, timed: Timed) -> None:
-        """Call ``timed.on_time`` then."""
+    def remind(self, due: float, target: Timed) -> None:
+        """Call the target at time ``due``."""
 
-    def dismiss(self, timed: Timed) -> None:
-        """Never call it again."""
+    def dismiss(self, target: Timed) -> None:
+        """Cancel all timers of a target."""
 
     def next_number(self) -> int:
-        """A number not used before."""
+        """Return a unique number."""
+
+
+class Subscriber(Protocol):
+    """The connection of a subscribing link."""
+
+    container_id: str
+    grant: Grant
 
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """What a subscription collects. Other content under the same name is another subscription (jms rules 131, 132)."""
+    """Which messages a subscription collects. In JMS, changing this replaces the subscription."""
 
     exchange: Exchange
     wanted: tuple[Wanted, ...]
-    """Its bindings: what the address says, what a filter says, or else what is usual for the exchange."""
+    """From the address, a filter, or the default for the exchange type."""
     selector: str | None = None
     no_local: bool = False
 
     @property
     def topic(self) -> str:
-        """The topic, in the shortest of its spellings."""
+        """The shortest address of the topic."""
         name, key = self.exchange.name, self.wanted[0].key
         if name == AMQ_TOPIC:
             return key
@@ -72,7 +78,7 @@ class Content:
         more = [first, *others] if first.arguments is not None else others
         also = f" with {', '.join(map(str, more))}" if more else ""
         selected = "" if self.selector is None else f" where {self.selector}"
-        return f"{self.topic!r}{also}{selected}{' without what its own client publishes' * self.no_local}"
+        return f"{self.topic!r}{also}{selected}{' (no-local)' * self.no_local}"
 
 
 class Subscription:
@@ -83,61 +89,63 @@ class Subscription:
         "source", "timeout",
     )  # fmt: skip
 
-    def __init__(self, home: Subscriptions, name: str, client_id: str | None, content: Content, queue: Queue) -> None:
-        self.home = home
+    def __init__(
+        self, registry: Subscriptions, name: str, client_id: str | None, content: Content, queue: Queue
+    ) -> None:
+        self.home = registry
         self.name = name
         self.client_id = client_id
-        """None: all clients share it."""
+        """None for a global subscription."""
         self.content = content
         self.queue = queue
         self.durable = self.shared = False
         self.selects: Selects | None = None
         self.origin: object = None
-        """The connection it belongs to, where it does not outlive it."""
+        """The owning connection of an unshared, non-durable subscription."""
         self.holder: object = None
-        """The session or connection whose end is its end."""
+        """The session or connection with which it expires."""
         self.source = Source()
-        """As granted last: the answer to who asks for it by name alone (M69)."""
+        """The most recently granted source, returned to links that look the subscription up by name."""
         self.timeout = 0
-        """Seconds that it stays when its life is over, for somebody to come back."""
+        """Seconds that it is retained after expiring, so that a consumer can return."""
         self.due = 0.0
-        """When they are over; 0 while it lives."""
+        """The end of that period, or 0 if it has not expired."""
 
     def accepts(self, payload: bytes, count: int, origin: object) -> bool:
-        """Whether a message is added: "filters what is added to it" (jms rule 140)."""
+        """Return whether to enqueue a message. JMS applies a subscription's selector on arrival."""
         if self.content.no_local and self._is_local(origin):
             return False
         return self.selects is None or self.selects(payload, count)
 
     def _is_local(self, origin: object) -> bool:
-        """By connection (jms rule 124), or by client id where it outlives connections (jms rule 125)."""
+        """Compare connections, and for a durable subscription client ids, as JMS defines no-local."""
         if origin is self.origin:
             return True
         return self.durable and self.client_id is not None and getattr(origin, "container_id", None) == self.client_id
 
     @property
     def is_active(self) -> bool:
-        """Somebody reads it; who only browses its queue, as tools do, is in nobody's way."""
-        return self._has_readers(1)
+        """Whether it has a consumer. Browsers do not count, so tools never block a subscriber."""
+        return self._has_consumers(1)
 
-    def _has_readers(self, count: int) -> bool:
-        """So many at least."""
-        readers = (consumer for consumer in self.queue.consumers.values() if not consumer.copies)
-        return sum(1 for _ in islice(readers, count)) == count
+    def _has_consumers(self, count: int) -> bool:
+        """Return whether it has at least ``count`` consumers."""
+        consumers = (consumer for consumer in self.queue.consumers.values() if not consumer.copies)
+        return sum(1 for _ in islice(consumers, count)) == count
 
     def detached(self, closed: bool) -> None:
-        """One of its links has gone; it is out of the queue's consumers already."""
+        """Handle the end of one of its links, which has already left the queue."""
         self.home.left(self, closed)
 
     def refuses_close(self) -> AmqpError | None:
-        """Why the subscription does not end with a link that is closed, which is to be told; None where it may."""
-        if not (self.shared and self.durable and self._has_readers(2)):
+        """Return the error to report if a closing detach cannot delete the subscription, else None."""
+        if not (self.shared and self.durable and self._has_consumers(2)):
             return None
-        description = f"the subscription {self.name!r} goes on: it has other consumers (detach without a close)"
+        description = f"the subscription {self.name!r} has other consumers and was not deleted: detach without closing"
         return AmqpError(RESOURCE_LOCKED, description)
 
     def on_time(self, now: float) -> None:
-        """The time is over that it was to stay for, unless somebody came back."""
+        """Delete the subscription if its retention period has ended."""
         if self.due and self.due <= now and not self.queue.deleted:
             self.home.delete(self)
 
@@ -145,9 +153,9 @@ class Subscription:
 class Subscriptions:
     """All subscriptions, by the names of their queues."""
 
-    def __init__(self, router: Router, home: Home) -> None:
-        self._router = router
-        self._home = home
+    def __init__(self, registry: Router, host: Home) -> None:
+        self._registry = registry
+        self._host = host
         self._by_queue: dict[str, Subscription] = {}
         self._held: dict[object, dict[Subscription, None]] = {}
 
@@ -157,14 +165,23 @@ class Subscriptions:
     def of(self, queue: Queue) -> Subscription | None:
         return self._by_queue.get(queue.name)
 
-    # --- attached
+    # --- subscribing
 
     def subscribe(
-        self, connection: ServerConnection, link: Link, source: Source, content: Content, selects: Selects | None
+        self,
+        connection: Subscriber,
+        link: Link,
+        source: Source,
+        content: Content,
+        selects: Selects | None,
+        check_replace: Callable[[str, Content], None],
     ) -> Subscription:
-        """The subscription that a receiver means, made if it is not there, made anew if it was another and idle.
+        """Find or create a link's subscription.
 
-        GateClosed, and nothing is done, where a binding has to be made and the exchange is frozen.
+        An idle subscription with other content is replaced, unless ``check_replace`` raises.
+
+        Raises:
+            GateClosed: A binding is needed and the exchange is frozen. Nothing has changed.
         """
         shared = "shared" in source.capabilities
         durable = source.expiry_policy == NEVER
@@ -173,46 +190,47 @@ class Subscriptions:
         queue_name = _queue_name(name, client_id, durable=durable, shared=shared)
         subscription = self._by_queue.get(queue_name)
         if subscription is not None and subscription.is_active and not (durable or shared):
-            # A link of this name on another connection of the container: the two have nothing in common.
-            queue_name = f"{queue_name}/{self._home.next_number()}"
+            # Another connection of the container uses the same link name. The two are unrelated.
+            queue_name = f"{queue_name}/{self._host.next_number()}"
             subscription = None
         superseded = subscription
-        if subscription is not None and not self._admits(subscription, content, shared):
+        if subscription is not None and not self._can_join(subscription, content, shared):
             subscription = None
         if subscription is None:
             if superseded is not None:
-                check_superseded(connection, name, superseded.content)
-            self._check_makeable(connection, name, durable, superseded)
+                check_replace(name, superseded.content)
+            self._check_can_create(connection, name, durable, superseded)
             if content.exchange.gate.closed:
                 raise GateClosed(content.exchange.gate, content.exchange)
             if superseded is not None:
                 self.delete(superseded)
-            subscription = self._make(queue_name, name, client_id, content, selects)
+            subscription = self._create(queue_name, name, client_id, content, selects)
             subscription.durable, subscription.shared = durable, shared
         subscription.source = source
         if not durable:
-            self._revive(subscription, connection, link, source)
+            self._bind_lifetime(subscription, connection, link, source)
         return subscription
 
-    def _check_makeable(
-        self, connection: ServerConnection, name: str, durable: bool, superseded: Subscription | None
+    def _check_can_create(
+        self, connection: Subscriber, name: str, durable: bool, superseded: Subscription | None
     ) -> None:
-        """A subscription that stays is a queue and its binding, which are created and bound; one that goes with its
-        links is a way to receive."""
+        """Check permissions and limits. Only a durable subscription counts as creating and binding a queue."""
         grant = connection.grant
         if durable and not (grant.may_create and grant.may_bind):
             missing = "may_bind" if grant.may_create else "may_create"
-            raise Refusal(UNAUTHORIZED_ACCESS, f"the durable subscription {name!r} may not be made ({missing})")
+            raise Refusal(
+                UNAUTHORIZED_ACCESS, f"creating the durable subscription {name!r} is not permitted ({missing})"
+            )
         if superseded is None:
-            self._router.check_room()
+            self._registry.check_room()
 
-    def _revive(self, subscription: Subscription, connection: ServerConnection, link: Link, source: Source) -> None:
-        """Whose it is from now on, and with whom it ends."""
+    def _bind_lifetime(self, subscription: Subscription, connection: Subscriber, link: Link, source: Source) -> None:
+        """Cancel any pending expiry and tie a non-durable subscription to its new link."""
         self._release(subscription)
         subscription.timeout = source.timeout
         if subscription.due:
             subscription.due = 0.0
-            self._home.dismiss(subscription)
+            self._host.dismiss(subscription)
         if subscription.shared:
             return
         subscription.origin = connection
@@ -223,50 +241,53 @@ class Subscriptions:
         if subscription.holder is not None:
             self._held.setdefault(subscription.holder, {})[subscription] = None
 
-    def _admits(self, existing: Subscription, content: Content, shared: bool) -> bool:
-        """Whether a further link may read what is there; False where it is to be made anew. Refusal where neither."""
+    def _can_join(self, existing: Subscription, content: Content, shared: bool) -> bool:
+        """Return True if a link can join the subscription and False if it must be replaced. Raise if neither works."""
         if existing.shared != shared:
-            # "may not have the same name and client id: the later call raises" (jms rule 134), idle or not.
+            # JMS forbids a shared and an unshared subscription with the same name and client id, even if idle.
             kind = "shared" if existing.shared else "not shared"
-            raise Refusal(PRECONDITION_FAILED, f"the subscription {existing.name!r} is there already and is {kind}")
+            raise Refusal(PRECONDITION_FAILED, f"the subscription {existing.name!r} already exists and is {kind}")
         if existing.is_active and not shared:
             raise Refusal(RESOURCE_LOCKED, f"the subscription {existing.name!r} has a consumer, and is not shared")
         if existing.content == content:
             return True
         if existing.is_active:
-            # jms rule 133
+            # JMS forbids changing a subscription that has a consumer.
             description = f"the subscription {existing.name!r} is in use for {existing.content}, not for {content}"
             raise Refusal(PRECONDITION_FAILED, description)
         return False
 
-    def _make(
+    def _create(
         self, queue_name: str, name: str, client_id: str | None, content: Content, selects: Selects | None
     ) -> Subscription:
-        queue = self._router.make_reserved(queue_name)
+        queue = self._registry.make_reserved(queue_name)
         subscription = self._by_queue[queue_name] = Subscription(self, name, client_id, content, queue)
         subscription.selects = selects
         accepts = None if selects is None and not content.no_local else subscription.accepts
         changes = content.exchange.changes()
-        for wanted in content.wanted:
-            changes.bind(queue, wanted.key, accepts, wanted.arguments)
+        for binding in content.wanted:
+            changes.bind(queue, binding.key, accepts, binding.arguments)
         changes.put_in_force()
         return subscription
 
-    # --- looked up by name (M68, M69)
+    # --- lookup by name
 
     def find(self, name: str, container_id: str, capabilities: Sequence[str]) -> Subscription | None:
-        """The durable subscription that a link name means, by the names that its links have."""
-        plain = name.partition("|")[0]
+        """Return the durable subscription that a link name refers to."""
+        base_name = name.partition("|")[0]
         if "global" in capabilities:
-            return self._by_queue.get(_queue_name(plain, None, durable=True, shared=True))
-        for each in (name, plain):
-            found = self._by_queue.get(_queue_name(each, container_id, durable=True, shared=True))
+            return self._by_queue.get(_queue_name(base_name, None, durable=True, shared=True))
+        for candidate in (name, base_name):
+            found = self._by_queue.get(_queue_name(candidate, container_id, durable=True, shared=True))
             if found is not None:
                 return found
+        # Qpid JMS names global links "name|global", "name|global2" and so on. Not all clients send the capability.
+        if name.partition("|")[2].rstrip("0123456789") == "global":
+            return self.find(name, container_id, ("global",))
         return None
 
     def unsubscribe(self, subscription: Subscription) -> None:
-        """End a subscription, as jms rule 137 allows it; Refusal otherwise."""
+        """Delete a subscription. As JMS requires, refuse while it has a consumer or unacknowledged messages."""
         if subscription.is_active:
             raise Refusal(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer: close it first")
         if subscription.queue.acquired:
@@ -277,10 +298,10 @@ class Subscriptions:
             )
         self.delete(subscription)
 
-    # --- gone
+    # --- deletion
 
     def left(self, subscription: Subscription, closed: bool) -> None:
-        """A link has gone: the last of what is to go with its link takes it along, and a close anything."""
+        """After the last link has left, delete the subscription on a close or expire it if it was tied to the link."""
         if subscription.is_active or subscription.queue.deleted:
             return
         if closed:
@@ -289,30 +310,30 @@ class Subscriptions:
             self._expire(subscription)
 
     def ended(self, holder: object) -> None:
-        """A session or connection is over, and so are the subscriptions that were to live as long."""
+        """Expire the subscriptions tied to a session or connection that has ended."""
         for subscription in self._held.pop(holder, ()):
             subscription.holder = None
             if not subscription.queue.deleted:
                 self._expire(subscription)
 
     def _expire(self, subscription: Subscription) -> None:
-        """ "The expiry-policy ... will be retained for timeout seconds" after its event (3.5.3)."""
+        """Delete a subscription, after the source's timeout if it has one (AMQP 3.5.3)."""
         if subscription.timeout:
-            subscription.due = self._home.now() + subscription.timeout
-            self._home.remind(subscription.due, subscription)
+            subscription.due = self._host.now() + subscription.timeout
+            self._host.remind(subscription.due, subscription)
         else:
             self.delete(subscription)
 
     def delete(self, subscription: Subscription) -> None:
-        """The subscription, its binding and what it collected go; who reads it is detached."""
-        self._router.delete(subscription.queue)
+        """Delete a subscription with its bindings and messages, and detach its consumers."""
+        self._registry.delete(subscription.queue)
 
     def forget(self, queue: Queue) -> None:
-        """A queue was deleted, by whomever."""
+        """Unregister the subscription of a deleted queue."""
         subscription = self._by_queue.pop(queue.name, None)
         if subscription is not None:
             self._release(subscription)
-            self._home.dismiss(subscription)
+            self._host.dismiss(subscription)
 
     def _release(self, subscription: Subscription) -> None:
         holder, subscription.holder = subscription.holder, None
@@ -324,7 +345,7 @@ class Subscriptions:
 
 
 class Lookup:
-    """A link that only asked for a subscription by its name (M68). Closed, it ends it; detached, it leaves it."""
+    """A link that only looks up a subscription by name. Closing it unsubscribes."""
 
     __slots__ = ("_link", "_subscription", "made", "over")
 
@@ -335,16 +356,16 @@ class Lookup:
         self.over = False
 
     def flowed(self) -> None:
-        """Credit: but nobody comes to read by asking what there is."""
+        """Close the link if it grants credit, since it cannot receive."""
         if self._link.credit > 0:
             self.over = True
             self._link.detach(closed=True, error=AmqpError(NOT_ALLOWED, "to receive, attach with a source"))
 
     def detached(self, closed: bool) -> None:
-        """The peer detached, and if it closed the link it unsubscribes."""
+        """Handle the peer's detach."""
         self.over = True
         error = None
-        # A link that was stolen was not closed by its peer, who may be about to read the very subscription.
+        # A stolen link was not closed by the peer, which may be about to consume from this subscription.
         if closed and self._link.fault is None and not self._subscription.queue.deleted:
             try:
                 self._subscription.home.unsubscribe(self._subscription)
@@ -353,15 +374,15 @@ class Lookup:
         self._link.detach(closed=closed, error=error)
 
     def lost(self) -> None:
-        """Session or connection are over."""
+        """Handle the end of the session or connection."""
         self.over = True
 
 
 def _queue_name(name: str, client_id: str | None, *, durable: bool, shared: bool) -> str:
-    """The name of a subscription's queue: one name for each identity, readable, and never two alike.
+    """Return a readable, unique name for a subscription's queue.
 
-    Shared and unshared durable subscriptions have one space of names (jms rule 134), shared volatile ones another
-    (jms rule 135), and what goes with its link a third (jms rule 123).
+    JMS has separate namespaces for durable subscriptions (shared or not), shared non-durable ones, and unshared
+    non-durable ones.
     """
     kind = "durable" if durable else "shared" if shared else "volatile"
     if client_id is None:

@@ -1,79 +1,91 @@
-"""The queues and exchanges that were made for links of one connection, and go with them."""
+"""Track the temporary queues and exchanges that one connection has created."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from jmsish.broker.common.names import TEMPORARY
 from jmsish.broker.exchanges.registry import Exchange
+from jmsish.broker.nodes.dynamic import NodeWishes
+from jmsish.broker.nodes.registry import Router
 from jmsish.broker.queues.queue import Queue
-
-if TYPE_CHECKING:
-    from jmsish.broker.nodes.dynamic import NodeWishes
-    from jmsish.broker.server.broker import Broker
-    from jmsish.engine.native.link import Link
+from jmsish.engine.native.link import Link
 
 Node = Queue | Exchange
+_LinkKey = tuple[str, bool]
+"""A link's name and whether the broker sends on it. The pair identifies the link across re-attaches."""
 
 
-class Temporaries:
-    """What of a connection makes and deletes temporary nodes."""
+class TemporaryNodes:
+    """The dynamic nodes of one connection and the links that created them."""
 
-    def __init__(self, broker: Broker) -> None:
-        self.broker = broker
-        self.ended = False
-        self.temporaries: dict[Node, tuple[str, bool]] = {}
-        """Its temporary queues and topics, and the links that made them: name, and whether we send on it."""
-        self._made: dict[tuple[str, bool], tuple[Node, NodeWishes]] = {}
+    __slots__ = ("_by_link", "_creators", "_registry")
 
-    def make_temporary(self, link: Link, wishes: NodeWishes) -> Node:
-        """A queue or exchange that goes with the link that made it, and with this connection at the latest.
+    def __init__(self, registry: Router) -> None:
+        self._registry = registry
+        self._creators: dict[Node, _LinkKey] = {}
+        self._by_link: dict[_LinkKey, tuple[Node, NodeWishes]] = {}
 
-        A link that was detached without a close and comes again has it still (2.6.3). By another lifetime policy it
-        may stay, unless only this connection may receive from it.
+    def __len__(self) -> int:
+        return len(self._creators)
+
+    def create(self, link: Link, options: NodeWishes, connection: object) -> Node:
+        """Create a node for a link.
+
+        A link that detached without closing gets its previous node back (AMQP 2.6.3). The node is deleted with the link
+        unless its lifetime policy says otherwise. An exclusive node never outlives ``connection``.
         """
         key = (link.name, link.is_sender)
-        known = self._made.get(key)
+        known = self._by_link.get(key)
         if known is not None:
             node = known[0]
             if node.deleted:
-                self.temporaries.pop(node, None)
-            elif isinstance(node, Queue) is not wishes.topic:
+                self._creators.pop(node, None)
+            elif isinstance(node, Queue) is not options.topic:
                 return node
             else:
-                self.delete_temporary(node)  # the link comes again for something else
-        node = self.broker.router.make_temporary(wishes, self if wishes.exclusive else None)
-        self._made[key] = node, wishes
-        self.temporaries[node] = key
+                self.release(node)  # the link now wants the other type of node
+        node = self._registry.make_temporary(options, connection if options.exclusive else None)
+        self._by_link[key] = node, options
+        self._creators[node] = key
         return node
 
-    def made_by(self, link: Link) -> tuple[Node, NodeWishes] | None:
-        """The node that was made for a link, here or before it was detached without a close, and what it is."""
-        return self._made.get((link.name, link.is_sender))
+    def created_by(self, link: Link) -> tuple[Node, NodeWishes] | None:
+        """Return the node that this link created, in this or an earlier attach, and its options."""
+        return self._by_link.get((link.name, link.is_sender))
 
-    def delete_temporary(self, node: Node) -> None:
-        """The link that made it was closed."""
-        key = self.temporaries.pop(node, None)
+    def is_creator(self, link: Link, node: Node) -> bool:
+        return self._creators.get(node) == (link.name, link.is_sender)
+
+    def owns(self, address: str) -> bool:
+        """Return whether the address names one of these nodes, with or without a routing key."""
+        if not address.startswith(TEMPORARY):
+            return False
+        name = address.partition("/")[0]
+        return any(node.name == name for node in self._creators)
+
+    def release(self, node: Node) -> None:
+        """Apply the node's lifetime policy after the link that created it has closed."""
+        key = self._creators.pop(node, None)
         if key is not None:
-            self._made.pop(key, None)
-        if self._orphan(node) and key is not None and node.owner is self:
-            living = {each: mark for each, mark in self.temporaries.items() if not each.deleted}
-            self.temporaries = {**living, node: key}
+            self._by_link.pop(key, None)
+        if not self._registry.lifetimes.orphaned(node):
+            self._delete(node)
+        elif key is not None and node.owner is not None:
+            # An exclusive node that survives its link must still be deleted with the connection.
+            self._creators = {other: creator for other, creator in self._creators.items() if not other.deleted}
+            self._creators[node] = key
 
-    def _orphan(self, node: Node) -> bool:
-        """Nobody is left who made it; whether it stays all the same."""
-        router = self.broker.router
-        stays = router.lifetimes.orphaned(node) and not (self.ended and node.owner is self)
-        if stays or node.deleted:
-            return stays
+    def close(self) -> None:
+        """Delete the nodes that do not outlive the connection."""
+        for node in self._creators:
+            if not self._registry.lifetimes.orphaned(node) or node.owner is not None:
+                self._delete(node)
+        self._creators.clear()
+        self._by_link.clear()
+
+    def _delete(self, node: Node) -> None:
+        if node.deleted:
+            return
         if isinstance(node, Queue):
-            router.delete(node)
+            self._registry.delete(node)
         else:
-            router.delete_exchange(node)
-        return False
-
-    def orphan_temporaries(self) -> None:
-        """The connection is over: so are they, unless they were to stay."""
-        for node in self.temporaries:
-            self._orphan(node)
-        self.temporaries.clear()
-        self._made.clear()
+            self._registry.delete_exchange(node)

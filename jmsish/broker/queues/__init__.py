@@ -1,0 +1,1 @@
+"""Queues: message order, dispatch to consumers, expiry, settlement and dead-lettering."""

@@ -1,7 +1,7 @@
-"""Which message a consumer may have, where not everybody may have each: barred ones, groups, selectors.
+"""Find a consumer's next message when selectors, groups or undeliverable-here restrict the choice.
 
-A consumer without a selector never looks at what others are to have. One with a selector has to look at each message
-once; :class:`Search` remembers how far it has looked, so that no message is looked at twice unless it came back.
+A consumer without a selector never scans messages meant for others. One with a selector must evaluate each message;
+:class:`Search` remembers its progress, so that a message is evaluated again only after being requeued.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 SLICE = 1000
-"""So many messages are looked at for selectors before the broker turns to others (a few milliseconds), of large ones
-and by long selectors less (:func:`cost_of`)."""
-_FEW = 64
+"""Selector evaluations (a few milliseconds) before the broker turns to other work. Large messages and long selectors
+count more than once.
+"""
+_MIN_COMPACT_SIZE = 64
 
 
 def take_for(queue: Queue, consumer: Consumer) -> Entry | None:
-    """The first message this consumer may have, taken."""
+    """Acquire the first message that this consumer may take."""
     search = consumer.search
     if search is not None:
         found = search.find()
@@ -32,9 +33,9 @@ def take_for(queue: Queue, consumer: Consumer) -> Entry | None:
     else:
         found = _first_free(queue)
         if queue.barred:
-            found = _nearer(found, _first_barred_for(queue, consumer))
+            found = _earlier(found, _first_barred_for(queue, consumer))
         if queue.groups is not None:
-            found = _nearer(found, queue.groups.first_for(consumer))
+            found = _earlier(found, queue.groups.first_for(consumer))
     if found is None:
         return None
     _, level, block, index = found
@@ -42,7 +43,7 @@ def take_for(queue: Queue, consumer: Consumer) -> Entry | None:
 
 
 def has_for(queue: Queue, consumer: Consumer) -> bool:
-    """Whether the consumer could take anything."""
+    """Return whether a message may be available to this consumer."""
     if consumer.search is not None:
         return consumer.search.find() is not None or consumer.searching
     return (
@@ -53,32 +54,31 @@ def has_for(queue: Queue, consumer: Consumer) -> bool:
 
 
 def first_after(queue: Queue, place: Place) -> tuple[Place, bytes, History | None] | None:
-    """For browsers: the first available message at or after a place, left where it is."""
+    """Return the first available message at or after a position without acquiring it, for browsers."""
     for level in queue.levels:
         if not level.available or -level.priority < place[0]:
             continue
         number, index = place[1:] if -level.priority == place[0] else (0, 0)
         found = level.first_available(number, index)
         if found is not None:
-            block, at = found
-            return (-level.priority, block.number, at), *_content(block, at)
+            block, slot = found
+            return (-level.priority, block.number, slot), *_content(block, slot)
     return None
 
 
 def matches(selects: Selects, payload: bytes, history: History | None) -> bool:
-    """Whether a selector wants a message."""
     return selects(payload, 0 if history is None else history.count)
 
 
 def cost_of(consumer: Consumer, payload: bytes) -> int:
-    """What it takes of a step's patience to ask whether a consumer wants a message: a large one is long to read."""
+    """Return the scan budget that evaluating this consumer's selector on a message uses."""
     return consumer.weight + (len(payload) >> 12)
 
 
-def _nearer(one: Found | None, other: Found | None) -> Found | None:
-    if one is None or other is None:
-        return one or other
-    return one if one[0] < other[0] else other
+def _earlier(first: Found | None, second: Found | None) -> Found | None:
+    if first is None or second is None:
+        return first or second
+    return first if first[0] < second[0] else second
 
 
 def _content(block: Block, index: int) -> tuple[bytes, History | None]:
@@ -99,29 +99,29 @@ def _first_free(queue: Queue) -> Found | None:
 
 
 def _first_barred_for(queue: Queue, consumer: Consumer) -> Found | None:
-    """Everything barred before ``consumer.barred_from`` is barred for this very consumer: looked at once only."""
+    """Return the first message barred only for other consumers. The ``barred_from`` cursor avoids rescanning."""
     for level in queue.levels:
         cursor = consumer.barred_from
         if not level.barred or -level.priority < cursor[0]:
             continue
         number, index = cursor[1:] if -level.priority == cursor[0] else (0, 0)
         while (found := level.first_barred(number, index)) is not None:
-            block, at = found
-            history = _content(block, at)[1]
+            block, slot = found
+            history = _content(block, slot)[1]
             assert history is not None and history.barred
-            consumer.barred_from = place = (-level.priority, block.number, at)
+            consumer.barred_from = place = (-level.priority, block.number, slot)
             if consumer.id not in history.barred:
-                return place, level, block, at
-            number, index = block.number, at + 1
+                return place, level, block, slot
+            number, index = block.number, slot + 1
             consumer.barred_from = (-level.priority, number, index)
     return None
 
 
 class Search:
-    """What a selecting consumer has looked at already.
+    """The scan state of a consumer with a selector.
 
-    ``_cursors`` say, for each priority, before which place everything was looked at. What comes back before it is noted
-    in ``_again``. What it wants, and the state of a group kept from it, is in ``_skipped``, by group.
+    ``_cursors`` holds the scan position for each priority. ``_recheck`` holds messages requeued behind a cursor.
+    ``_skipped`` holds, by group, matching messages that the consumer could not take because of their group.
     """
 
     __slots__ = ("_again", "_consumer", "_cursors", "_promoted", "_queue", "_selects", "_skipped")
@@ -134,62 +134,62 @@ class Search:
         self._again: list[Place] = []
         self._skipped: dict[Group, list[Place]] = {}
         self._promoted: dict[Place, Group] = {}
-        """Which of ``_again`` are there because their group may be had now."""
+        """The positions that are being rechecked because their group became available."""
 
     def find(self) -> Found | None:
-        """The first message for this consumer; None where there is none, or not in this slice (``searching``)."""
+        """Return the first matching message, or None. If the budget ran out, set the consumer's ``searching`` flag."""
         queue = self._queue
         self._consumer.searching = False
         for level in queue.levels:
-            found = self._look_again(level) or self._look_on(level)
+            found = self._scan_returned(level) or self._scan_forward(level)
             if found is not None:
                 return found
             if self._consumer.searching:
                 return None
         return None
 
-    def _look_again(self, level: Level) -> Found | None:
-        again = self._again
-        while again and again[0][0] <= -level.priority:
-            place = again[0]
+    def _scan_returned(self, level: Level) -> Found | None:
+        recheck = self._again
+        while recheck and recheck[0][0] <= -level.priority:
+            place = recheck[0]
             _, number, index = place
             block = level.blocks.get(number) if place[0] == -level.priority else None
             if block is not None and block.flags[index]:
-                if self._is_out_of_patience():
+                if self._budget_exhausted():
                     return None
-                if self._may_have(place, block, index):
+                if self._is_eligible(place, block, index):
                     return place, level, block, index
-            heappop(again)
+            heappop(recheck)
             if (group := self._promoted.pop(place, None)) is not None and group.admits(self._consumer):
                 self.promote(group)
         return None
 
-    def _look_on(self, level: Level) -> Found | None:
+    def _scan_forward(self, level: Level) -> Found | None:
         tail = level.tail
         number, index = self._cursors.get(level.priority, (0, 0))
         if self._consumer.searching or (number == tail.number and index == len(tail.slots)):
             return None
         while (found := level.first_available(number, index)) is not None:
-            block, at = found
+            block, slot = found
             number = block.number
-            self._cursors[level.priority] = (number, at)
-            if self._is_out_of_patience():
+            self._cursors[level.priority] = (number, slot)
+            if self._budget_exhausted():
                 return None
-            place = (-level.priority, number, at)
-            if self._may_have(place, block, at):
-                return place, level, block, at
-            index = at + 1
+            place = (-level.priority, number, slot)
+            if self._is_eligible(place, block, slot):
+                return place, level, block, slot
+            index = slot + 1
         self._cursors[level.priority] = (tail.number, len(tail.slots))
         return None
 
-    def _is_out_of_patience(self) -> bool:
+    def _budget_exhausted(self) -> bool:
         queue = self._queue
         if queue.patience <= 0:
             self._consumer.searching = True
             return True
         return False
 
-    def _may_have(self, place: Place, block: Block, index: int) -> bool:
+    def _is_eligible(self, place: Place, block: Block, index: int) -> bool:
         payload, history = _content(block, index)
         self._queue.patience -= cost_of(self._consumer, payload)
         if history is not None and history.barred and self._consumer.id in history.barred:
@@ -202,16 +202,16 @@ class Search:
         return False
 
     def returned(self, place: Place) -> None:
-        """Something is back: to be looked at again, if this consumer had come past it."""
+        """Schedule a requeued message for rechecking if the scan has passed it."""
         cursor = self._cursors.get(-place[0])
         if cursor is not None and place[1:] < cursor:
-            again = self._again
-            if len(again) > _FEW and len(again) > 2 * self._queue.depth:
-                again[:] = {each for each in again if self._is_there(each)}
-                heapify(again)
-            heappush(again, place)
+            recheck = self._again
+            if len(recheck) > _MIN_COMPACT_SIZE and len(recheck) > 2 * self._queue.depth:
+                recheck[:] = {candidate for candidate in recheck if self._is_available(candidate)}
+                heapify(recheck)
+            heappush(recheck, place)
 
-    def _is_there(self, place: Place) -> bool:
+    def _is_available(self, place: Place) -> bool:
         for level in self._queue.levels:
             if level.priority == -place[0]:
                 block = level.blocks.get(place[1])
@@ -231,11 +231,11 @@ class Search:
         heappush(skipped, place)
 
     def promote(self, group: Group) -> None:
-        """The group may be had by this consumer now: its first message that was wanted is looked at again."""
+        """Recheck the first skipped message of a group that has become available to this consumer."""
         skipped = self._skipped.get(group)
         while skipped:
             place = heappop(skipped)
-            if self._is_there(place):
+            if self._is_available(place):
                 heappush(self._again, place)
                 self._promoted[place] = group
                 return
@@ -245,7 +245,7 @@ class Search:
             group.skippers.remove(self._consumer)
 
     def leave(self) -> None:
-        """The consumer goes."""
+        """Unregister from all groups."""
         for group in self._skipped:
             assert group.skippers is not None
             group.skippers.remove(self._consumer)

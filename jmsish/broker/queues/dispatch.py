@@ -1,8 +1,8 @@
-"""Who takes from a queue, and the one place where messages are handed out.
+"""Consumers of a queue, and the dispatch loop that delivers messages to them.
 
-Competing consumers are served in turn, one message each, those of the highest priority first. A consumer without
-credit, or whose connection has too much unsent output, leaves the turn and comes back by :func:`ask`. One for which
-nothing is there waits aside until something comes. Browsers look, and take nothing (D14).
+Competing consumers are served round-robin, highest priority first. A consumer without credit or output space leaves
+the rotation until it calls :func:`request_messages`. One that found no eligible message is idle until a message
+arrives. Browsers get copies and acquire nothing.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from jmsish.broker.queues.queue import NOBODY, Queue
 
 
 class Consumer:
-    """One taker of a queue. How a message travels is the subclass's affair."""
+    """A consumer or browser of a queue. Subclasses implement the delivery."""
 
     __slots__ = (
         "barred_from", "copies", "id", "in_turn", "next_place", "priority", "queue", "search", "searching", "selects",
@@ -36,98 +36,96 @@ class Consumer:
         self.id = number
         self.queue = queue
         self.copies = copies
-        """A browser."""
         self.selects = selects
-        """Whether it wants a message, by its octets and its failed attempts; None wants all."""
+        """None accepts every message."""
         self.priority = priority
-        """Among those that could take, the highest are served first."""
         self.session: object = self
-        """Those of one session keep their order among each other themselves."""
+        """Consumers of one session need no ordering between them; the session provides it."""
         self.weight = 1
-        """What it costs to ask whether it wants a message, where 1 is the least."""
+        """The relative cost of evaluating its selector, at least 1."""
         self.search = None if selects is None or copies else Search(self, queue, selects)
         self.searching = False
-        """There is more to look at than was looked at in this step."""
+        """Its scan ran out of budget and continues in the next step."""
         self.in_turn = False
         self.wants_answer = False
-        """It drains, and has not been told yet that nothing is left."""
+        """It has requested a drain that has not been answered."""
         self.barred_from: Place = FRONT
         """All barred places before this one are barred for this consumer."""
         self.next_place: Place = FRONT
-        """Where a browser goes on."""
+        """A browser's cursor."""
 
     def can_take(self) -> bool:
-        """Credit is there, and room for output."""
+        """Return whether it has both credit and output space."""
         raise NotImplementedError
 
     def lacks_room(self) -> bool:
-        """Credit is there, but no room for output: it will ask again."""
+        """Return whether it has credit but no output space. It will request messages again when it has."""
         raise NotImplementedError
 
     def deliver(self, entry: Entry) -> None:
-        """Send a message that is acquired for this consumer."""
+        """Send a message that has been acquired for this consumer."""
         raise NotImplementedError
 
     def show(self, payload: bytes, count: int, expires: float) -> bool:
-        """Send a copy of a message that stays where it is; False where it is more than the receiver takes."""
+        """Send a copy to a browser. Return False if it exceeds the receiver's size limit."""
         raise NotImplementedError
 
     def drained(self) -> None:
-        """Answer a drain: all that was there has been sent."""
+        """Answer a drain after all available messages have been sent."""
         raise NotImplementedError
 
     def lost_queue(self) -> None:
-        """The queue was deleted."""
+        """Handle the deletion of the queue."""
         raise NotImplementedError
 
 
-_RANKS = 16
+_MIN_COMPACT_SIZE = 16
 
 
 class Turns:
-    """Who of a queue's consumers is served when. Each that waits is in one of ``ranks``, ``idle`` and ``standby``."""
+    """The order in which consumers are served. Each waiting consumer is in ``ranks``, ``idle`` or ``standby``."""
 
     __slots__ = ("_most", "_seats", "chosen", "idle", "ranks", "standby", "unseated")
 
     def __init__(self) -> None:
         self._seats: dict[int, deque[Consumer]] = {}
         self.ranks: list[tuple[int, deque[Consumer]]] = []
-        """By falling priority; of each, the consumer served next in front."""
-        self._most = _RANKS
-        """With so many of them it is looked which are empty: a priority is any number, and consumers come and go."""
+        """A round-robin line per priority, highest first."""
+        self._most = _MIN_COMPACT_SIZE
+        """Empty ranks are dropped at this count, since consumers can use any number of priorities over time."""
         self.idle: list[Consumer] = []
-        """Nothing was there for them, until there are news."""
+        """Consumers that found no eligible message."""
         self.standby: list[Consumer] = []
-        """Those that an exclusive queue does not serve now."""
+        """The inactive consumers of an exclusive queue."""
         self.chosen: Consumer | None = None
-        """The one that an exclusive queue serves."""
+        """The active consumer of an exclusive queue."""
         self.unseated = False
-        """All are to be seated anew: who may take has changed."""
+        """The set of eligible consumers has changed, so the rotation must be rebuilt."""
 
     def seat(self, consumer: Consumer) -> None:
-        seats = self._seats.get(consumer.priority)
-        if seats is None:
+        line = self._seats.get(consumer.priority)
+        if line is None:
             if len(self.ranks) >= self._most:
-                self.ranks = [each for each in self.ranks if each[1]]
+                self.ranks = [item for item in self.ranks if item[1]]
                 self._seats = dict(self.ranks)
-                self._most = 2 * len(self.ranks) + _RANKS
-            seats = self._seats[consumer.priority] = deque()
-            insort(self.ranks, (consumer.priority, seats), key=lambda each: -each[0])
-        seats.append(consumer)
+                self._most = 2 * len(self.ranks) + _MIN_COMPACT_SIZE
+            line = self._seats[consumer.priority] = deque()
+            insort(self.ranks, (consumer.priority, line), key=lambda item: -item[0])
+        line.append(consumer)
 
     def unseat(self, consumer: Consumer) -> None:
-        for seats in (self.idle, self.standby, *(ready for _, ready in self.ranks)):
-            if consumer in seats:
-                seats.remove(consumer)
+        for line in (self.idle, self.standby, *(ready for _, ready in self.ranks)):
+            if consumer in line:
+                line.remove(consumer)
 
     def seat_idle(self) -> None:
-        """There are news."""
+        """Return idle consumers to the rotation."""
         idle, self.idle = self.idle, []
         for consumer in idle:
             self.seat(consumer)
 
     def seat_anew(self, chosen: Consumer | None) -> None:
-        """Seat all, or on an exclusive queue the chosen one alone."""
+        """Rebuild the rotation with all waiting consumers, or only with ``chosen`` on an exclusive queue."""
         self.unseated = False
         self.chosen = chosen
         waiting = [consumer for _, ready in self.ranks for consumer in ready] + self.idle + self.standby
@@ -142,7 +140,7 @@ class Turns:
 
 
 def enter(consumer: Consumer) -> None:
-    """A consumer joins its queue; it is served once it asks."""
+    """Add a consumer to its queue. It is served once it requests messages."""
     queue = consumer.queue
     if queue.consumers is NOBODY:
         queue.consumers = {}
@@ -159,11 +157,11 @@ def enter(consumer: Consumer) -> None:
 
 
 def leave(consumer: Consumer) -> None:
-    """A consumer goes; what it holds is not touched here."""
-    queue, turns = consumer.queue, consumer.queue.turns
-    if queue.consumers.pop(consumer.id, None) is None or turns is None:
+    """Remove a consumer from its queue. Its acquired messages are not affected."""
+    queue, rotation = consumer.queue, consumer.queue.turns
+    if queue.consumers.pop(consumer.id, None) is None or rotation is None:
         return
-    turns.unseat(consumer)
+    rotation.unseat(consumer)
     for group in (queue.browsers, queue.draining):
         if group and consumer in group:
             group.remove(consumer)
@@ -176,8 +174,8 @@ def leave(consumer: Consumer) -> None:
         consumer.search = None
     if queue.groups is not None:
         queue.groups.left(consumer)
-    if consumer is turns.chosen:
-        turns.unseated = True
+    if consumer is rotation.chosen:
+        rotation.unseated = True
         queue.notice()
     elif not queue.consumers:
         queue.turns = queue.searches = None
@@ -185,9 +183,9 @@ def leave(consumer: Consumer) -> None:
 
 
 def ask(consumer: Consumer, *, drain: bool = False) -> None:
-    """The consumer has credit (or room again), or drains: it takes its turn in this step."""
-    queue, turns = consumer.queue, consumer.queue.turns
-    if queue.deleted or turns is None:
+    """Serve a consumer in this step, because it has gained credit or output space, or is draining."""
+    queue, rotation = consumer.queue, consumer.queue.turns
+    if queue.deleted or rotation is None:
         return
     if not consumer.in_turn:
         consumer.in_turn = True
@@ -196,10 +194,10 @@ def ask(consumer: Consumer, *, drain: bool = False) -> None:
             if queue.browsers is None:
                 queue.browsers = []
             queue.browsers.append(consumer)
-        elif turns.chosen is None or turns.chosen is consumer:
-            turns.seat(consumer)
+        elif rotation.chosen is None or rotation.chosen is consumer:
+            rotation.seat(consumer)
         else:
-            turns.standby.append(consumer)
+            rotation.standby.append(consumer)
     if drain and not consumer.wants_answer:
         consumer.wants_answer = True
         if queue.draining is None:
@@ -209,11 +207,11 @@ def ask(consumer: Consumer, *, drain: bool = False) -> None:
 
 
 def ask_all(queue: Queue) -> None:
-    """Each consumer takes its turn, whatever was noted of that: the program was interrupted in the middle of it."""
-    turns = queue.turns
-    if turns is not None:
+    """Rebuild the rotation from scratch after an interrupt may have left it inconsistent."""
+    rotation = queue.turns
+    if rotation is not None:
         queue.turns = Turns()
-        queue.turns.chosen, queue.turns.unseated = turns.chosen, True
+        queue.turns.chosen, queue.turns.unseated = rotation.chosen, True
         queue.draining = [consumer for consumer in queue.consumers.values() if consumer.wants_answer] or None
         queue.browsers, queue.wanting = None, 0
         for consumer in queue.consumers.values():
@@ -223,55 +221,55 @@ def ask_all(queue: Queue) -> None:
     queue.stir()
 
 
-def serve(queue: Queue, now: float, patience: int = SLICE) -> None:
-    """Hand out what is available to those that want it, then answer those that drain.
+def serve(queue: Queue, now: float, budget: int = SLICE) -> None:
+    """Deliver available messages and then answer drains.
 
-    As many messages are looked at for selectors as ``patience`` says; what of it is left is the queue's.
+    ``budget`` limits selector evaluations. The unused part is left in ``queue.scan_budget``.
     """
     queue.dirty = False
-    queue.patience = patience
-    turns = queue.turns
-    if turns is None:
+    queue.patience = budget
+    rotation = queue.turns
+    if rotation is None:
         return
-    if turns.unseated:
-        _choose(queue, turns)
+    if rotation.unseated:
+        _choose_exclusive(queue, rotation)
     if queue.news:
         queue.news = False
-        if turns.idle:
-            turns.seat_idle()
-    if queue.passing is None or _has_passed(queue, turns):
-        for _, ready in turns.ranks:
+        if rotation.idle:
+            rotation.seat_idle()
+    if queue.passing is None or _handover_complete(queue, rotation):
+        for _, ready in rotation.ranks:
             if ready:
-                _serve_takers(queue, turns, ready, now)
+                _serve_consumers(queue, rotation, ready, now)
     if queue.browsers:
         _serve_browsers(queue, now)
     if queue.draining:
         _answer_drains(queue)
 
 
-def _choose(queue: Queue, turns: Turns) -> None:
-    """Of an exclusive queue the consumer of the highest priority takes, of equals the first that came."""
-    before, chosen = turns.chosen, None
+def _choose_exclusive(queue: Queue, rotation: Turns) -> None:
+    """Choose the active consumer of an exclusive queue: the highest priority, and among equals the oldest."""
+    previous, chosen = rotation.chosen, None
     if queue.settings.exclusive_consumer:
-        takers = [consumer for consumer in queue.consumers.values() if not consumer.copies]
-        chosen = max(takers, key=lambda each: each.priority, default=None)
-        if chosen is not before and queue.acquired and queue.passing is None:
-            queue.passing = turns if before is None else before.session
+        candidates = [consumer for consumer in queue.consumers.values() if not consumer.copies]
+        chosen = max(candidates, key=lambda item: item.priority, default=None)
+        if chosen is not previous and queue.acquired and queue.passing is None:
+            queue.passing = rotation if previous is None else previous.session
     elif queue.passing is not None:
         queue.passing = None
     if chosen is not None or not queue.settings.exclusive_consumer:
-        turns.seat_anew(chosen)
+        rotation.seat_anew(chosen)
 
 
-def _has_passed(queue: Queue, turns: Turns) -> bool:
-    """Whether an exclusive queue is free for its next consumer: nothing earlier is in other hands, or in its own."""
-    if queue.acquired and (turns.chosen is None or turns.chosen.session is not queue.passing):
+def _handover_complete(queue: Queue, rotation: Turns) -> bool:
+    """Return whether the new exclusive consumer can start, because no other session has unsettled messages."""
+    if queue.acquired and (rotation.chosen is None or rotation.chosen.session is not queue.passing):
         return False
     queue.passing = None
     return True
 
 
-def _serve_takers(queue: Queue, turns: Turns, ready: deque[Consumer], now: float) -> None:
+def _serve_consumers(queue: Queue, rotation: Turns, ready: deque[Consumer], now: float) -> None:
     unfinished: list[Consumer] = []
     while ready:
         consumer = ready[0]
@@ -289,9 +287,9 @@ def _serve_takers(queue: Queue, turns: Turns, ready: deque[Consumer], now: float
             if entry is None:
                 if not queue.available:
                     break
-                # Another may have what is left.
+                # The remaining messages may suit another consumer.
                 ready.popleft()
-                (unfinished if consumer.searching else turns.idle).append(consumer)
+                (unfinished if consumer.searching else rotation.idle).append(consumer)
                 continue
         history = entry.history
         if history is not None and history.expires and history.expires <= now:
@@ -301,7 +299,7 @@ def _serve_takers(queue: Queue, turns: Turns, ready: deque[Consumer], now: float
         if len(ready) > 1:
             ready.rotate(-1)
     if unfinished:
-        # The first used up the patience of this step; the next step begins with another.
+        # The first one used up this step's budget, so another goes first next time.
         ready.extend(unfinished[1:])
         ready.append(unfinished[0])
         queue.home.resume(queue)
@@ -325,7 +323,7 @@ def _serve_browsers(queue: Queue, now: float) -> None:
 
 
 def _show_next(queue: Queue, browser: Consumer, now: float) -> bool:
-    """Show a browser the next message, if it wants that; False if there is none, or none in this step."""
+    """Advance a browser by one message. Return False at the end of the queue or of the budget."""
     found = first_after(queue, browser.next_place)
     if found is None:
         return False

@@ -1,15 +1,12 @@
-"""What is known of a message on its way into a queue.
+"""The data structures that keep a queue's messages in order.
 
-Who stands where in a queue: places by (priority, sequence), and which of them are free.
+Each priority has a :class:`Level`, a sequence of fixed-size blocks of slots. A message keeps its slot until it is
+removed, so requeueing restores its position in constant time at any depth. A block has one flag byte per slot,
+searched with ``bytearray.find``, and the level keeps sorted lists of the blocks that have available slots.
 
-A level (one priority) is a row of *blocks* of ``SPAN`` places each. A place is given once, to the message that becomes
-visible next, and never moves: a message that was taken and comes back finds its place where it left it. So put-back is
-positional by construction, and costs the same at any depth. A block knows which of its places are free by one octet a
-place (found by ``bytearray.find``, at the speed of C); the level keeps the numbers of the blocks that have any, sorted.
-
-What waits without a past is kept as its octets alone: a million messages deep, the garbage collector finds nothing to
-walk through. An :class:`Entry` is made when somebody takes the message, a new one each time it is taken: so a late
-answer about an earlier delivery can never touch the present one.
+A plain message waits as bare ``bytes``, so even a million of them give the garbage collector nothing to traverse.
+Every acquisition creates a new :class:`Entry`, so a late disposition for an earlier delivery cannot affect the
+current one.
 """
 
 from __future__ import annotations
@@ -24,33 +21,33 @@ if TYPE_CHECKING:
 
 SPAN: Final = 128
 
-# What a place is, as the octet in Block.flags.
+# Slot flags.
 CLOSED: Final = 0
-"""Empty, or taken by somebody, or waiting for its time: not to be had."""
+"""Unavailable: empty, acquired or delayed."""
 FREE: Final = 1
-"""To be had by anybody."""
+"""Available to every consumer."""
 BARRED: Final = 2
-"""To be had by all but some (undeliverable here)."""
+"""Available except to certain consumers (undeliverable-here)."""
 GROUPED: Final = 3
-"""To be had by who owns the group of the message, or by the first who asks where nobody does."""
+"""Available to the owner of the message's group, or to any consumer if it has none."""
 
-# The states of an entry: AVAILABLE -> ACQUIRED -> ARCHIVED of the standard (3.3), and back. An entry is made ACQUIRED.
+# Entry states, after AMQP 3.3. An entry starts as ACQUIRED.
 ACQUIRED: Final = 1
 RETURNED: Final = 2
 ARCHIVED: Final = 3
 DYING: Final = 4
-"""Rejected, or out of attempts: counted as acquired until it is buried, but nobody's any more."""
+"""Waiting to be dead-lettered. It still counts as acquired, but no consumer can settle it."""
 
 Place = tuple[int, int, int]
-"""(minus priority, number of the block, index in it): compares in the order of delivery."""
+"""(negated priority, block number, index). Sorts in delivery order."""
 FRONT: Final[Place] = (-256, 0, 0)
-_NOTHING: Final = bytes((CLOSED,))
-_MARKS: Final = 8
-"""With so many more than there are consumers it is looked whose are still of use."""
+_CLOSED_BYTE: Final = bytes((CLOSED,))
+_STALE_BAR_SLACK: Final = 8
+"""A set of barred consumers is pruned when it exceeds the number of live consumers by this much."""
 
 
 class History:
-    """What is known of a message beyond its octets: attempts, expiry, who cannot have it, its group."""
+    """Per-queue state of a message: delivery counts, expiry, redelivery time, barred consumers and group."""
 
     __slots__ = ("attempts", "barred", "count", "due", "expires", "group", "last")
 
@@ -62,11 +59,11 @@ class History:
         self.barred: set[int] | None = None
         self.group: Group | None = None
         self.last = False
-        """It ends its group: who comes after it begins anew."""
+        """The message closes its group."""
 
 
 class Entry:
-    """A message in somebody's hands: its place in the queue, its octets, its history."""
+    """A message with its slot and state. One entry covers at most one acquisition."""
 
     __slots__ = ("block", "history", "index", "payload", "state", "work")
 
@@ -77,22 +74,21 @@ class Entry:
         self.index = index
         self.state = ACQUIRED
         self.work: object = None
-        """The transaction that holds it, if one does."""
+        """Its enlistment in a transaction, if any."""
 
     def past(self) -> History:
-        """Its history, begun now if it had none."""
+        """Return the history, creating it if necessary."""
         if self.history is None:
             self.history = History()
         return self.history
 
-    def bar(self, consumer: int, living: Collection[int]) -> None:
-        """Keep it from a consumer, once it is put back. Of what was kept from others those marks go, now and then,
-        whose consumers are no more: there may be any number that come and go."""
+    def bar(self, consumer: int, live_consumers: Collection[int]) -> None:
+        """Prevent redelivery to a consumer. Ids of departed consumers are pruned now and then to bound the set."""
         history = self.past()
         if history.barred is None:
             history.barred = set()
-        elif len(history.barred) > len(living) + _MARKS:
-            history.barred.intersection_update(living)
+        elif len(history.barred) > len(live_consumers) + _STALE_BAR_SLACK:
+            history.barred.intersection_update(live_consumers)
         history.barred.add(consumer)
 
     @property
@@ -101,7 +97,7 @@ class Entry:
 
 
 class Block:
-    """``SPAN`` neighbouring places of one level."""
+    """A run of consecutive slots in one level."""
 
     __slots__ = (
         "barred", "first", "flags", "free", "grouped", "in_barred", "in_free", "in_grouped", "level", "live", "number",
@@ -118,14 +114,14 @@ class Block:
         self.barred = 0
         self.grouped = 0
         self.first = 0
-        """No free place lies before it."""
+        """No free slot precedes this index."""
         self.in_free = False
         self.in_barred = False
         self.in_grouped = False
 
 
 class BlockNumbers:
-    """Sorted numbers of blocks. A superset of what it stands for: whoever looks and finds a block bare drops it."""
+    """A sorted list of block numbers. It can contain stale numbers, which readers drop when they meet them."""
 
     __slots__ = ("numbers", "start")
 
@@ -143,11 +139,11 @@ class BlockNumbers:
         else:
             insort(numbers, number, self.start)
 
-    def drop(self, at: int) -> int:
-        """Take out the number at a position (the first, the usual case, without moving the others): where to go on."""
-        if at != self.start:
-            del self.numbers[at]
-            return at
+    def drop(self, position: int) -> int:
+        """Remove the number at a position and return the next position. Removing the first is amortised O(1)."""
+        if position != self.start:
+            del self.numbers[position]
+            return position
         self.start += 1
         if self.start == len(self.numbers):
             self.numbers.clear()
@@ -158,12 +154,12 @@ class BlockNumbers:
         return self.start
 
     def seek(self, number: int) -> int:
-        """The position of the first number that is not less."""
+        """Return the position of the first number that is at least ``number``."""
         return bisect_left(self.numbers, number, self.start)
 
 
 class Level:
-    """All places of one priority, in rising sequence."""
+    """The slots of one priority, in arrival order."""
 
     __slots__ = (
         "barred", "barred_blocks", "blocks", "free", "free_blocks", "grouped", "grouped_blocks", "priority", "tail"
@@ -179,10 +175,10 @@ class Level:
         self.free_blocks = BlockNumbers()
         self.barred_blocks: BlockNumbers | None = None
         self.grouped_blocks: BlockNumbers | None = None
-        """Made for the first that is barred, or grouped."""
+        """Both are created on first use."""
 
     def let_go(self) -> None:
-        """Its queue is deleted: what somebody has in hand still knows its place, and nothing is found by it here."""
+        """Free the messages of a deleted queue. Acquired entries can still report their position."""
         for block in self.blocks.values():
             block.slots = []
         self.blocks.clear()
@@ -193,7 +189,7 @@ class Level:
         return self.free + self.barred + self.grouped
 
     def append(self, item: bytes) -> None:
-        """Give the next place to a message without a past, free for all."""
+        """Append a plain message, available to every consumer."""
         block = self.tail
         slots = block.slots
         if len(slots) == SPAN:
@@ -209,7 +205,7 @@ class Level:
             self.free_blocks.add(block.number)
 
     def append_entry(self, payload: bytes, history: History) -> Entry:
-        """Give the next place to a message with a past; its flag is the caller's to set (:meth:`open`)."""
+        """Append a message with a history. It is unavailable until the caller calls :meth:`open`."""
         block = self.tail
         if len(block.slots) == SPAN:
             block = self._next_block()
@@ -220,7 +216,7 @@ class Level:
         return entry
 
     def take(self) -> Entry:
-        """The first free entry, now taken; there must be one."""
+        """Acquire the first free message, which must exist."""
         numbers = self.free_blocks
         while True:
             block = self.blocks.get(numbers.numbers[numbers.start])
@@ -244,7 +240,7 @@ class Level:
         return entry
 
     def entry_at(self, block: Block, index: int) -> Entry:
-        """The entry of a place that was just closed because somebody takes it."""
+        """Create the entry for a slot that has just been closed for acquisition."""
         item = block.slots[index]
         if isinstance(item, Entry):
             entry = Entry(item.payload, item.history, block, index)
@@ -255,7 +251,7 @@ class Level:
         return entry
 
     def close(self, block: Block, index: int) -> None:
-        """An available place is no longer to be had."""
+        """Make an available slot unavailable."""
         flag = block.flags[index]
         if flag == FREE:
             block.free -= 1
@@ -269,7 +265,7 @@ class Level:
         block.flags[index] = CLOSED
 
     def open(self, entry: Entry) -> None:
-        """The entry is to be had again, where it stands."""
+        """Make an entry available in its slot."""
         block, index, history = entry.block, entry.index, entry.history
         if history is not None:
             if history.barred:
@@ -311,14 +307,14 @@ class Level:
             self.grouped_blocks.add(block.number)
 
     def sweep(self) -> tuple[int, int]:
-        """All that waits here without a past goes, a block at a time: so many messages, so many octets."""
-        messages = octets = 0
+        """Remove all waiting plain messages, block by block. Return their number and total size."""
+        messages = size = 0
         for block in list(self.blocks.values()):
             waiting = [item for item in block.slots if type(item) is bytes]
             if not waiting:
                 continue
             messages += len(waiting)
-            octets += sum(map(len, waiting))
+            size += sum(map(len, waiting))
             for index, item in enumerate(block.slots):
                 if type(item) is bytes:
                     block.slots[index] = None
@@ -326,16 +322,16 @@ class Level:
             self.free -= len(waiting)
             block.free -= len(waiting)
             block.live -= len(waiting)
-            self._drop_if_bare(block)
-        return messages, octets
+            self._drop_if_empty(block)
+        return messages, size
 
     def remove(self, block: Block, index: int) -> None:
-        """A closed place becomes empty for ever; a block without a message left goes too."""
+        """Empty a closed slot, and drop its block if that was the last message."""
         block.slots[index] = None
         block.live -= 1
-        self._drop_if_bare(block)
+        self._drop_if_empty(block)
 
-    def _drop_if_bare(self, block: Block) -> None:
+    def _drop_if_empty(self, block: Block) -> None:
         if block.live:
             return
         if block is not self.tail:
@@ -352,85 +348,85 @@ class Level:
         return block
 
     def first_barred(self, number: int, index: int) -> tuple[Block, int] | None:
-        """The first barred place at or after (number, index)."""
+        """Return the first barred slot at or after (number, index)."""
         numbers = self.barred_blocks
         if numbers is None:
             return None
-        at = numbers.seek(number)
-        while at < len(numbers.numbers):
-            block = self.blocks.get(numbers.numbers[at])
+        position = numbers.seek(number)
+        while position < len(numbers.numbers):
+            block = self.blocks.get(numbers.numbers[position])
             if block is None or not block.barred:
                 if block is not None:
                     block.in_barred = False
-                at = numbers.drop(at)
+                position = numbers.drop(position)
                 continue
             found = block.flags.find(BARRED, index if block.number == number else 0)
             if found >= 0:
                 return block, found
-            at += 1
+            position += 1
         return None
 
     def first_grouped(self, number: int, index: int) -> tuple[Block, int] | None:
-        """The first grouped place at or after (number, index)."""
+        """Return the first grouped slot at or after (number, index)."""
         numbers = self.grouped_blocks
         if numbers is None:
             return None
-        at = numbers.seek(number)
-        while at < len(numbers.numbers):
-            block = self.blocks.get(numbers.numbers[at])
+        position = numbers.seek(number)
+        while position < len(numbers.numbers):
+            block = self.blocks.get(numbers.numbers[position])
             if block is None or not block.grouped:
                 if block is not None:
                     block.in_grouped = False
-                at = numbers.drop(at)
+                position = numbers.drop(position)
                 continue
             found = block.flags.find(GROUPED, index if block.number == number else 0)
             if found >= 0:
                 return block, found
-            at += 1
+            position += 1
         return None
 
     def first_free(self, number: int, index: int) -> tuple[Block, int] | None:
-        """The first free place at or after (number, index)."""
+        """Return the first free slot at or after (number, index)."""
         numbers = self.free_blocks
-        at = numbers.seek(number)
-        while at < len(numbers.numbers):
-            block = self.blocks.get(numbers.numbers[at])
+        position = numbers.seek(number)
+        while position < len(numbers.numbers):
+            block = self.blocks.get(numbers.numbers[position])
             if block is None or not block.free:
                 if block is not None:
                     block.in_free = False
-                at = numbers.drop(at)
+                position = numbers.drop(position)
                 continue
             found = block.flags.find(FREE, max(index, block.first) if block.number == number else block.first)
             if found >= 0:
                 return block, found
-            at += 1
+            position += 1
         return None
 
     def first_available(self, number: int, index: int) -> tuple[Block, int] | None:
-        """The first place at or after (number, index) that is anybody's to have."""
+        """Return the first slot at or after (number, index) that is available to any consumer at all."""
         block = self.blocks.get(number)
         if block is not None:
-            # The octets of a block with the closed places in front taken off: what is left begins with the first.
-            rest = block.flags[index:].lstrip(_NOTHING)
+            # Stripping the leading closed flags finds the first open one at C speed.
+            rest = block.flags[index:].lstrip(_CLOSED_BYTE)
             if rest:
                 return block, len(block.flags) - len(rest)
             number += 1
         found = self.first_free(number, 0) if self.free else None
         if self.barred:
-            found = _nearer(found, self.first_barred(number, 0))
+            found = _earlier(found, self.first_barred(number, 0))
         if self.grouped:
-            found = _nearer(found, self.first_grouped(number, 0))
+            found = _earlier(found, self.first_grouped(number, 0))
         return found
 
 
-def _nearer(one: tuple[Block, int] | None, other: tuple[Block, int] | None) -> tuple[Block, int] | None:
-    if one is None or other is None:
-        return one or other
-    return min(one, other, key=lambda place: (place[0].number, place[1]))
+def _earlier(first: tuple[Block, int] | None, second: tuple[Block, int] | None) -> tuple[Block, int] | None:
+    if first is None or second is None:
+        return first or second
+    return min(first, second, key=lambda place: (place[0].number, place[1]))
 
 
 class Arrival:
-    """A message about to become visible, with what its header and annotations ask of the queue."""
+    """A message about to be enqueued, with the delivery options from its header, annotations and properties."""
 
     __slots__ = ("due", "group", "history", "payload", "priority")
 
@@ -447,10 +443,10 @@ class Arrival:
         self.history = history
         self.due = due
         self.group = group
-        """The name of its group, and whether it is the last of it."""
+        """The group name, and whether this message closes the group."""
 
     def copy(self) -> Arrival:
-        """The same message for one more queue: what happens to it there is another story."""
-        past = self.history
-        history = None if past is None else History(past.count, past.expires)
+        """Return a copy with an independent history, for another queue."""
+        previous = self.history
+        history = None if previous is None else History(previous.count, previous.expires)
         return Arrival(self.payload, self.priority, history, self.due, self.group)

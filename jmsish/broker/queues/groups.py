@@ -1,12 +1,11 @@
-"""Message groups: the messages of a group go to one consumer, in their order (JMSXGroupID, JMSXGroupSeq).
+"""Message groups: the messages of a group go to one consumer, in order (JMSXGroupID, JMSXGroupSeq).
 
-The first consumer that takes a message of a group owns the group until it leaves. Then the group passes on, but not
-before everything of it that somebody still holds is settled or back: nobody gets a later message of a group while an
-earlier one is in other hands. (Within one session it passes at once: there the order is the session's own.)
+The first consumer to take a message of a group owns the group until it leaves. The group then passes to another
+consumer, but only once all its acquired messages are settled or requeued. Within one session it passes at once,
+because the session preserves order itself.
 
-A group knows its waiting messages by their places. Each consumer has a heap of the groups it owns, by the place of the
-first message of each; groups without an owner are in one that all look into. So what a consumer may have next is found
-without looking at what waits for others, however much that is.
+A group tracks the positions of its waiting messages. Each consumer has a heap of its groups, keyed by their first
+position, and unowned groups share one heap. A consumer thus finds its next message without scanning those of others.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 MOST_IDLE = 65_536
-"""So many groups without a message keep their owner; of more, the one that is idle longest is forgotten."""
-_FEW = 64
+"""Empty groups that keep their owner. Beyond this, the one idle longest is forgotten."""
+_MIN_COMPACT_SIZE = 64
 
 Found = tuple[Place, Level, Block, int]
-"""A place where something is to be had."""
+"""The location of an available message."""
 
 
 class Group:
@@ -44,42 +43,42 @@ class Group:
         self.queue = queue
         self.owner: Consumer | None = None
         self.session: object = None
-        """Where messages of it were taken last."""
+        """The session that last took one of its messages."""
         self.held = 0
-        """How many of its messages are in somebody's hands."""
+        """The number of its messages that are acquired."""
         self.delays = 0
-        """How many of its messages wait for their redelivery: until then no other is given out (D10)."""
+        """The number of its messages in a redelivery delay. The group waits for them, to keep its order."""
         self.pending: list[Place] = []
-        """A heap of the places of those to be had; some may be gone."""
+        """A heap of the positions of its available messages. Some may be stale."""
         self.offered: Place | None = None
         self.offered_to: object = None
-        """Under which place, and in whose heap, the group is found; anything else in a heap is out of date."""
+        """With ``offered``, identifies the group's current heap entry. All other entries for it are stale."""
         self.skippers: list[Consumer] | None = None
-        """Selecting consumers that found messages for them while the group was not theirs."""
+        """Consumers with selectors that skipped matching messages because the group was not available to them."""
 
     @property
     def is_open(self) -> bool:
-        """Whether its next message may be given out at all."""
+        """Whether its next message may be delivered at all."""
         if self.delays:
             return False
         window = self.queue.settings.group_window
         return not window or self.held < window
 
     def admits(self, consumer: Consumer) -> bool:
-        """Whether its next message may be given to this consumer."""
+        """Return whether its next message may go to this consumer."""
         if self.owner is not None:
             return self.owner is consumer and self.is_open
         return (not self.held or self.session is consumer.session) and self.is_open
 
     @property
     def holder(self) -> object:
-        """Whose it is: the owner's, or where a former owner's session still holds messages, that session's."""
+        """The owner, or else the session of a former owner that still has acquired messages."""
         if self.owner is not None:
             return self.owner
         return self.session if self.held else None
 
     def first(self) -> Found | None:
-        """Where its first message stands."""
+        """Return the location of its first available message."""
         pending = self.pending
         while pending:
             found = grouped_at(self.queue, pending[0])
@@ -90,7 +89,7 @@ class Group:
 
 
 def grouped_at(queue: Queue, place: Place) -> Found | None:
-    """The message of a group at a place, if it is to be had."""
+    """Return the location of the grouped message at a position, if it is available."""
     minus_priority, number, index = place
     for level in queue.levels:
         if level.priority == -minus_priority:
@@ -102,18 +101,18 @@ def grouped_at(queue: Queue, place: Place) -> Found | None:
 
 
 def tidy(heap: list[Place], queue: Queue) -> None:
-    """Sweep out the places of what is gone, once they are more than half: so a heap stays as small as the queue."""
-    if len(heap) > _FEW and len(heap) > 2 * queue.depth:
+    """Remove stale positions once they make up half of the heap, which keeps it proportional to the queue."""
+    if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * queue.depth:
         heap[:] = {place for place in heap if grouped_at(queue, place) is not None}
         heapify(heap)
 
 
 Reader = Callable[[bytes], "tuple[str, bool] | None"]
-"""The group of a message, and whether it is the last of it; None for none."""
+"""Returns a message's group name and whether the message closes the group, or None if it has no group."""
 
 
 def reader_of(key: str) -> Reader | None:
-    """What reads the group of a message where an application property names it; None where group-id does."""
+    """Return a reader for groups named by the application property ``key``, or None to use group-id."""
     if not key:
         return None
     scan = property_scanner(frozenset({key}))
@@ -139,9 +138,9 @@ class Groups:
         self.by_id: dict[str, Group] = {}
         self.owned: dict[Consumer, dict[Group, None]] = {}
         self._heads: dict[object, list[tuple[Place, int, Group]]] = {}
-        """By holder, the places of first messages. What is not true any more is found out when it is looked at."""
+        """For each holder, a heap of its groups' first positions. Stale entries are removed lazily."""
         self._idle: dict[Group, None] = {}
-        """Owned, without a message: the longest idle in front."""
+        """Owned groups without messages, oldest first."""
 
     def named(self, name: str) -> Group:
         group = self.by_id.get(name)
@@ -152,17 +151,17 @@ class Groups:
             self._idle.pop(group, None)
         return group
 
-    # --- what happens to messages
+    # --- message events
 
     def came(self, group: Group, place: Place) -> None:
-        """A message of the group is to be had: a new one, or one that is back."""
+        """Note that a new or requeued message is available."""
         tidy(group.pending, self._queue)
         heappush(group.pending, place)
         if group.pending[0] is place:
             self._offer(group)
 
     def taken(self, group: Group, consumer: Consumer, *, last: bool) -> None:
-        """A message of the group was taken. One that says it is the last ends the ownership (JMSXGroupSeq -1)."""
+        """Note that a message was acquired. One that closes the group (JMSXGroupSeq -1) ends the ownership."""
         group.held += 1
         group.session = consumer.session
         if group.owner is None:
@@ -173,7 +172,7 @@ class Groups:
         self._offer(group)
 
     def resolved(self, group: Group) -> None:
-        """A message of the group is not in anybody's hands any more: it is gone, back, or waits for its redelivery."""
+        """Note that a message is no longer acquired: it was removed, requeued or delayed."""
         group.held -= 1
         window = self._queue.settings.group_window
         if not group.held and group.owner is not None and not self._queue.settings.sticky_groups:
@@ -182,23 +181,23 @@ class Groups:
             self._offer(group)
             self._queue.notice()
             if group.owner is None:
-                self._sweep(group.session)
+                self._prune_session(group.session)
         if not group.held and not group.delays and group.first() is None:
-            self._rest(group)
+            self._mark_idle(group)
 
     def delayed(self, group: Group) -> None:
-        """One that is back waits for its redelivery, and the group with it."""
+        """Block the group while one of its messages waits for redelivery."""
         group.delays += 1
 
     def delay_over(self, group: Group) -> None:
-        """The message is about to be put back once more, as if it had been in somebody's hands."""
+        """End a redelivery delay. The message counts as acquired until the caller requeues it."""
         group.delays -= 1
         group.held += 1
         self._offer(group)
         self._queue.notice()
 
     def _offer(self, group: Group) -> None:
-        """Let whoever may have the group's first message find it."""
+        """Make the group's first message findable by the consumers that may take it."""
         if not group.is_open:
             return
         owner = group.owner
@@ -208,19 +207,19 @@ class Groups:
                 return
             holder, offered = group.holder, group.offered
             if offered is None or group.offered_to is not holder or found[0] < offered:
-                self._list(group, holder, found[0])
+                self._push_head(group, holder, found[0])
         for consumer in list(group.skippers or ()):
             if consumer.search is not None and group.admits(consumer):
                 consumer.search.promote(group)
 
-    def _list(self, group: Group, holder: object, place: Place) -> None:
+    def _push_head(self, group: Group, holder: object, place: Place) -> None:
         group.offered, group.offered_to = place, holder
         heappush(self._heads.setdefault(holder, []), (place, group.number, group))
 
-    # --- whose a group is
+    # --- ownership
 
     def left(self, consumer: Consumer) -> None:
-        """A consumer goes: its groups pass on."""
+        """Release the groups of a departing consumer."""
         self._heads.pop(consumer, None)
         for group in list(self.owned.get(consumer, ())):
             self._disown(group, consumer)
@@ -233,37 +232,37 @@ class Groups:
 
     def _disown(self, group: Group, consumer: Consumer) -> None:
         group.owner = None
-        mine = self.owned[consumer]
-        del mine[group]
-        if not mine:
+        groups = self.owned[consumer]
+        del groups[group]
+        if not groups:
             del self.owned[consumer]
 
-    def _rest(self, group: Group) -> None:
-        """Nothing of the group is left. Its owner keeps it, unless that are too many."""
+    def _mark_idle(self, group: Group) -> None:
+        """Handle a group that has become empty. It keeps its owner, up to the limit on idle groups."""
         if group.owner is None:
             if self.by_id.get(group.id) is group:
                 del self.by_id[group.id]
             return
         self._idle[group] = None
         if len(self._idle) > MOST_IDLE:
-            longest = next(iter(self._idle))
-            del self._idle[longest], self.by_id[longest.id]
-            assert longest.owner is not None
-            self._disown(longest, longest.owner)
+            oldest = next(iter(self._idle))
+            del self._idle[oldest], self.by_id[oldest.id]
+            assert oldest.owner is not None
+            self._disown(oldest, oldest.owner)
 
-    # --- who may have what
+    # --- lookup
 
     def first_for(self, consumer: Consumer) -> Found | None:
-        """The first message of a group that this consumer may have."""
+        """Return the first grouped message that this consumer may take."""
         best: Found | None = None
         for holder in (consumer, consumer.session, None):
             if holder in self._heads:
-                found = self._top(holder, consumer)
+                found = self._first_in_heap(holder, consumer)
                 if found is not None and (best is None or found[0] < best[0]):
                     best = found
         return best
 
-    def _top(self, holder: object, consumer: Consumer) -> Found | None:
+    def _first_in_heap(self, holder: object, consumer: Consumer) -> Found | None:
         heap = self._heads[holder]
         while heap:
             place, _, group = heap[0]
@@ -275,15 +274,15 @@ class Groups:
                     heappop(heap)
                     group.offered = None
                     if found is not None:
-                        self._list(group, holder, found[0])
+                        self._push_head(group, holder, found[0])
                     continue
                 group.offered = None
             heappop(heap)
         del self._heads[holder]
         return None
 
-    def _sweep(self, session: object) -> None:
-        """Let go of a session that holds nothing any more."""
+    def _prune_session(self, session: object) -> None:
+        """Drop a session's stale heap entries, so that an ended session can be freed."""
         heap = self._heads.get(session)
         while heap and (heap[0][2].offered_to is not session or heap[0][2].offered != heap[0][0]):
             heappop(heap)
@@ -292,4 +291,4 @@ class Groups:
 
 
 Selects = Callable[[bytes, int], bool]
-"""Whether a consumer wants a message: its octets, and how often it failed so far."""
+"""A consumer's filter, called with the encoded message and its delivery count."""

@@ -1,12 +1,8 @@
-"""A queue: messages in the order (priority falling, sequence rising), taken, put back at their place, or gone.
+"""A queue of messages, ordered by descending priority and then by arrival.
 
-Nothing here knows AMQP. Whoever changes a queue calls :meth:`Queue.wake` at most; the broker then serves each woken
-queue once, after all input is processed. So a range of dispositions or a discharge is one put-back, and nobody is
-offered the second of two returned messages before the first (redelivery b.5, 4).
-
-What a queue asks of those around it: of the broker it lives in, and of who brings messages.
-
-What goes when a queue that drops its oldest messages is over a limit.
+The queue knows nothing about AMQP. Changing it only wakes it; the broker dispatches from each woken queue after all
+input of the step is processed. A disposition range or rollback is therefore requeued as a whole, and no consumer is
+offered the second of two requeued messages before the first.
 """
 
 from __future__ import annotations
@@ -36,75 +32,48 @@ from jmsish.broker.queues.schedule import Calendar
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Job
     from jmsish.broker.queues.dispatch import Consumer, Turns
-    from jmsish.broker.queues.entries import Entry
 
 __all__ = ["Arrival", "FRONT", "Producer", "Queue", "QueueHome"]
 
 
-def shed(queue: Queue) -> None:
-    """Drop until the queue is within its limits, or nothing is left that could go: what somebody holds stays."""
-    settings = queue.settings
-    while (settings.max_messages and queue.depth > settings.max_messages) or (
-        settings.max_octets and queue.octets > settings.max_octets
-    ):
-        if not _drop_one(queue):
-            return
-        queue.dropped += 1
-
-
-def _drop_one(queue: Queue) -> bool:
-    """The oldest of the least priority goes, so that what is urgent does not give way to what is not.
-
-    Where all others wait for their time, the one whose time comes first goes, and not the one that just came.
-    """
-    if queue.calendar is not None and queue.available <= 1 and queue.calendar.drop_first():
-        return True
-    for level in reversed(queue.levels):
-        entry = queue.take_from(level)
-        if entry is not None:
-            queue.archive(entry)
-            return True
-    return False
-
-
 class QueueHome(Protocol):
-    """What a queue asks of the broker it lives in."""
+    """What a queue needs from the broker."""
 
     def now(self) -> float:
-        """Seconds of the wall clock."""
+        """Return seconds since the epoch."""
 
     def wake(self, queue: Queue) -> None:
-        """Serve the queue's consumers in this step."""
+        """Dispatch from the queue in this step."""
 
     def resume(self, queue: Queue) -> None:
-        """Serve the queue's consumers again in the next step, which is to come soon."""
+        """Dispatch from the queue again in the next step, and request that step soon."""
 
     def begin(self, job: Job) -> None:
-        """Do it, in this step as far as it goes."""
+        """Start the job. Unfinished work continues in later steps."""
 
     def schedule(self, due: float, queue: Queue) -> None:
-        """Call ``queue.on_time`` then."""
+        """Call the queue's timer method at time ``due``."""
 
     def expired(self, queue: Queue, entry: Entry) -> None:
-        """An archived entry was past its time: to the expiry address, or nowhere."""
+        """Forward an expired, already removed entry to the expiry address, if there is one."""
 
 
 class Producer(Protocol):
-    """Who brings messages to a queue."""
+    """A sender to a queue."""
 
     def top_up(self) -> None:
-        """There is room: grant credit."""
+        """Grant credit, now that the queue has space."""
 
     def lost_queue(self) -> None:
-        """The queue was deleted."""
+        """Handle the deletion of the queue."""
 
 
 NOBODY: Final[dict[Any, Any]] = {}
-"""Of an idle queue: who has none needs no dictionary of its own. Never written to."""
+"""Shared by queues without consumers or producers, to save memory. Never modified."""
 
 
 class Queue:
-    """One queue. ``depth`` is all it owns: available, acquired, and waiting for a time."""
+    """One queue. ``depth`` counts available, acquired and delayed messages."""
 
     kind: Final = "queue"
     __slots__ = (
@@ -114,60 +83,59 @@ class Queue:
         "producers", "redelivered", "searches", "settings", "special", "starved", "turns", "wanting",
     )  # fmt: skip
 
-    def __init__(self, name: str, settings: QueueSettings, home: QueueHome, owner: object = None) -> None:
+    def __init__(self, name: str, settings: QueueSettings, host: QueueHome, owner: object = None) -> None:
         self.name = name
         self.peer: Queue | None = None
-        """The queue it is paired with: what comes in here goes there (see `redirects`)."""
-        self._adopt(settings)
-        self.home = home
+        """The queue to which new messages are redirected."""
+        self._apply_settings(settings)
+        self.home = host
         self.owner = owner
         """The connection a temporary queue belongs to."""
         self.levels: list[Level] = []
         self.depth = self.acquired = self.octets = self.barred = self.halts = 0
         self.special = 0
-        """Messages that not everybody may have, and consumers that want not every message: 0 makes all simple."""
+        """Barred or grouped messages plus consumers with selectors. At 0, dispatch takes the fast path."""
         self.wanting = 0
         """How many consumers and browsers wait for messages."""
         self.dirty = self.deleted = False
         self.news = False
-        """Something came that those may want who found nothing before."""
+        """A message has become available, so idle consumers should look again."""
         self.passing: object = None
-        """An exclusive queue goes to another consumer, once all is settled that others than this session's hold."""
+        """The previous session, while an exclusive queue waits for its messages to settle before changing consumer."""
         self.patience = SLICE
         self.consumers: dict[int, Consumer] = NOBODY
         self.turns: Turns | None = None
-        """Who is served when; made for the first consumer."""
+        """Created for the first consumer."""
         self.searches: list[Search] | None = None
         self.groups: Groups | None = None
         self.browsers: list[Consumer] | None = None
         self.draining: list[Consumer] | None = None
         self.producers: dict[Producer, None] = NOBODY
         self.starved: list[Producer] | None = None
-        """Producers that wait for room."""
         self.calendar: Calendar | None = None
         self.enqueued = self.dequeued = self.redelivered = 0
         self.expired_count = self.dead_lettered = self.dropped = 0
 
-    def _adopt(self, settings: QueueSettings) -> None:
+    def _apply_settings(self, settings: QueueSettings) -> None:
         self.settings = settings
         self.drops_head = settings.overflow == "drop-head"
         self.group_of = reader_of(settings.group_key) if settings.message_groups else None
-        """Reads the group of a message, where that is not its group-id."""
+        """Reads a message's group if the queue groups by a property instead of group-id."""
         self.plain = self.group_of is None and self.peer is None
-        """What comes without a past has only to be appended."""
+        """Plain messages can take the fast path in :meth:`append`."""
         limits = settings.max_messages or settings.max_octets or not settings.delayed_delivery
         self.limited = bool(limits or self.peer is not None)
-        """A message may be refused."""
+        """The queue can reject messages."""
 
     @property
     def inbox(self) -> Queue:
-        """The queue that its messages go into: itself, or the one it is paired with."""
+        """The queue that receives its messages: itself, or its peer during a redirect."""
         return self if self.peer is None else self.peer
 
-    # --- coming in
+    # --- enqueueing
 
     def append(self, payload: bytes, priority: int) -> None:
-        """A message without a past becomes visible, behind all of its priority."""
+        """Enqueue a message that has only a priority."""
         if not self.plain:
             self.add(Arrival(payload, priority))
             return
@@ -183,18 +151,18 @@ class Queue:
         if self.wanting:
             self.stir()
         if self.drops_head:
-            shed(self)
+            self._drop_overflow()
 
     def add(self, arrival: Arrival) -> None:
-        """A message becomes visible now, or when its time comes."""
+        """Enqueue a message now, or schedule it if it is delayed."""
         if arrival.due > 0.0:
             if arrival.due > self.home.now():
                 self.depth += 1
                 self.octets += len(arrival.payload)
                 self.enqueued += 1
-                self._dates().delay(arrival.due, arrival, arrival.history)
-                if self.settings.overflow == "drop-head":
-                    shed(self)
+                self._ensure_schedule().delay(arrival.due, arrival, arrival.history)
+                if self.drops_head:
+                    self._drop_overflow()
                 return
         if self.peer is not None:
             self.peer.take_in(arrival)
@@ -202,11 +170,11 @@ class Queue:
         self.take_in(arrival)
 
     def take_in(self, arrival: Arrival) -> None:
-        """A message becomes visible here and now, behind all of its priority, whoever this queue is paired with."""
+        """Enqueue a message in this queue now, ignoring any redirect."""
         history = arrival.history
         group = arrival.group if self.group_of is None else self.group_of(arrival.payload)
         if group is not None and self.settings.message_groups:
-            history = self._join(group, history)
+            history = self._join_group(group, history)
         elif history is None:
             if self.plain:
                 self.append(arrival.payload, arrival.priority)
@@ -217,9 +185,31 @@ class Queue:
         self.enqueued += 1
         self._place(arrival.payload, arrival.priority, history)
         if self.drops_head:
-            shed(self)
+            self._drop_overflow()
 
-    def _join(self, group: tuple[str, bool], history: History | None) -> History:
+    def _drop_overflow(self) -> None:
+        """Drop messages until the queue is within its limits. Acquired messages are never dropped."""
+        settings = self.settings
+        while 0 < settings.max_messages < self.depth or 0 < settings.max_octets < self.octets:
+            if not self._drop_one():
+                return
+            self.dropped += 1
+
+    def _drop_one(self) -> bool:
+        """Drop the oldest message of the lowest priority.
+
+        If all others are delayed, drop the one that is due first instead of the message that has just arrived.
+        """
+        if self.calendar is not None and self.available <= 1 and self.calendar.drop_first():
+            return True
+        for level in reversed(self.levels):
+            entry = self.take_from(level)
+            if entry is not None:
+                self.archive(entry)
+                return True
+        return False
+
+    def _join_group(self, group: tuple[str, bool], history: History | None) -> History:
         if self.groups is None:
             self.groups = Groups(self)
         if history is None:
@@ -228,30 +218,32 @@ class Queue:
         history.group = self.groups.named(name)
         return history
 
-    def refusal(self, messages: int, octets: int) -> str | None:
-        """Why so much more cannot come in, or None."""
+    def refusal(self, messages: int, size: int) -> str | None:
+        """Return why the queue cannot accept this many more messages and bytes, or None."""
         if self.deleted:
-            return f"the queue {self.name!r} is gone"
+            return f"the queue {self.name!r} was deleted"
         if self.peer is not None:
-            return self.peer.lack_of_room(messages, octets)
-        return self.lack_of_room(messages, octets)
+            return self.peer.lack_of_room(messages, size)
+        return self.lack_of_room(messages, size)
 
-    def lack_of_room(self, messages: int, octets: int) -> str | None:
-        """As :meth:`refusal`, whoever this queue is paired with."""
+    def lack_of_room(self, messages: int, size: int) -> str | None:
+        """Return why the messages do not fit into this queue itself, ignoring any redirect, or None."""
         settings = self.settings
         if settings.overflow != "reject":
             return None
         if settings.max_messages and self.depth + messages > settings.max_messages:
-            said = f"{self.depth} messages and {messages} more, at most {settings.max_messages}"
-        elif settings.max_octets and self.octets + octets > settings.max_octets:
-            said = f"{self.octets} octets and {octets} more, at most {settings.max_octets}"
+            detail = (
+                f"it has {self.depth} messages, and {messages} more would exceed the limit of {settings.max_messages}"
+            )
+        elif settings.max_octets and self.octets + size > settings.max_octets:
+            detail = f"it has {self.octets} bytes, and {size} more would exceed the limit of {settings.max_octets}"
         else:
             return None
-        return f"the queue {self.name!r} is full: {said}"
+        return f"the queue {self.name!r} is full: {detail}"
 
     @property
     def is_full(self) -> bool:
-        """At or over a limit."""
+        """Whether the queue is at or over a limit."""
         settings = self.settings
         return bool(
             (settings.max_messages and self.depth >= settings.max_messages)
@@ -261,7 +253,7 @@ class Queue:
     def _new_level(self, priority: int) -> Level:
         level = Level(priority)
         self.levels.append(level)
-        self.levels.sort(key=lambda each: -each.priority)
+        self.levels.sort(key=lambda item: -item.priority)
         return level
 
     def _place(self, payload: bytes, priority: int, history: History) -> None:
@@ -273,43 +265,43 @@ class Queue:
         entry = level.append_entry(payload, history)
         entry.state = RETURNED
         if history.expires:
-            self._dates().note_expiry(history.expires, entry.place)
+            self._ensure_schedule().note_expiry(history.expires, entry.place)
         self._open(entry, history)
 
     def wake(self) -> None:
-        """Have the consumers served at the end of this step."""
+        """Request a dispatch at the end of this step."""
         if not self.dirty:
             self.dirty = True
             self.home.wake(self)
 
     def stir(self) -> None:
-        """Something came that may be wanted: have all consumers served that wait."""
+        """Request a dispatch that includes idle consumers."""
         self.news = True
         if not self.dirty:
             self.dirty = True
             self.home.wake(self)
 
     def notice(self) -> None:
-        """As :meth:`stir`, if anybody waits."""
+        """Request such a dispatch if any consumer is waiting."""
         if self.wanting:
             self.stir()
 
     def change(self, settings: QueueSettings) -> None:
-        """Other settings, from now on."""
-        self._adopt(settings)
-        self._feed()
+        """Replace the settings."""
+        self._apply_settings(settings)
+        self._unblock_producers()
         if self.turns is not None:
             self.turns.unseated = True
             self.notice()
 
-    # --- being taken
+    # --- acquiring
 
     @property
     def available(self) -> int:
         return sum(level.available for level in self.levels)
 
     def take(self) -> Entry | None:
-        """The first message that anybody may have."""
+        """Acquire the first message that is available to every consumer."""
         for level in self.levels:
             if level.free:
                 self.acquired += 1
@@ -317,7 +309,7 @@ class Queue:
         return None
 
     def take_at(self, level: Level, block: Block, index: int, consumer: Consumer | None = None) -> Entry:
-        """The available message at a place, chosen for this consumer."""
+        """Acquire the available message in a slot, for a consumer or else for removal."""
         self.acquired += 1
         self._close(level, block, index)
         entry = level.entry_at(block, index)
@@ -331,7 +323,7 @@ class Queue:
         return entry
 
     def take_any(self) -> Entry | None:
-        """The first message, whoever may have it, for nobody: it will be archived."""
+        """Acquire the first available message for removal, ignoring bars and groups."""
         for level in self.levels:
             entry = self.take_from(level)
             if entry is not None:
@@ -339,7 +331,7 @@ class Queue:
         return None
 
     def take_from(self, level: Level) -> Entry | None:
-        """The first message of a level, likewise."""
+        """Acquire the first available message of one level for removal."""
         if not self.special:
             if not level.free:
                 return None
@@ -355,10 +347,10 @@ class Queue:
             self.barred -= flag == BARRED
         level.close(block, index)
 
-    # --- going back, or away
+    # --- requeueing and removing
 
     def put_back(self, entry: Entry) -> None:
-        """Back where it stood, as it is; settled long ago, it stays so."""
+        """Return an entry to its position. Do nothing if it is no longer acquired."""
         if entry.state != ACQUIRED:
             return
         entry.state = RETURNED
@@ -368,37 +360,37 @@ class Queue:
             return
         history = entry.history
         if history is not None:
-            self._return(entry, history)
+            self._requeue_with_history(entry, history)
             return
         entry.block.level.open(entry)
         if self.searches:
-            self._tell_searches(entry.place)
+            self._notify_searches(entry.place)
         if self.wanting:
             self.stir()
 
-    def _return(self, entry: Entry, history: History) -> None:
-        """Back at its place; or expired meanwhile, or to be redelivered after a delay, in which its group waits."""
+    def _requeue_with_history(self, entry: Entry, history: History) -> None:
+        """Requeue an entry, expire it, or start its redelivery delay, during which its group waits."""
         group = history.group
         now = self.home.now() if history.expires or history.due else 0.0
         due, history.due = history.due, 0.0
         if history.expires and history.expires <= now:
             self._expire(entry)
         elif due > now:
-            self._dates().delay(due, entry, history)
+            self._ensure_schedule().delay(due, entry, history)
             if group is not None and self.groups is not None:
                 self.groups.delayed(group)
         else:
             if history.barred:
-                # Who cannot have it may be the very one that its group belongs to: it is out of the group's order.
+                # The barred consumer may own the group, so the message leaves the group to stay deliverable.
                 history.group = None
             self._open(entry, history)
             if self.searches:
-                self._tell_searches(entry.place)
+                self._notify_searches(entry.place)
         if group is not None and self.groups is not None:
             self.groups.resolved(group)
 
     def _open(self, entry: Entry, history: History) -> None:
-        """A message with a past is to be had, by all, or by some."""
+        """Make a message with a history available."""
         entry.block.level.open(entry)
         if history.barred:
             self.barred += 1
@@ -413,12 +405,12 @@ class Queue:
         if self.wanting:
             self.stir()
 
-    def _tell_searches(self, place: Place) -> None:
+    def _notify_searches(self, place: Place) -> None:
         for search in self.searches or ():
             search.returned(place)
 
     def archive(self, entry: Entry) -> None:
-        """Gone for good: accepted, dead-lettered, dropped."""
+        """Remove an acquired entry permanently."""
         if entry.state != ACQUIRED:
             return
         self.acquired -= 1
@@ -426,7 +418,7 @@ class Queue:
 
     def _remove(self, entry: Entry) -> None:
         if entry.history is not None:
-            self._part_with(entry, entry.history)
+            self._release_history(entry, entry.history)
         entry.state = ARCHIVED
         entry.work = None
         if self.deleted:
@@ -439,59 +431,58 @@ class Queue:
         if self.passing and not self.acquired:
             self.notice()
         if self.starved and not self.is_full:
-            self._feed()
+            self._unblock_producers()
 
-    def _feed(self) -> None:
-        """Have the producers look again that wait for room."""
-        starved, self.starved = self.starved, None
-        for producer in starved or ():
+    def _unblock_producers(self) -> None:
+        blocked, self.starved = self.starved, None
+        for producer in blocked or ():
             producer.top_up()
 
-    def _part_with(self, entry: Entry, history: History) -> None:
-        """A message with a past is about to be gone."""
+    def _release_history(self, entry: Entry, history: History) -> None:
+        """Update the expiry and group counters for a message that is being removed."""
         if history.expires and self.calendar is not None:
             self.calendar.expiring -= 1
         if entry.state == ACQUIRED and history.group is not None and self.groups is not None:
             self.groups.resolved(history.group)
 
     def replace_payload(self, entry: Entry, payload: bytes) -> None:
-        """Other octets for a message in hand: its annotations changed."""
+        """Replace the bytes of an acquired message whose annotations have changed."""
         if not self.deleted:
             self.octets += len(payload) - len(entry.payload)
         entry.payload = payload
 
     def unbar(self, entries: list[Entry], consumer: Consumer) -> None:
-        """What was kept from the consumer until it asks again is to be had by it now."""
+        """Make temporarily barred messages available to a consumer again."""
         for entry in entries:
             history = entry.history
             if history is None or not history.barred:
                 continue
             history.barred.discard(consumer.id)
             block, index = entry.block, entry.index
-            standing = block.slots[index]
-            if isinstance(standing, Entry) and standing.history is history and block.flags[index] == BARRED:
+            current = block.slots[index]
+            if isinstance(current, Entry) and current.history is history and block.flags[index] == BARRED:
                 self._close(block.level, block, index)
-                self._open(standing, history)
+                self._open(current, history)
                 consumer.barred_from = min(consumer.barred_from, entry.place)
                 if consumer.search is not None:
                     consumer.search.returned(entry.place)
 
     def purge(self) -> int:
-        """Remove all that is available; what somebody holds stays. Returns how many went."""
+        """Remove all available messages and return their number. Acquired messages stay."""
         swept = [level.sweep() for level in self.levels]
-        gone, octets = sum(messages for messages, _ in swept), sum(octets for _, octets in swept)
-        self.depth -= gone
-        self.octets -= octets
-        self.dequeued += gone
+        removed, size = sum(messages for messages, _ in swept), sum(size for _, size in swept)
+        self.depth -= removed
+        self.octets -= size
+        self.dequeued += removed
         while (entry := self.take_any()) is not None:
             self.archive(entry)
-            gone += 1
+            removed += 1
         if self.starved and not self.is_full:
-            self._feed()
-        return gone
+            self._unblock_producers()
+        return removed
 
     def places(self, acquired: bool) -> Iterator[tuple[bytes, History | None]]:
-        """What is available, or all that has a place, in order."""
+        """Yield the available messages in order, and with ``acquired`` also the others that occupy a slot."""
         for level in self.levels:
             for number in sorted(level.blocks):
                 block = level.blocks[number]
@@ -503,12 +494,12 @@ class Queue:
     # --- time
 
     def on_time(self, now: float) -> None:
-        """What was delayed until now becomes visible; what has expired goes."""
+        """Release delayed messages that are due and remove expired ones."""
         if self.calendar is not None and not self.deleted:
             self.calendar.on_time(now)
 
     def show(self, arrival: Arrival) -> None:
-        """The time of a delayed message has come."""
+        """Enqueue a delayed message that has become due."""
         self.depth -= 1
         self.octets -= len(arrival.payload)
         self.enqueued -= 1
@@ -516,12 +507,12 @@ class Queue:
         self.add(arrival)
 
     def expire(self, entry: Entry) -> None:
-        """An entry in hand turned out to be past its time."""
+        """Expire an acquired entry."""
         self.acquired -= 1
         self._expire(entry)
 
     def expire_at(self, block: Block, index: int) -> None:
-        """The available message at a place is past its time."""
+        """Expire the available message in a slot."""
         entry = block.slots[index]
         assert isinstance(entry, Entry)
         self._close(block.level, block, index)
@@ -533,7 +524,7 @@ class Queue:
         self.expired_count += 1
         self.home.expired(self, entry)
 
-    def _dates(self) -> Calendar:
+    def _ensure_schedule(self) -> Calendar:
         if self.calendar is None:
             self.calendar = Calendar(self)
         return self.calendar

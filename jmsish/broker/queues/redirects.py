@@ -1,13 +1,10 @@
-"""Queue redirect: two queues are paired, and what is sent to either goes into the other (QPID-4650).
+"""Queue redirect: two queues are paired, and messages sent to either go to the other (see QPID-4650).
 
-Theory of operation.  It is a matter of the queues, not of who sends: whatever brings a message (a link, a binding, a
-commit, a dead letter) gives it to the queue it is meant for, and that one passes it on while it has a peer. So all that
-came into a queue since a mark is the peer's. At the end of the pair it goes to the peer, behind what is there, which is
-older: each queue has its own messages again, in the order in which they came. The broker has one owner, and either is
-one step of it: no message comes in between.
+The queues do the redirecting, so it applies equally to links, bindings, commits and dead letters. Everything that
+enters a queue after the mark set at pairing belongs to its peer. When the redirect ends, those messages move behind
+the peer's older ones, which restores each queue's arrival order. Starting and ending are each atomic.
 
-What somebody holds at the end stays where it is, as does what waits for its redelivery: it has a place in that queue,
-and if it is given back it is given back there.
+Messages that are acquired or waiting for redelivery when the redirect ends stay where they are.
 """
 
 from __future__ import annotations
@@ -22,52 +19,56 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.errors import IllegalStateError, InvalidDestinationError
 
 Mark = Mapping[int, tuple[int, int]]
-"""By priorities, the place that the next message gets: the number of the block, the index in it."""
+"""For each priority, the position of the next message: block number and index."""
 _FRONT: Final = (0, 0)
 
 
 class Redirects:
-    """The pairs of queues of a broker."""
+    """The redirected queue pairs of a broker."""
 
     def __init__(self, queues: Mapping[str, Queue]) -> None:
         self._queues = queues
         self._marks: dict[Queue, Mark] = {}
-        """Of each paired queue, how far it had come."""
+        """The tail of each paired queue when the redirect began."""
 
     def begin(self, source: str, target: str) -> None:
-        """Pair two queues. The error says why they cannot be, and nothing has changed.
+        """Pair two queues.
 
-        ``InvalidDestinationError`` for one that is unknown, ``ValueError`` for a queue with itself and for one that is
-        deleted by itself, ``IllegalStateError`` where one of them is in a pair already.
+        Raises:
+            InvalidDestinationError: A queue does not exist.
+            ValueError: The queues are the same, or one is temporary or belongs to a subscription.
+            IllegalStateError: A queue is already redirected.
         """
-        one, other = self._find(source), self._find(target)
-        if one is other:
+        first, second = self._find(source), self._find(target)
+        if first is second:
             raise ValueError(f"the queue {source!r} cannot be redirected to itself")
-        for queue in (one, other):
+        for queue in (first, second):
             if queue.name.startswith((TEMPORARY, SUBSCRIPTION)):
                 raise ValueError(
-                    f"the queue {queue.name!r} goes with its user and cannot be redirected: only lasting queues can"
+                    f"the queue {queue.name!r} cannot be redirected: it is temporary or belongs to a subscription"
                 )
             if queue.peer is not None:
-                raise IllegalStateError(f"the queue {queue.name!r} is redirected already, to {queue.peer.name!r}")
-        for queue, peer in ((one, other), (other, one)):
+                raise IllegalStateError(f"the queue {queue.name!r} is already redirected to {queue.peer.name!r}")
+        for queue, peer in ((first, second), (second, first)):
             self._marks[queue] = {level.priority: (level.tail.number, len(level.tail.slots)) for level in queue.levels}
             _set_peer(queue, peer)
 
     def end(self, name: str) -> int:
-        """End the pair of a queue, either of the two: how many messages went back to the queue they were sent to.
+        """End the redirect of either queue of a pair, and return how many messages moved back.
 
-        ``InvalidDestinationError`` for one that is unknown, ``IllegalStateError`` for one that is in no pair.
+        Raises:
+            InvalidDestinationError: The queue does not exist.
+            IllegalStateError: The queue is not redirected.
         """
         queue = self._find(name)
         if queue.peer is None:
             raise IllegalStateError(f"the queue {name!r} is not redirected")
-        return self._part(queue, queue.peer)
+        return self._unpair(queue, queue.peer)
 
     def forget(self, queue: Queue) -> None:
-        """A queue is about to be deleted: its peer gets back what is its own."""
+        """End the redirect of a queue that is about to be deleted, so that its peer gets its messages back."""
         if queue.peer is not None:
-            self._part(queue, queue.peer)
+            self._unpair(queue, queue.peer)
 
     def _find(self, name: str) -> Queue:
         queue = self._queues.get(name) if isinstance(name, str) else None
@@ -75,23 +76,26 @@ class Redirects:
             raise InvalidDestinationError(f"there is no queue {name!r}")
         return queue
 
-    def _part(self, one: Queue, other: Queue) -> int:
-        strayed = [(one, _taken_since(self._marks.pop(other), other)), (other, _taken_since(self._marks.pop(one), one))]
-        for queue in (one, other):
+    def _unpair(self, first: Queue, second: Queue) -> int:
+        diverted = [
+            (first, _take_since(self._marks.pop(second), second)),
+            (second, _take_since(self._marks.pop(first), first)),
+        ]
+        for queue in (first, second):
             _set_peer(queue, None)
-        for home, entries in strayed:
+        for destination, entries in diverted:
             for entry in entries:
-                home.take_in(_sent_again(entry, home.home.now()))
-        return sum(len(entries) for _, entries in strayed)
+                destination.take_in(_as_arrival(entry, destination.home.now()))
+        return sum(len(entries) for _, entries in diverted)
 
 
 def _set_peer(queue: Queue, peer: Queue | None) -> None:
     queue.peer = peer
-    queue.change(queue.settings)  # so its producers look where there is room now
+    queue.change(queue.settings)  # makes blocked producers recheck their destination
 
 
-def _taken_since(mark: Mark, queue: Queue) -> list[Entry]:
-    """What is available of all that came since, taken out of the queue, in the order of each priority."""
+def _take_since(mark: Mark, queue: Queue) -> list[Entry]:
+    """Remove and return the available messages that arrived after the mark, in queue order."""
     taken = []
     for level in queue.levels:
         found = level.first_available(*mark.get(level.priority, _FRONT))
@@ -104,13 +108,13 @@ def _taken_since(mark: Mark, queue: Queue) -> list[Entry]:
     return taken
 
 
-def _sent_again(entry: Entry, now: float) -> Arrival:
-    """The message for the queue it was meant for, with its attempts and the time it expires."""
-    past = entry.history
-    asked = read(entry.payload, now)
-    group = None if isinstance(asked, int) else asked.group
+def _as_arrival(entry: Entry, now: float) -> Arrival:
+    """Prepare a message for its original queue, keeping its delivery counts and expiry."""
+    previous = entry.history
+    parsed = read(entry.payload, now)
+    group = None if isinstance(parsed, int) else parsed.group
     history = None
-    if past is not None and (past.count or past.expires):
-        history = History(past.count, past.expires)
-        history.attempts = past.attempts
+    if previous is not None and (previous.count or previous.expires):
+        history = History(previous.count, previous.expires)
+        history.attempts = previous.attempts
     return Arrival(entry.payload, entry.block.level.priority, history, 0.0, group)

@@ -1,4 +1,4 @@
-"""What of a queue waits for a time: messages to become visible, or to be redelivered, and those that will expire."""
+"""The timed events of a queue: delayed delivery, delayed redelivery and expiry."""
 
 from __future__ import annotations
 
@@ -6,21 +6,22 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.scheduler import BURIAL, Halt
+from jmsish.broker.common.scheduler import BURIAL
 from jmsish.broker.queues.entries import ACQUIRED, RETURNED, Block, Entry, History, Place
+from jmsish.broker.queues.pause import DispatchPause
 
 if TYPE_CHECKING:
     from jmsish.broker.queues.entries import Arrival
     from jmsish.broker.queues.queue import Queue
 
 NEVER = float("inf")
-_FEW = 64
-_TICKETS = count()
-"""Keeps apart what is due in the same moment, first come first served."""
+_MIN_COMPACT_SIZE = 64
+_SEQUENCE = count()
+"""Tie-breaker that keeps messages due at the same time in arrival order."""
 
 
 class Calendar:
-    """The times of one queue. The broker's timers ring for the next of them."""
+    """The deadlines of one queue. Only the earliest is registered with the broker's timers."""
 
     __slots__ = ("_delayed", "_expiries", "_next_due", "expiring", "queue")
 
@@ -30,39 +31,39 @@ class Calendar:
         self._expiries: list[tuple[float, int, int, int]] = []
         self._next_due = NEVER
         self.expiring = 0
-        """How many messages that have a place will expire."""
+        """The number of enqueued messages that have an expiry time."""
 
     def __len__(self) -> int:
-        """How many dues are kept, those that have lost their message included."""
+        """Return the number of deadlines, including stale ones."""
         return len(self._delayed) + len(self._expiries)
 
     def delay(self, due: float, item: Entry | Arrival, history: History | None) -> None:
-        """Keep a message out of sight until then."""
+        """Hide a message until ``due``."""
         if history is not None and history.expires:
-            due = min(due, history.expires)  # what expires before its time comes is seen then, and goes
-        heappush(self._delayed, (due, next(_TICKETS), item))
-        self._schedule(due)
+            due = min(due, history.expires)  # a message that expires first surfaces then and is removed
+        heappush(self._delayed, (due, next(_SEQUENCE), item))
+        self._set_timer(due)
 
     def note_expiry(self, due: float, place: Place) -> None:
-        """The message that stands there expires then."""
+        """Schedule the expiry of the message at a position."""
         self.expiring += 1
         heap = self._expiries
-        if len(heap) > _FEW and len(heap) > 2 * self.expiring:
-            # Consumed messages leave their mark behind; half of the marks being stale, sweep them out.
-            heap[:] = [mark for mark in heap if self._find(*mark) is not None]
+        if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * self.expiring:
+            # Consumed messages leave stale deadlines. Compact once they make up half of the heap.
+            heap[:] = [item for item in heap if self._find(*item) is not None]
             heapify(heap)
         heappush(heap, (due, *place))
-        self._schedule(due)
+        self._set_timer(due)
 
     def on_time(self, now: float) -> None:
-        """What was delayed until now becomes visible; what has expired goes."""
+        """Start processing everything that is due."""
         if now < self._next_due:
-            return  # A call asked for before an earlier one was, and made good by that.
+            return  # a stale timer
         self._next_due = NEVER
-        self.queue.home.begin(_Due(self, now))
+        self.queue.home.begin(_DueJob(self, now))
 
-    def do_next(self, now: float) -> int:
-        """Do what was due first by then; what that was worth, in messages, and 0 where nothing is."""
+    def process_next(self, now: float) -> int:
+        """Process one due event and return its cost in messages, or 0 if nothing is due."""
         queue, delayed, expiries = self.queue, self._delayed, self._expiries
         if delayed and delayed[0][0] <= now:
             item = heappop(delayed)[2]
@@ -81,14 +82,14 @@ class Calendar:
             return 1 if not queue.settings.expiry_address else BURIAL
         return 0
 
-    def note_next(self) -> None:
-        """Nothing more is due now: have it rung for what will be."""
+    def schedule_next(self) -> None:
+        """Set the timer for the next event."""
         for heap in (self._delayed, self._expiries):
             if heap:
-                self._schedule(heap[0][0])
+                self._set_timer(heap[0][0])
 
     def drop_first(self) -> bool:
-        """What was to become visible first is gone for good; False where nothing waits."""
+        """Drop the delayed message that is due first. Return False if there is none."""
         queue, delayed = self.queue, self._delayed
         while delayed:
             item = heappop(delayed)[2]
@@ -98,17 +99,17 @@ class Calendar:
                 queue.dequeued += 1
                 return True
             if item.state == RETURNED:
-                self._take_up(item)
+                self._reacquire(item)
                 queue.archive(item)
                 return True
         return False
 
     def _redeliver(self, entry: Entry) -> None:
-        self._take_up(entry)
+        self._reacquire(entry)
         self.queue.put_back(entry)
 
-    def _take_up(self, entry: Entry) -> None:
-        """The delay of a redelivery is over."""
+    def _reacquire(self, entry: Entry) -> None:
+        """Take an entry out of its redelivery delay."""
         queue, history = self.queue, entry.history
         entry.state = ACQUIRED
         queue.acquired += 1
@@ -116,7 +117,7 @@ class Calendar:
             queue.groups.delay_over(history.group)
 
     def _find(self, due: float, minus_priority: int, number: int, index: int) -> tuple[Block, int] | None:
-        """Where the message stands that is to expire then, if it is still there."""
+        """Return the slot of the message that expires at ``due``, if it is still there."""
         for level in self.queue.levels:
             if level.priority == -minus_priority:
                 block = level.blocks.get(number)
@@ -126,31 +127,31 @@ class Calendar:
                     return block, index
         return None
 
-    def _schedule(self, due: float) -> None:
+    def _set_timer(self, due: float) -> None:
         if due < self._next_due:
             self._next_due = due
             self.queue.home.schedule(due, self.queue)
 
 
-class _Due:
-    """A job: what is due in a queue by some time. Nobody is served from it before all is, so it comes as one."""
+class _DueJob:
+    """Processes the due events of a queue. Dispatch is paused meanwhile, so consumers see them take effect together."""
 
-    __slots__ = ("_calendar", "_halt", "_now")
+    __slots__ = ("_now", "_pause", "_schedule")
 
-    def __init__(self, calendar: Calendar, now: float) -> None:
-        self._calendar = calendar
-        self._halt = Halt((calendar.queue,))
+    def __init__(self, schedule: Calendar, now: float) -> None:
+        self._schedule = schedule
+        self._pause = DispatchPause((schedule.queue,))
         self._now = now
 
-    def go_on(self, most: int) -> int:
-        calendar = self._calendar
-        worth = 0
-        while worth < most and not calendar.queue.deleted:
-            done = calendar.do_next(self._now)
-            if not done:
+    def go_on(self, budget: int) -> int:
+        schedule = self._schedule
+        total = 0
+        while total < budget and not schedule.queue.deleted:
+            cost = schedule.process_next(self._now)
+            if not cost:
                 break
-            worth += done
-        if not worth:
-            calendar.note_next()
-            self._halt.lift()
-        return worth
+            total += cost
+        if not total:
+            schedule.schedule_next()
+            self._pause.lift()
+        return total

@@ -1,9 +1,7 @@
-"""What an outcome does to a message: it goes, comes back, comes back counted, or goes to the dead letters.
+"""Apply outcomes to messages: remove, requeue, requeue with a higher delivery count, or dead-letter.
 
-Whatever comes back stands at its place at once, and nobody is offered it before all input is in: all that one step of
-the broker gives back, by ranges of dispositions, discharges and lost links, is one put-back. Messages that reached
-their limit are gathered likewise and buried together, in the order of the queue they leave, whatever order their
-outcomes came in.
+A requeued message returns to its position at once, but dispatch waits until all input of the step is processed.
+Messages to dead-letter are likewise collected and moved in queue order, regardless of the order of their outcomes.
 """
 
 from __future__ import annotations
@@ -22,29 +20,30 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 LARGEST_ANNOTATIONS = 1 << 16
-"""Octets before the message proper up to which its receivers may add annotations. Each may add some each time that it
-gives the message back, and no other limit is asked about that."""
+"""Size of header and annotations beyond which receivers can add no more. No other limit stops a message from growing
+with every ``modified`` outcome.
+"""
 REJECTED = "rejected"
 TOO_MANY_ATTEMPTS = "max-delivery-attempts"
 
 
 class Settlement:
-    """Applies outcomes, and remembers who is to be buried."""
+    """Applies outcomes and collects the messages to dead-letter."""
 
     __slots__ = ("_dead", "_numbers")
 
     def __init__(self) -> None:
         self._dead: dict[Queue, list[tuple[Place, int, Entry, str, AmqpError | None]]] = {}
-        """Of each queue a heap, in its order."""
+        """A heap per queue, in queue order."""
         self._numbers = count()
 
     def apply(self, consumer: Consumer, entry: Entry, outcome: DeliveryState) -> bool:
-        """Apply a terminal outcome the receiver chose; False where the state is none."""
+        """Apply the receiver's outcome. Return False if the state is not terminal."""
         queue = consumer.queue
-        kind = type(outcome)
-        if kind is Accepted:
+        outcome_type = type(outcome)
+        if outcome_type is Accepted:
             queue.archive(entry)
-        elif kind is Released:
+        elif outcome_type is Released:
             queue.put_back(entry)
         elif isinstance(outcome, Modified):
             self._modify(consumer, entry, outcome, attempt=True)
@@ -53,16 +52,17 @@ class Settlement:
             history = entry.past()
             history.count += 1
             history.attempts += 1
-            self._doom(queue, entry, REJECTED, outcome.error)
+            self._mark_dead(queue, entry, REJECTED, outcome.error)
         else:
             return False
         return True
 
     def apply_default(self, consumer: Consumer, entry: Entry, default: DeliveryState | None, *, seen: bool) -> None:
-        """Apply the source's default outcome (3.5.3), or count one more delivery where none was given (W1).
+        """Apply the source's default outcome (AMQP 3.5.3). Without one, requeue with a higher delivery count.
 
-        ``seen`` says that the message is known to have been handed over, as one acknowledged in a transaction that
-        was rolled back is: only then it is an attempt that the limit counts (D5).
+        ``seen`` means that the application is known to have received the message, as after a rollback. Only then
+        does the delivery count toward ``max_delivery_attempts``; a merely prefetched message must not be
+        dead-lettered.
         """
         queue = consumer.queue
         if isinstance(default, Accepted):
@@ -72,31 +72,30 @@ class Settlement:
         elif isinstance(default, Modified):
             self._modify(consumer, entry, default, attempt=seen)
         else:
-            # Nothing given, or rejected, which puts back (W3) with the count that 3.4.3 says.
+            # A default of ``rejected`` also requeues, since no receiver has judged this particular message.
             self._fail(queue, entry, attempt=seen)
 
     @property
     def has_dead(self) -> bool:
-        """Whether somebody is to be buried."""
+        """Whether messages are waiting to be dead-lettered."""
         return bool(self._dead)
 
-    def take_dead(self, most: int) -> list[tuple[Queue, Entry, str, AmqpError | None]]:
-        """Of those that reached their limit or were rejected, so many, in the order of their queues. Where others come
-        back to the queue in portions, more of them may die: they are awaited."""
+    def take_dead(self, limit: int) -> list[tuple[Queue, Entry, str, AmqpError | None]]:
+        """Take up to ``limit`` messages to dead-letter, in queue order. Paused queues wait, as more may follow."""
         taken: list[tuple[Queue, Entry, str, AmqpError | None]] = []
         if not self._dead:
             return taken
-        for queue in sorted(self._dead, key=lambda each: each.name):
+        for queue in sorted(self._dead, key=lambda candidate: candidate.name):
             dead = self._dead[queue]
-            while dead and len(taken) < most and not queue.halts:
+            while dead and len(taken) < limit and not queue.halts:
                 _, _, entry, reason, error = heappop(dead)
                 taken.append((queue, entry, reason, error))
             if not dead:
                 del self._dead[queue]
         return taken
 
-    def _doom(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
-        """Nothing that comes in the same step about this delivery can save the message, or double it."""
+    def _mark_dead(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
+        """Mark an entry for dead-lettering, so that later frames can neither requeue nor duplicate it."""
         entry.state = DYING
         heappush(self._dead.setdefault(queue, []), (entry.place, next(self._numbers), entry, reason, error))
 
@@ -120,11 +119,11 @@ class Settlement:
         settings = queue.settings
         if attempt:
             history.attempts += 1
-            # The put-back that makes attempts = maximum dead-letters (D8); but what has expired meanwhile has expired,
-            # as the receiver found that says so with this outcome (scenarios 149, 177).
-            over = settings.max_delivery_attempts and history.attempts >= settings.max_delivery_attempts
-            if over and not (history.expires and history.expires <= queue.home.now()):
-                self._doom(queue, entry, TOO_MANY_ATTEMPTS, None)
+            # The last allowed attempt dead-letters the message, unless it has expired. Clients report an expired
+            # message with this same outcome, and it must count as expired.
+            exhausted = settings.max_delivery_attempts and history.attempts >= settings.max_delivery_attempts
+            if exhausted and not (history.expires and history.expires <= queue.home.now()):
+                self._mark_dead(queue, entry, TOO_MANY_ATTEMPTS, None)
                 return
         if settings.redelivery_delay:
             history.due = queue.home.now() + settings.delay_after(history.attempts)

@@ -1,0 +1,1 @@
+"""The broker state machine and its connections."""

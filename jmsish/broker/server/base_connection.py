@@ -1,8 +1,7 @@
-"""What every connection has that somebody else has opened to us, to a broker or to a router.
+"""Behaviour shared by broker and router connections.
 
-Theory of operation.  Octets go into the engine, and its events are worked off in the order of the frames, by ``acts``;
-an answer that the peer cannot take ends what it was for, which is reported while the others are worked off. A close
-from here drops the rest of the events that are at hand, and waits a moment for the peer's answer.
+Input goes into the engine, whose events are dispatched in frame order through ``handlers``. Closing the connection
+locally drops the remaining events of the batch and waits briefly for the peer's ``close``.
 """
 
 from __future__ import annotations
@@ -25,21 +24,22 @@ if TYPE_CHECKING:
     from jmsish.engine.native.delivery import Delivery
 
 FAREWELL: Final = 1.0
-"""Seconds in which the answer to our close is awaited. What comes meanwhile is read and dropped, for a socket that is
-closed with unread input may take back what was written last (W10)."""
+"""Seconds to wait for the peer's ``close``. Input is read and dropped meanwhile, because closing a socket with
+unread input can discard the last output.
+"""
 GRACE: Final = 1.0
-"""Seconds in which dispositions still win over the default outcome after a link was closed (W16)."""
+"""Seconds after a link closes during which dispositions still take precedence over the default outcome."""
 
 
 class Guest:
-    """A connection inside: bytes in, bytes out, deadline out."""
+    """A server-side connection without I/O: it consumes bytes and produces bytes and deadlines."""
 
     acts: ClassVar[Mapping[int, Callable[..., None]]]
-    """What is done with each event of the engine."""
+    """The handler for each type of engine event."""
     broker: Any
-    """Where it is."""
+    """The broker or router. Subclasses declare the type."""
     is_busy = False
-    """What comes now is only kept, behind what is worked off in portions: it should wait."""
+    """A job for this connection is in progress, so the driver should hold back further input."""
 
     def __init__(self, engine: Engine, number: int, identity: str | None, peer: str) -> None:
         self.engine = engine
@@ -47,32 +47,31 @@ class Guest:
         self.identity = identity
         self.peer = peer
         self.is_trusted = False
-        """It is inside the process, where nobody guesses a password."""
+        """The peer is in this process, so its logins are not throttled."""
         self.container_id = ""
         self.grant: Grant = PERMISSIVE
-        """What it may do: decided at its open, and fixed for its life."""
+        """Decided when the connection opens and fixed for its lifetime."""
         self.admitted = False
-        """Policy has let it in, and counts it."""
+        """The admission policy has accepted and counted the connection."""
         self.links_denied = self.sessions_denied = 0
-        """Links and sessions that were refused it."""
         self.ended = False
         self._graces: list[tuple[float | None, Any]] = []
-        """Links that their receivers have closed, until when what they hold may still be disposed of."""
+        """Links closed by their receivers, each with the deadline for late dispositions."""
         self._oversize = Oversize()
         self._parting = Parting()
         self._at_hand: list[tuple[Any, ...]] = []
-        """Events that are worked off; a close from here drops the rest of them."""
+        """The batch being processed."""
         self._farewell: float | None = None
-        """When the answer to our close is awaited no longer."""
+        """When to stop waiting for the peer's ``close``. Infinite until the next tick sets it."""
 
     @property
     def login(self) -> Login:
-        """Its login, for whoever has something to say about that."""
+        """A handle for advancing this connection's SASL exchange."""
         return Login(self)
 
     @property
     def host(self) -> str:
-        """From where it comes."""
+        """The peer's host, without the port."""
         return host_of(self.peer)
 
     @property
@@ -82,70 +81,74 @@ class Guest:
 
     @property
     def is_open(self) -> bool:
-        """Its peer has said who it is, and opened."""
+        """Whether the peer's ``open`` has arrived."""
         return self.engine.remote is not None
 
     @property
     def unsent(self) -> int:
-        """Octets of output that were not taken."""
+        """Bytes of output that the driver has not taken yet."""
         return self.engine.out_size
 
     def touched(self) -> None:
-        """There may be output."""
+        """Notify the broker that this connection may have output."""
         self.broker.touch(self)
 
-    # --- bytes and time
+    def count_links(self, *, receivers: bool) -> int:
+        """Count the links on which the peer receives, or else sends. Coordinator links do not count."""
+        raise NotImplementedError
+
+    # --- input and timers
 
     def receive(self, data: bytes) -> None:
-        """Bytes from the peer. What they bring about is dispatched by the next step."""
+        """Process input. Resulting deliveries are dispatched in the next broker step."""
         self.engine.receive(data)
         self.work()
 
     def receive_eof(self) -> None:
-        """The peer is gone; without a close before, all it held is given back as at a loss (D5)."""
+        """Handle the end of input. Without a preceding ``close`` this counts as a lost connection."""
         self.engine.receive_eof()
         self.work()
         self.end()
 
     def work(self) -> None:
-        """Do what the engine has seen since."""
+        """Handle all pending engine events."""
         self.broker.touch(self)
         events = self._at_hand = self.engine.take_events()
-        acts = self.acts
+        handlers = self.acts
         while events:
             for event in events:
-                if len(event) == 3:  # nearly all: a message that has come
-                    kind, one, other = event
-                    acts[kind](self, one, other)
+                if len(event) == 3:  # fast path for incoming messages
+                    event_type, first, second = event
+                    handlers[event_type](self, first, second)
                 else:
-                    acts[event[0]](self, *event[1:])
+                    handlers[event[0]](self, *event[1:])
             events.clear()
-            # An answer that the peer cannot take ends what it was for.
+            # Handlers can cause more events, such as the failure of a link whose response is too large for the peer.
             events = self._at_hand = self.engine.take_events()
         self.worked_off()
         if self._parting or self.ended:
             self._let_go()
 
     def _let_go(self) -> None:
-        """What is over is not to wait for the collector of garbage."""
+        """Break the reference cycles of ended endpoints, so that they are freed without the garbage collector."""
         if self.ended:
             self._parting.all_over(self.engine)
         else:
             self._parting.batch_done(self.still_sending())
 
     def still_sending(self) -> Iterable[Delivery]:
-        """Deliveries that are in no ledger, and of which frames may have to leave."""
+        """Return settled deliveries that may still have frames to send."""
         return ()
 
     def worked_off(self) -> None:
-        """The events are done: what follows from all of them together."""
+        """Hook that runs after each batch of events."""
 
     def tick(self, now: float) -> float | None:
-        """Let time pass (monotonic seconds); when to come back."""
+        """Run the timers that are due and return the next deadline, both in monotonic seconds."""
         deadline = self.engine.tick(now)
         self.work()
         if self._graces:
-            deadline = _earlier(deadline, self._pass_graces(now))
+            deadline = _earlier(deadline, self._expire_graces(now))
         if self._oversize:
             deadline = _earlier(deadline, self._oversize.pass_time(self, now))
         if self._farewell is not None:
@@ -153,10 +156,10 @@ class Guest:
         return deadline
 
     def grant_grace(self, link: Any) -> None:
-        """The receiver closed a link with deliveries unsettled: it may still dispose of them for a moment (W16)."""
+        """Give the receiver of a closed link a short time to settle its remaining deliveries."""
         self._graces.append((None, link))
 
-    def _pass_graces(self, now: float) -> float | None:
+    def _expire_graces(self, now: float) -> float | None:
         graces = [(now + GRACE if due is None else due, link) for due, link in self._graces]
         self._graces = [(due, link) for due, link in graces if due > now]
         for due, link in graces:
@@ -164,19 +167,19 @@ class Guest:
                 link.give_back()
         return min((due for due, _ in self._graces if due is not None), default=None)
 
-    # --- the end
+    # --- closing
 
     def end(self, reason: str = "the connection was lost") -> None:
-        """The connection is over, by a close or by a loss."""
+        """Release everything the connection holds, after a close or a loss."""
         raise NotImplementedError
 
     def turn_away(self) -> None:
-        """There are too many: the end, before anything was said."""
+        """Close the connection before the handshake, because the connection limit is reached."""
         self.ended = True
         self.engine.close()
 
     def close(self, error: AmqpError | None) -> None:
-        """Say goodbye from here."""
+        """Close the connection from this side."""
         self.end(self.farewell(error))
         self.engine.close(error)
         self.drop_rest()
@@ -184,15 +187,15 @@ class Guest:
         self.broker.touch(self)
 
     def farewell(self, error: AmqpError | None) -> str:
-        """Why it is over, where we have closed it."""
+        """Describe a local close for the log."""
         return "the connection was closed by the broker" if error is None else str(error)
 
     def drop_rest(self) -> None:
-        """What came in the same batch is not heard any more."""
+        """Discard the remaining events of the current batch."""
         self._at_hand.clear()
 
     def _await_close(self, now: float) -> float | None:
-        """The peer has a moment to answer our close; when it is over, if it has not."""
+        """Return the deadline for the peer's ``close``, or stop reading once it has arrived or is overdue."""
         assert self._farewell is not None
         if self._farewell == inf:
             self._farewell = now + FAREWELL
@@ -204,19 +207,19 @@ class Guest:
         self.broker.touch(self)
         return None
 
-    # --- events that mean the same to all
+    # --- event handlers shared by broker and router
 
-    def let_begin(self, session: EngineSession, there: list[EngineSession]) -> None:
-        """A session that the peer begins: one too many is ended, any other is one of those that are there."""
+    def let_begin(self, session: EngineSession, sessions: list[EngineSession]) -> None:
+        """Accept a new session and add it to ``sessions``, or end it if it exceeds the limit."""
         grant = self.grant
-        if grant.max_sessions and len(there) >= grant.max_sessions:
+        if grant.max_sessions and len(sessions) >= grant.max_sessions:
             session.accept_begin()
             session.fail(SESSION_DISALLOWED)
-            note_session_denied(self, len(there))
+            note_session_denied(self, len(sessions))
             return
         if grant.max_session_window:
             narrow_window(session, grant.max_session_window // self.engine.max_frame_size)
-        there.append(session)
+        sessions.append(session)
         session.accept_begin()
 
     def _authenticated(self, identity: str | None, mechanism: str) -> None:
@@ -226,5 +229,5 @@ class Guest:
         self._oversize.ended(self, link, delivery)
 
 
-def _earlier(one: float | None, other: float | None) -> float | None:
-    return one if other is None else other if one is None else min(one, other)
+def _earlier(first: float | None, second: float | None) -> float | None:
+    return first if second is None else second if first is None else min(first, second)

@@ -1,11 +1,11 @@
-"""The broker: connections, queues, transactions and time, without a socket, a thread or a clock of its own.
+"""The broker as a state machine, without sockets, threads or a clock of its own.
 
-One owner at a time calls it. Bytes go into a connection, :meth:`Broker.step` serves each queue that something happened
-to and names the connections that have bytes to take, :meth:`Broker.tick` lets time pass::
+Only one thread at a time may call it. The driver feeds input to connections, calls :meth:`Broker.step` to dispatch,
+and calls :meth:`Broker.tick` to run timers::
 
     connection.receive(data)
-    for each in broker.step():
-        transport_of(each).write(each.take_output())
+    for ready in broker.step():
+        transport_of(ready).write(ready.take_output())
 """
 
 from __future__ import annotations
@@ -20,9 +20,7 @@ from jmsish._version import VERSION
 from jmsish.broker.common.log_limiter import Told
 from jmsish.broker.common.scheduler import Job, Portions, Timed, Timers
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.emulation import LOST, ImitatingConnection, ImitatingRouter, LosingSettlement, imitation_of
 from jmsish.broker.exchanges.registry import NAMELESS, Exchange
-from jmsish.broker.links.transactions import Transaction
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.management.query import Queries
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
@@ -45,19 +43,22 @@ from jmsish.sasl.negotiation import Question
 from jmsish.sasl.oauth import AskToken
 
 HIGH_WATER = 1 << 20
-"""Octets of a connection's output that nobody has taken off the wire, above which it is given no more."""
+"""Bytes of unwritten output above which the driver takes no more from a connection."""
 
 SEARCHES_A_STEP = 4
-"""Of queues in which consumers look for what they select, so many look on in one step; the others have their turn."""
+"""Queues whose unfinished selector scans resume in one step. The others follow round-robin."""
 
 BURIALS_A_STEP = 200
-"""So many messages become dead letters in one step, in two milliseconds: of a rejected range the rest comes later."""
+"""About two milliseconds of work. The rest of a rejected range follows in later steps."""
 
 
 class Broker:
-    """A whole broker as a state machine. ``clock`` gives seconds since the epoch and drives all that messages feel."""
+    """A complete broker. ``clock`` returns seconds since the epoch and drives expiry, delays and transaction
+    timeouts.
+    """
 
     high_water = HIGH_WATER
+    connection_class: type[ServerConnection] = ServerConnection
 
     def __init__(
         self,
@@ -66,28 +67,19 @@ class Broker:
         *,
         clock: Callable[[], float],
         authenticator: AskToken | None = None,
-        profile: str | None = None,
     ) -> None:
         self.name = name
-        self.imitation = imitation_of(profile)
-        """Which other broker this one behaves as."""
         self.config = BrokerConfig.from_mapping(config)
         self.now = clock
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
         self.slowing = Slowing()
         self.questions: list[tuple[ServerConnection, Question]] = []
-        """What is to be asked with nothing held, and :meth:`Login.answered` told."""
+        """Credential checks for the driver to run outside the broker lock."""
         self.dials: list[Any] = []
         self.denials = Denials()
         self.told = Told()
         self.admission = Admission(self.config, self.denials)
-        imitation = self.imitation
-        loses = imitation is not None and imitation.in_transaction == LOST
-        self.settlement = LosingSettlement() if loses else Settlement()
-        self.router = Router(self.config, self) if imitation is None else ImitatingRouter(self.config, self, imitation)
-        self.freezes = self.router.freezes
-        self._redirects = Redirects(self.router.queues)
-        self.management = ManagementNode(self)
+        self.settlement = Settlement()
         self._connections: dict[ServerConnection, None] = {}
         self._containers: dict[str, list[ServerConnection]] = {}
         self._dirty: list[Queue] = []
@@ -99,8 +91,15 @@ class Broker:
         self.portions = Portions()
         self.queries = Queries(self.portions)
         self._engine_limits = replace(self.config.caps.of_engine(), most_disposed=AT_ONCE)
+        self.router = self._create_nodes()
+        self.freezes = self.router.freezes
+        self._redirects = Redirects(self.router.queues)
+        self.management = ManagementNode(self)
 
-    # --- driven by the driver
+    def _create_nodes(self) -> Router:
+        return Router(self.config, self)
+
+    # --- called by the driver
 
     def accept(
         self,
@@ -112,23 +111,27 @@ class Broker:
         exposed: bool = False,
         role: str | None = None,
     ) -> ServerConnection:
-        """A new connection; ``trusted`` is one inside the process, ``identity`` a name that needs no proof.
+        """Create a connection.
 
-        ``certificate`` is what TLS has verified of the peer, and ``exposed`` says that others can read the wire. Doors
-        of another ``role`` than that for clients are of a router only, and the configuration sees to that.
+        Args:
+            trusted: The peer is in this process.
+            identity: A user name that needs no authentication.
+            peer: The peer's address.
+            certificate: The client certificate that TLS has verified.
+            exposed: Third parties can read the traffic.
+            role: The listener's role. Only routers use it.
         """
-        asked = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
-        caps = self.config.caps
+        sasl = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
+        limits = self.config.caps
         engine = engine_kind()(
             server=True,
             container_id=f"jmsish-broker-{self.name}",
-            opening_timeout=caps.opening_timeout or None,
+            opening_timeout=limits.opening_timeout or None,
             limits=self._engine_limits,
-            sasl=asked,
-            **(self._opening() if self.imitation is None else self.imitation.opening()),
+            sasl=sasl,
+            **self._open_fields(),
         )
-        kind = ServerConnection if self.imitation is None else ImitatingConnection
-        connection = kind(self, engine, next(self._numbers), identity, peer)
+        connection = self.connection_class(self, engine, next(self._numbers), identity, peer)
         connection.is_trusted = trusted
         denials = self.denials
         denials.connections_processed += 1
@@ -140,19 +143,19 @@ class Broker:
         self._connections[connection] = None
         return connection
 
-    def _opening(self) -> dict[str, Any]:
-        """What the open says of this broker, where it imitates no other."""
-        caps = self.config.caps
+    def _open_fields(self) -> dict[str, Any]:
+        """Return the limits and capabilities to announce in ``open``."""
+        limits = self.config.caps
         return {
-            "max_frame_size": caps.max_frame_size,
-            "channel_max": caps.max_sessions - 1,
-            "idle_timeout": caps.idle_timeout or None,
+            "max_frame_size": limits.max_frame_size,
+            "channel_max": limits.max_sessions - 1,
+            "idle_timeout": limits.idle_timeout or None,
             "offered_capabilities": CAPABILITIES,
             "properties": describe(VERSION),
         }
 
     def step(self) -> list[ServerConnection]:
-        """Serve every queue that something happened to, once; the connections that have output."""
+        """Dispatch from every woken queue and return the connections that have output."""
         now = self.now()
         self.portions.go_on()
         if self._unfinished:
@@ -161,55 +164,55 @@ class Broker:
                 queue.wake()
         if self.freezes.unfinished:
             self.freezes.call_on()
-        left = self._bury(BURIALS_A_STEP)
-        # A queue may be marked again while it is served, by a default outcome that puts back: it is served again.
-        patience = SEARCHES_A_STEP * SLICE
+        remaining = self._bury(BURIALS_A_STEP)
+        # Dispatch can wake a queue again, for example through a default outcome that requeues.
+        budget = SEARCHES_A_STEP * SLICE
         while self._dirty:
-            patience = self._serve(now, patience)
-            left = self._bury(left)
+            budget = self._serve(now, budget)
+            remaining = self._bury(remaining)
         busy = [connection for connection in self.touched if connection.engine.output_size or connection.closed]
         self.touched.clear()
         return busy
 
-    def _serve(self, now: float, patience: int) -> int:
-        """Each marked queue; how many messages may still be looked at in this step."""
+    def _serve(self, now: float, budget: int) -> int:
+        """Dispatch from the woken queues and return the remaining scan budget."""
         dirty, self._dirty = self._dirty, []
-        left = iter(dirty)
+        remaining = iter(dirty)
         try:
-            for queue in left:
+            for queue in remaining:
                 if not (queue.deleted or queue.halts):
-                    given = min(SLICE, max(patience, 0))
-                    serve(queue, now, given)
-                    patience -= given - queue.patience
+                    share = min(SLICE, max(budget, 0))
+                    serve(queue, now, share)
+                    budget -= share - queue.patience
         except Exception:
-            for queue in left:  # in the next step, as they are marked, and nobody marks them again
+            for queue in remaining:  # they are still flagged dirty, so nothing else would list them again
                 self._dirty.append(queue)
             raise
-        return patience
+        return budget
 
     def interrupted(self) -> None:
-        """The program was interrupted (Ctrl-C) in the middle of anything: nothing that was noted for later counts."""
+        """Rebuild the dispatch state, which a ``KeyboardInterrupt`` may have left inconsistent."""
         for queue in list(self.router.queues.values()):
             ask_all(queue)
 
     @property
     def unfinished(self) -> bool:
-        """There is more to do than was done in the last step, for the sake of all others: call it again soon."""
+        """Whether the last step deferred work, so that the driver must call another soon."""
         return bool(self._unfinished or self.freezes.unfinished or self.portions or self.settlement.has_dead)
 
-    def _bury(self, most: int) -> int:
-        """Carry so many to the dead letters, at most; how many more there may be in this step."""
-        dead = self.settlement.take_dead(most)
+    def _bury(self, limit: int) -> int:
+        """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
+        dead = self.settlement.take_dead(limit)
         for queue, entry, reason, error in dead:
             self.router.bury(queue, entry, reason, error)
-        return most - len(dead)
+        return limit - len(dead)
 
     def tick(self, now: float) -> float | None:
-        """Let time pass (by the broker's clock): expiry, delays, transaction timeouts. When to come back."""
+        """Run expiry, delay and transaction timers. Return the next deadline on the broker's clock."""
         return self._timers.ring(now)
 
-    def close(self, reason: str = "the broker stops") -> None:
-        """End all connections with a word of farewell."""
+    def close(self, reason: str = "the broker is shutting down") -> None:
+        """Close all connections and finish outstanding work."""
         error = AmqpError("amqp:connection:forced", reason)
         self.freezes.stop()
         for connection in list(self._connections):
@@ -217,25 +220,25 @@ class Broker:
         self.portions.finish()
         self._bury(maxsize)
 
-    # --- asked by faces and tools
+    # --- administration
 
     def queue(self, name: str) -> QueueView:
-        """A view of a queue that exists."""
+        """Return a view of an existing queue."""
         queue = self.router.queues.get(name)
         if queue is None:
             raise InvalidDestinationError(f"there is no queue {name!r}")
         return QueueView(queue)
 
     def queues(self) -> list[QueueView]:
-        """Views of all queues, temporary ones included."""
+        """Return views of all queues, including temporary ones."""
         return [QueueView(queue) for queue in self.router.queues.values()]
 
     def declare_queue(self, name: str, **settings: Any) -> QueueView:
-        """Make a queue, or give one that exists these settings from now on."""
+        """Create a queue, or replace the settings of an existing one."""
         return QueueView(self.router.declare(name, settings))
 
     def delete_queue(self, name: str) -> None:
-        """Delete a queue with all it owns; its consumers are detached."""
+        """Delete a queue and its messages, and detach its links."""
         queue = self.router.queues.get(name)
         if queue is None:
             raise InvalidDestinationError(f"there is no queue {name!r}")
@@ -243,27 +246,27 @@ class Broker:
         self.router.delete(queue)
 
     def redirect(self, source: str, target: str) -> None:
-        """Pair two queues: what is sent to either goes into the other from now on (QPID-4650)."""
+        """Pair two queues so that messages sent to either go to the other (see QPID-4650)."""
         self._redirects.begin(source, target)
 
     def end_redirect(self, source: str) -> int:
-        """End the pair of a queue; how many messages went back to the queue they had been sent to."""
+        """End a redirect and return how many messages moved back to the queue they were sent to."""
         return self._redirects.end(source)
 
     def exchange(self, name: str) -> ExchangeView:
-        """A view of an exchange that exists."""
+        """Return a view of an existing exchange."""
         return ExchangeView(self._exchange(name))
 
     def exchanges(self) -> list[ExchangeView]:
-        """Views of all exchanges, temporary topics included."""
+        """Return views of all exchanges, including temporary topics."""
         return [ExchangeView(exchange) for exchange in self.router.exchanges]
 
     def declare_exchange(self, name: str, type: str, **settings: Any) -> ExchangeView:
-        """Make an exchange, or find the one that is there and give it these settings from now on."""
+        """Create an exchange, or replace the settings of an existing one."""
         return ExchangeView(self.router.exchanges.declare(name, type, settings))
 
     def delete_exchange(self, name: str) -> None:
-        """Delete an exchange with its bindings and subscriptions; its producers and subscribers are detached."""
+        """Delete an exchange with its bindings and subscriptions, and detach its links."""
         exchange = self._exchange(name)
         self.router.exchanges.check_deletable(exchange)
         self.router.delete_exchange(exchange)
@@ -273,16 +276,16 @@ class Broker:
         return exchanges.nameless if name == NAMELESS else exchanges.named(name)
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
-        """Change keys of ``[policy]``, for what comes from now on; ``ValueError`` names all that is wrong."""
+        """Change ``[policy]`` settings for future use. Raise ``ValueError`` listing all invalid ones."""
         config = replace(self.config, **self.admission.change(settings))
         self.config = self.admission.config = self.router.config = config
 
     def subscriptions(self) -> list[SubscriptionView]:
-        """The subscriptions to topics, as they are at this moment."""
+        """Return a snapshot of the topic subscriptions."""
         return [SubscriptionView(subscription) for subscription in self.router.subscriptions]
 
     def transactions(self) -> list[TransactionView]:
-        """The transactions that are declared and not discharged."""
+        """Return a snapshot of the open transactions."""
         now = self.now()
         return [
             TransactionView(transaction, connection, now)
@@ -291,14 +294,14 @@ class Broker:
         ]
 
     def connections(self) -> list[ConnectionView]:
-        """The open connections."""
+        """Return a snapshot of the open connections."""
         return [ConnectionView(connection) for connection in self.opened_connections()]
 
     def explained(self) -> int:
-        """About how many blocks of memory its contents are made of."""
+        """Estimate how many allocator blocks the broker's contents need."""
         return blocks_of(self._connections, self.router.queues.values())
 
-    # --- asked by the rooms of the broker
+    # --- called by queues, nodes, links and connections
 
     def wake(self, queue: Queue) -> None:
         self._dirty.append(queue)
@@ -315,16 +318,15 @@ class Broker:
     def expired(self, queue: Queue, entry: Entry) -> None:
         self.router.carry_expired(queue, entry)
 
-    def remind(self, due: float, timed: Timed) -> None:
-        """Call ``timed.on_time`` then."""
-        self._timers.add(due, timed)
+    def remind(self, due: float, target: Timed) -> None:
+        """Call the target at time ``due``."""
+        self._timers.add(due, target)
 
-    def dismiss(self, timed: Timed) -> None:
-        """It has gone, or come to an end: whatever it was to be called for."""
-        self._timers.dismiss(timed)
+    def dismiss(self, target: Timed) -> None:
+        self._timers.dismiss(target)
 
     def touch(self, connection: ServerConnection) -> None:
-        """The connection may have output."""
+        """Note that a connection may have output."""
         self.touched[connection] = None
 
     def next_number(self) -> int:
@@ -334,74 +336,19 @@ class Broker:
         self._containers.setdefault(connection.container_id, []).append(connection)
 
     def opened_connections(self) -> list[ServerConnection]:
-        return [connection for each in self._containers.values() for connection in each]
+        return [connection for group in self._containers.values() for connection in group]
 
     def open_connections(self, container_id: str) -> Iterable[ServerConnection]:
         return self._containers.get(container_id, ())
 
     def forget(self, connection: ServerConnection) -> None:
-        """The connection has ended."""
+        """Unregister a connection that has ended."""
         if connection in self._connections:
             del self._connections[connection]
             self.denials.connections_current -= 1
             self.admission.leave(connection)
-        same = self._containers.get(connection.container_id)
-        if same is not None and connection in same:
-            same.remove(connection)
-            if not same:
+        siblings = self._containers.get(connection.container_id)
+        if siblings is not None and connection in siblings:
+            siblings.remove(connection)
+            if not siblings:
                 del self._containers[connection.container_id]
-
-    def worked(self, transaction: Transaction) -> None:
-        """Something was done in a transaction: its time runs from the first (D15), its idleness from the last.
-
-        Its times are those that are configured when it begins to work, whatever is changed later.
-        """
-        config = self.config
-        if config.max_transaction_size and transaction.size > config.max_transaction_size:
-            transaction.outgrow(config.max_transaction_size)
-        if not transaction.began:
-            transaction.began = self.now()
-            times = ((config.transaction_timeout, _Timeout), (config.transaction_idle_timeout, _IdleTimeout))
-            for seconds, kind in times:
-                if seconds:
-                    limit = kind(self, transaction, seconds)
-                    self._timers.add(transaction.began + seconds, limit)
-                    transaction.limits.append(limit)
-        if transaction.limits:
-            transaction.last = self.now()
-
-
-class _Timeout:
-    """The end of a transaction's time."""
-
-    __slots__ = ("_broker", "_transaction", "seconds")
-
-    def __init__(self, broker: Broker, transaction: Transaction, seconds: float) -> None:
-        self._broker = broker
-        self._transaction = transaction
-        self.seconds = seconds
-
-    def on_time(self, now: float) -> None:
-        transaction = self._transaction
-        if transaction.connection.transactions.get(transaction.id) is transaction:
-            self._judge(transaction, now)
-
-    def _judge(self, transaction: Transaction, now: float) -> None:
-        self._time_out(transaction, f"it was open longer than {self.seconds:g} s")
-
-    def _time_out(self, transaction: Transaction, description: str) -> None:
-        transaction.time_out(self._broker.settlement, description)
-        self._broker.touch(transaction.connection)
-
-
-class _IdleTimeout(_Timeout):
-    """The end of a transaction's patience: rings again where there was work meanwhile."""
-
-    __slots__ = ()
-
-    def _judge(self, transaction: Transaction, now: float) -> None:
-        due = transaction.last + self.seconds
-        if due > now:
-            self._broker._timers.add(due, self)
-        else:
-            self._time_out(transaction, f"nothing was done in it for more than {self.seconds:g} s")

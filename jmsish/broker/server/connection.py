@@ -1,17 +1,10 @@
-"""One connection of the broker: what its engine reports, done to queues and transactions.
+"""A broker connection: applies the events of its engine to queues and transactions.
 
-Theory of operation.  :meth:`ServerConnection.receive` feeds the engine and works off its events in the order of the
-frames. Nothing is dispatched meanwhile: queues are only marked, and the broker serves each marked queue once when all
-input of all connections is in (:meth:`~jmsish.broker.server.broker.Broker.step`).
+Events are handled in frame order. Handlers only wake queues; the broker dispatches once it has the input of all
+connections.
 
-The context of a link is the object that answers for it: an :class:`~jmsish.broker.links.outgoing.OutgoingLink`, an
-:class:`~jmsish.broker.links.incoming.IncomingLink` or a :class:`~jmsish.broker.links.coordinator.ControlLink`; of a
-session, the
-list of these.
-
-The opening of a connection: who may be there, and what the broker says of itself.
-
-The rest of a connection's input, where a disposition names so many messages that it is worked off in portions.
+``link.context`` is the link's handler, such as an ``OutgoingLink``, ``IncomingLink`` or ``ControlLink``.
+``session.context`` is the list of the session's handlers.
 """
 
 from __future__ import annotations
@@ -21,22 +14,22 @@ import platform
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.common.names import MANAGEMENT
-from jmsish.broker.common.scheduler import GivingBack, Halt
+from jmsish.broker.common.names import ID_PROPERTY, MANAGEMENT
 from jmsish.broker.links.attach import Pending, Terminal, answer
-from jmsish.broker.links.authorization import intake_of
+from jmsish.broker.links.authorization import ScreenedIntake
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
-from jmsish.broker.links.outgoing import OutgoingLink, comes_back, disposed
+from jmsish.broker.links.outgoing import AbandonJob, OutgoingLink, comes_back, disposed
 from jmsish.broker.links.transactions import ROLLBACK, Transaction
 from jmsish.broker.management.leases import Leases
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.subscriptions import Lookup
-from jmsish.broker.nodes.temporary import Temporaries
+from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.queues.dispatch import ask
 from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.parser import Intake
+from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.router.roles import ID_PROPERTY
 from jmsish.broker.server.base_connection import Guest
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.transactions import AmqpError, TransactionalState
@@ -58,54 +51,53 @@ if TYPE_CHECKING:
 
 
 AT_ONCE: Final = 1000
-"""Messages of one disposition that are worked off in one piece, in one to four milliseconds: whoever settles what it
-has prefetched is answered as ever."""
+"""Deliveries of one disposition that are processed in one go (one to four milliseconds). A default prefetch fits."""
 
 _log = logging.getLogger("jmsish.broker")
 
 
-class ReadingOn:
-    """A job: a disposition of a connection is worked off to its end, and then what came behind it."""
+class _DispositionJob:
+    """Processes a very large disposition in batches, and then the input that followed it."""
 
-    __slots__ = ("_connection", "_halt", "is_cut_off")
+    __slots__ = ("_connection", "_pause", "eof_pending")
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
-        self._halt = Halt()
-        self.is_cut_off = False
-        """The peer is gone, which is heard behind all that it has said."""
+        self._pause = DispatchPause()
+        self.eof_pending = False
+        """The input has ended. That takes effect after everything the peer sent."""
 
-    def halt(self, deliveries: list[Delivery]) -> None:
-        """These come back, and others of the same disposition are to follow."""
+    def pause_queues(self, deliveries: list[Delivery]) -> None:
+        """Pause the queues of these deliveries until the whole disposition has been applied."""
         for link in {delivery.link for delivery in deliveries}:
             if isinstance(link.context, OutgoingLink):
-                self._halt.add(link.context.queue)
+                self._pause.add(link.context.queue)
 
-    def go_on(self, most: int) -> int:
+    def go_on(self, budget: int) -> int:
         connection = self._connection
         rest = connection.engine.rest
         if rest is None:
             self._end()
             return 0
-        worth = min(len(rest), connection.engine.limits.most_disposed)
+        cost = min(len(rest), connection.engine.limits.most_disposed)
         try:
             go_on(connection.engine)
             connection.work()
             if not rest:
-                self._halt.lift()  # before what is behind it, which may be another one
+                self._pause.lift()  # before later input, which may be another large disposition
         except BaseException:
-            _log.exception("a fault inside the broker ends the connection %s", connection)
+            _log.exception("closing %s after an internal broker error", connection)
             connection.engine.rest = None
-            connection.close(AmqpError("amqp:internal-error", "the broker met a fault of its own"))
+            connection.close(AmqpError("amqp:internal-error", "internal broker error; see the broker's log"))
             self._end()
             raise
-        return max(worth, 1)
+        return max(cost, 1)
 
     def _end(self) -> None:
-        self._halt.lift()
+        self._pause.lift()
         self._connection.reading_on = None
         self._connection.end_waiting()
-        if self.is_cut_off:
+        if self.eof_pending:
             self._connection.receive_eof()
 
 
@@ -118,7 +110,7 @@ CLOSE_EXISTING: Final = 1
 
 
 def describe(version: str) -> dict[Symbol, str]:
-    """The properties of the broker's open (M33)."""
+    """Return the product information for the broker's ``open``."""
     return {
         Symbol("product"): "jmsish",
         Symbol("version"): version,
@@ -126,141 +118,94 @@ def describe(version: str) -> dict[Symbol, str]:
     }
 
 
-def admit(connection: ServerConnection) -> None:
-    """Answer the peer's open: policy has the first word, then those that want to be alone with their container-id."""
-    engine, broker = connection.engine, connection.broker
-    if engine.mute:
-        return
-    remote = engine.remote
-    assert remote is not None
-    connection.container_id = remote.container_id
-    error = broker.admission.enter(connection, remote.hostname) or _alone(connection, remote)
-    if error is not None:
-        engine.properties = {**(engine.properties or {}), REFUSED_PROPERTY: True}
-        engine.open()
-        connection.close(error)
-        return
-    if ID_PROPERTY in (remote.properties or {}):
-        engine.properties = {**(engine.properties or {}), SHARED_WINDOWS: True}
-        agree(engine)
-    broker.opened(connection)
-    open_granted(connection.engine, connection.grant)
-
-
-def _alone(connection: ServerConnection, remote: Open) -> AmqpError | None:
-    """Of two connections of a container that wants one only, one has to go (M36): why it is this, or None."""
-    engine = connection.engine
-    if SOLE_CONNECTION in remote.desired_capabilities:
-        asked = (remote.properties or {}).get(POLICY_PROPERTY)
-        connection.sole = CLOSE_EXISTING if asked == CLOSE_EXISTING else REFUSE_NEW
-        if asked is not None:
-            engine.properties = {**(engine.properties or {}), POLICY_PROPERTY: UInt(connection.sole)}
-    same = connection.broker.open_connections(remote.container_id)
-    others = [other for other in same if other is not connection]
-    if any(_stays(other, connection) for other in others):
-        return AmqpError(
-            "amqp:invalid-field",
-            f"the container {remote.container_id!r} has a connection already",
-            {Symbol("invalid-field"): Symbol("container-id")},
-        )
-    for other in others:
-        if other.sole is not None or connection.sole is not None:
-            other.close(
-                AmqpError(
-                    "amqp:resource-locked",
-                    f"the container {remote.container_id!r} has connected anew",
-                    {Symbol("sole-connection-enforcement"): True},
-                )
-            )
-    return None
-
-
 def open_granted(engine: Engine, grant: Grant) -> None:
-    """Write our open, with the limits that were granted."""
+    """Send ``open`` with the limits that apply to this connection."""
     size = grant.max_frame_size or engine.max_frame_size
     if grant.max_session_window:
-        # A window is counted in frames: with larger ones than it is wide, one frame would be more than was allowed.
+        # The window is counted in frames, so a single frame must not exceed it.
         size = min(size, max(grant.max_session_window, MIN_MAX_FRAME_SIZE))
     engine.max_frame_size = engine.frames_limit = size
-    own = engine.channel_max
+    broker_limit = engine.channel_max
     if grant.max_sessions:
         engine.channel_max = grant.max_sessions - 1
     engine.open()
-    # Who goes beyond what was announced has that session ended, as policy says it, and not its connection.
-    engine.channel_max = max(own, engine.channel_max)
+    # A peer that exceeds the announced session limit loses that session, not the whole connection.
+    engine.channel_max = max(broker_limit, engine.channel_max)
 
 
-def _stays(older: ServerConnection, newer: ServerConnection) -> bool:
-    """Whether the older connection stands in the way of the newer: what the older asked for comes first.
+def _takes_precedence(older: ServerConnection, newer: ServerConnection) -> bool:
+    """Return whether an existing connection keeps out a new one with the same container id.
 
-    Nobody closes the connection of somebody else by taking its container-id.
+    The older connection's policy wins. A user can never evict another user's connection.
     """
     policy = newer.sole if older.sole is None else older.sole
     return policy == REFUSE_NEW or (policy is not None and older.identity != newer.identity)
 
 
 OUTPUT_LIMIT: Final = 1 << 15
-"""A connection with so much output waiting is sent nothing more until some of it has been taken: in one step one has
-a hundred small messages or two, a third of a millisecond of work, and then others may have their turn."""
+"""Bytes of pending output at which dispatch to a connection stops until the driver takes them. That is 100 to 200
+small messages, or 0.3 ms of work, before other connections get a turn.
+"""
 
 
-class ServerConnection(Guest, Temporaries):
-    """A connection inside the broker: bytes in, bytes out, deadline out."""
+class ServerConnection(Guest):
+    """One client's connection to the broker."""
 
     broker: Broker
     control_kind: type[ControlLink] = ControlLink
-    intake = intake_of
-    """What reads the messages of a link."""
 
     def __init__(self, broker: Broker, engine: Engine, number: int, identity: str | None, peer: str) -> None:
-        Temporaries.__init__(self, broker)
-        Guest.__init__(self, engine, number, identity, peer)
+        super().__init__(engine, number, identity, peer)
+        self.broker = broker
+        self.temporaries = TemporaryNodes(broker.router)
         self.sole: int | None = None
-        """It asked to be the only one of its container, and what is to be done about another one (see `greeting`)."""
+        """``REFUSE_NEW`` or ``CLOSE_EXISTING`` if the peer asked to be its container's only connection."""
         self.room = OUTPUT_LIMIT
         self.selecting = 0
-        """What its links select by, in characters."""
+        """Total size of the selectors on its links."""
         self.stalled: list[OutgoingLink] = []
-        """Consumers that could take more, were there room for output or an open session window."""
+        """Consumers that have credit but wait for output space or the session window."""
         self.half_sent: list[tuple[OutgoingLink, Delivery, Entry]] = []
-        """Pre-settled messages of which frames still wait for the window: gone only once they are sent."""
+        """Pre-settled messages with frames waiting for the session window. They stay queued until fully sent."""
         self.hindered: list[ControlLink] = []
-        """Control links that hold answers back until a message is taken back from the peer (T86)."""
+        """Control links whose responses wait until an aborted transfer has been sent."""
         self.fed: list[IncomingLink] = []
-        """Links that messages came on in this batch of input."""
+        """Links that received messages in this batch and may need more credit."""
         self.transactions: dict[bytes, Transaction] = {}
         self.answers: dict[str, Queue] = {}
-        """By address, the queues of its links that receive from the management node."""
+        """The queues of links that receive management responses, by reply address."""
         self.leases = Leases()
-        """Freezes that it asked for by request; they end with it."""
+        """Freezes requested through management. They end with the connection."""
         self._sessions: list[EngineSession] = []
-        self.reading_on: ReadingOn | None = None
-        """While a disposition is worked off in portions, what does that."""
-        self._awaited = 0
+        self.reading_on: _DispositionJob | None = None
+        self._pending_jobs = 0
 
     def __repr__(self) -> str:
         return f"<ServerConnection {self.number} {self.container_id!r} {self.peer}>"
 
-    # --- bytes and time
+    # --- input and output
 
     def begin_waiting(self) -> None:
-        """Something that it asked for is worked off in portions: it should not ask for more meanwhile."""
-        self._awaited += 1
+        """Hold back input while a job for this connection runs."""
+        self._pending_jobs += 1
         self.is_busy = True
 
     def end_waiting(self) -> None:
-        """That is done."""
-        self._awaited -= 1
-        self.is_busy = self._awaited > 0
+        self._pending_jobs -= 1
+        self.is_busy = self._pending_jobs > 0
 
     def receive_eof(self) -> None:
         if self.reading_on is not None:
-            self.reading_on.is_cut_off = True
+            self.reading_on.eof_pending = True
         else:
             super().receive_eof()
 
+    def output_set(self) -> dict[ServerConnection, None]:
+        """Return the broker's set of connections with output. Consumers update it directly, to save a call."""
+        return self.broker.touched
+
     def take_output(self) -> bytes:
-        """Bytes for the peer. Taken, they make room: the next step may have more."""
+        """Return the pending output. This frees space, so the next step may produce more."""
         if self.engine.has_events:
             self.work()
         data = self.engine.take_output()
@@ -284,7 +229,7 @@ class ServerConnection(Guest, Temporaries):
             self._resume()
 
     def _resume(self) -> None:
-        """Have consumers served that waited for room; let pre-settled messages go whose last frame is out."""
+        """Resume stalled consumers, settle fully sent pre-settled messages and release held control responses."""
         stalled, self.stalled = self.stalled, []
         for consumer in stalled:
             if consumer.gone:
@@ -307,9 +252,46 @@ class ServerConnection(Guest, Temporaries):
     # --- events
 
     def _opened(self) -> None:
-        admit(self)
-        # Decided now for good: whatever is configured anew holds for connections to come.
+        self._answer_open()
+        # Fixed from here on: configuration changes apply only to new connections.
         limit_messages(self.engine, self.grant.max_message_size, self._at_hand)
+
+    def _answer_open(self) -> None:
+        """Accept or refuse the connection, checking the admission policy first and the container id second."""
+        engine, broker = self.engine, self.broker
+        if engine.mute:
+            return
+        remote = engine.remote
+        assert remote is not None
+        self.container_id = remote.container_id
+        error = broker.admission.enter(self, remote.hostname) or self._enforce_sole_connection(remote)
+        if error is not None:
+            engine.properties = {**(engine.properties or {}), REFUSED_PROPERTY: True}
+            engine.open()
+            self.close(error)
+            return
+        if ID_PROPERTY in (remote.properties or {}):
+            engine.properties = {**(engine.properties or {}), SHARED_WINDOWS: True}
+            agree(engine)
+        broker.opened(self)
+        open_granted(engine, self.grant)
+
+    def _enforce_sole_connection(self, remote: Open) -> AmqpError | None:
+        """Close conflicting connections of the same container, or return the error with which to refuse this one."""
+        if SOLE_CONNECTION in remote.desired_capabilities:
+            requested = (remote.properties or {}).get(POLICY_PROPERTY)
+            self.sole = CLOSE_EXISTING if requested == CLOSE_EXISTING else REFUSE_NEW
+            if requested is not None:
+                self.engine.properties = {**(self.engine.properties or {}), POLICY_PROPERTY: UInt(self.sole)}
+        others = [other for other in self.broker.open_connections(remote.container_id) if other is not self]
+        if any(_takes_precedence(other, self) for other in others):
+            text = f"the container {remote.container_id!r} already has a connection: use another client id"
+            return AmqpError("amqp:invalid-field", text, {Symbol("invalid-field"): Symbol("container-id")})
+        for other in others:
+            if other.sole is not None or self.sole is not None:
+                text = f"replaced by a new connection of the container {remote.container_id!r}"
+                other.close(AmqpError("amqp:resource-locked", text, {Symbol("sole-connection-enforcement"): True}))
+        return None
 
     def _closed(self, error: AmqpError | None) -> None:
         self.end("the connection was closed")
@@ -327,86 +309,93 @@ class ServerConnection(Guest, Temporaries):
 
     def _attached(self, link: Link) -> None:
         if self.ended or link.session.silent:
-            return  # a frame behind it in the same octets has ended what it belongs to
-        link.context = terminal = answer(self, link)
-        if terminal is not None:
-            link.session.context.append(terminal)
+            return  # a later frame of the same batch has ended the session
+        link.context = handler = answer(self, link)
+        if handler is not None:
+            link.session.context.append(handler)
 
     def refuse(self, link: Link, error: AmqpError) -> None:
-        """Answer an attach that is not granted."""
+        """Refuse an attach."""
         link.refuse(error)
 
-    def read_filters(self, wished: Mapping[Any, Any] | None) -> Filters:
-        """The filters of a source that are in force.  Refusal for one that cannot be."""
-        return Filters.read(wished)
+    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        """Parse the filters of a source."""
+        return Filters.read(requested)
+
+    def intake(self) -> Intake:
+        """Return the message parser for a new incoming link."""
+        if self.grant.allow_user_id_proxy:
+            return Intake(self.broker.now)
+        return ScreenedIntake(self.broker.now, self.grant.user)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        terminal: Terminal | None = link.context
-        if terminal is None:
+        handler: Terminal | None = link.context
+        if handler is None:
             link.detach(closed=closed)
             return
         self._parting.detached(link)
-        if terminal in link.session.context:
-            link.session.context.remove(terminal)
-        terminal.detached(closed)
+        if handler in link.session.context:
+            link.session.context.remove(handler)
+        handler.detached(closed)
 
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
-        terminal = link.context
-        if isinstance(terminal, OutgoingLink):
-            if not terminal.gone:
-                terminal.flowed(properties)
-        elif isinstance(terminal, Lookup) and not terminal.over:
-            terminal.flowed()
-        elif isinstance(terminal, Pending):
-            terminal.flowed(properties)
+        handler = link.context
+        if isinstance(handler, OutgoingLink):
+            if not handler.gone:
+                handler.flowed(properties)
+        elif isinstance(handler, Lookup) and not handler.over:
+            handler.flowed()
+        elif isinstance(handler, Pending):
+            handler.flowed(properties)
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
-        terminal: IncomingLink | ControlLink | None = link.context
-        if terminal is not None and not terminal.over:
-            terminal.posted(delivery)
+        handler: IncomingLink | ControlLink | None = link.context
+        if handler is not None and not handler.over:
+            handler.posted(delivery)
         else:
             link.session.forget(delivery)
             self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _aborted(self, link: Link, delivery: Delivery) -> None:
-        """It never was (2.7.5): no work in its transaction, no outcome; only its credit goes back (T101)."""
+        """Restore the credit of an aborted delivery. It has no outcome and is in no transaction (AMQP 2.7.5)."""
         if delivery.oversize:
             self._oversize.ended(self, link, delivery)
         elif isinstance(link.context, IncomingLink) and not link.context.over:
             link.context.top_up()
 
     def own_node(self, address: str | None) -> ManagementNode | None:
-        """The node of the broker's own that has this address, behind which there is no queue."""
+        """Return the built-in request node at this address, if there is one."""
         return self.broker.management if address == MANAGEMENT else None
 
     def missed(self, session: EngineSession, where: str, state: Any) -> None:
-        """A message, or an outcome, was dropped with a link or session that ended from here, and nobody hears of it.
+        """Fail the transaction, if any, of a transfer or outcome that was dropped with a locally ended link or
+        session.
 
-        If it was part of a transaction, the others are not committed alone.
+        The peer is not told about the drop, so the rest of the transaction must not commit.
         """
         if not isinstance(state, TransactionalState):
             return
         transaction = self.transactions.get(state.txn_id)
         if transaction is not None:
-            transaction.fail(ROLLBACK, f"a part of it was dropped with {where}, which was ended here")
+            transaction.fail(ROLLBACK, f"part of the transaction was dropped when the broker ended {where}")
 
     def _disposed(
         self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool, sender_role: bool
     ) -> None:
         if self.engine.rest is not None:
-            self._read_on_later(deliveries, comes_back(state, settled))
-        # What a sender says of its own deliveries changes nothing here: they were decided when they came in.
+            self._defer_remainder(deliveries, comes_back(state, settled))
+        # A sender's dispositions change nothing: its deliveries were decided on arrival.
         if not sender_role:
             disposed(self, session, deliveries, state, settled)
 
-    def _read_on_later(self, deliveries: list[Delivery], come_back: bool) -> None:
-        """These are not all that are disposed of."""
+    def _defer_remainder(self, deliveries: list[Delivery], requeues: bool) -> None:
+        """Schedule the rest of a disposition that is too large for one batch."""
         if self.reading_on is None:
-            self.reading_on = ReadingOn(self)
+            self.reading_on = _DispositionJob(self)
             self.begin_waiting()
             self.broker.portions.add(self.reading_on)
-        if come_back:
-            self.reading_on.halt(deliveries)
+        if requeues:
+            self.reading_on.pause_queues(deliveries)
 
     def _failed(self, error: AmqpError) -> None:
         self.end()
@@ -417,101 +406,100 @@ class ServerConnection(Guest, Temporaries):
         self._oversize.begun(self, link, delivery)
 
     def census(self) -> tuple[int, int, int]:
-        """How many sessions there are, links on which the peer sends, and links on which it receives."""
-        terminals = [terminal for session in self._sessions for terminal in session.context]
-        receivers = sum(isinstance(terminal, (OutgoingLink, Lookup, Pending)) for terminal in terminals)
-        return len(self._sessions), len(terminals) - receivers, receivers
+        """Return the number of sessions, of links on which the peer sends, and of links on which it receives."""
+        handlers = [handler for session in self._sessions for handler in session.context]
+        receivers = sum(isinstance(handler, (OutgoingLink, Lookup, Pending)) for handler in handlers)
+        return len(self._sessions), len(handlers) - receivers, receivers
 
     def count_links(self, *, receivers: bool) -> int:
-        """How many links there are on which the peer receives, or else sends; those to the coordinator do not count."""
-        kinds = (OutgoingLink, Lookup) if receivers else (IncomingLink,)
+        classes = (OutgoingLink, Lookup) if receivers else (IncomingLink,)
         count = 0
         for session in self._sessions:
-            for terminal in session.context:
-                if isinstance(terminal, Pending):
-                    count += not terminal.over and terminal.receives == receivers
-                elif isinstance(terminal, kinds):
-                    count += not (terminal.gone if isinstance(terminal, OutgoingLink) else terminal.over)
+            for handler in session.context:
+                if isinstance(handler, Pending):
+                    count += not handler.over and handler.receives == receivers
+                elif isinstance(handler, classes):
+                    count += not (handler.gone if isinstance(handler, OutgoingLink) else handler.over)
         return count
 
     def is_posting(self, txn_id: bytes) -> bool:
-        """Whether a message of the transaction has begun to arrive and is not whole yet."""
+        """Return whether a message of the transaction has only partly arrived."""
         for session in self._sessions:
-            for terminal in session.context:
-                if isinstance(terminal, IncomingLink) and terminal.is_amid(txn_id):
+            for handler in session.context:
+                if isinstance(handler, IncomingLink) and handler.is_amid(txn_id):
                     return True
         return False
 
     def is_aborting(self) -> bool:
-        """Whether the abort of a message, begun and given up, still waits for a session window (T86)."""
+        """Return whether an aborted transfer is still waiting for a session window."""
         return any(item.delivery.aborted for session in self._sessions for item in session.backlog)
 
-    def flush_dispositions(self, but: EngineSession) -> None:
-        """Write what was said in the other sessions before what will be said in this one.
+    def flush_dispositions(self, current: EngineSession) -> None:
+        """Flush the dispositions of all sessions other than ``current``.
 
-        "The resource MUST determine the outcome of the delivery before committing the transaction, and this MUST be
-        communicated to the controller before the acceptance of a successful discharge" (4.4.4.1, T48).
+        The controller must learn the outcomes of a transaction's deliveries before the result of its discharge (AMQP
+        4.4.4.1).
         """
         for session in self._sessions:
-            if session is not but:
+            if session is not current:
                 session.flush_dispositions()
 
-    # --- endings
+    # --- closing
 
     def _lose_session(self, session: EngineSession) -> None:
-        """Links go, control links roll back what they declared, the default outcome decides the rest (W16)."""
-        session.mute_links()  # what waits for the peer's window is unsent now, also where it closes in good order
-        terminals: list[Terminal] = session.context
-        for terminal in terminals:
-            if isinstance(terminal, OutgoingLink):
-                terminal.leave_queue()
-                terminal.gone = True
-                terminal.take_back_unsent()
-            elif isinstance(terminal, ControlLink):
-                terminal.lost("the session of the control link ended")
+        """End a session's links, roll back its transactions and apply the default outcome to its deliveries."""
+        session.mute_links()  # frames waiting for the peer's window are never sent, even on a clean close
+        handlers: list[Terminal] = session.context
+        for handler in handlers:
+            if isinstance(handler, OutgoingLink):
+                handler.leave_queue()
+                handler.gone = True
+                handler.take_back_unsent()
+            elif isinstance(handler, ControlLink):
+                handler.lost("the session of the control link ended")
             else:
-                terminal.lost()
+                handler.lost()
         self._graces = [(due, link) for due, link in self._graces if link.link.session is not session]
         for consumer, _, entry in self.half_sent:
             if consumer.link.session is session:
                 consumer.settle_sent(entry)
-        self._give_up_all(list(session.outgoing.values()))
+        self._abandon_all(list(session.outgoing.values()))
         session.outgoing.clear()
         session.incoming.clear()
-        for terminal in terminals:
-            if isinstance(terminal, OutgoingLink) and terminal.subscription is not None:
-                terminal.subscription.detached(False)
-            if not isinstance(terminal, ControlLink) and terminal.made is not None:
-                self.delete_temporary(terminal.made)
-        terminals.clear()
+        for handler in handlers:
+            if isinstance(handler, OutgoingLink) and handler.subscription is not None:
+                handler.subscription.detached(False)
+            if not isinstance(handler, ControlLink) and handler.made is not None:
+                self.temporaries.release(handler.made)
+        handlers.clear()
         self.broker.router.subscriptions.ended(session)
         self._parting.ended(session)
 
-    def _give_up_all(self, deliveries: list[Delivery]) -> None:
-        """The default outcome for each, by links that are let go of before the last of them had it."""
+    def _abandon_all(self, deliveries: list[Delivery]) -> None:
+        """Apply the default outcomes. The job keeps its own map of consumers, since links are freed before it ends."""
         links = ((link, link.context) for link in {delivery.link for delivery in deliveries})
         consumers = {link: consumer for link, consumer in links if isinstance(consumer, OutgoingLink)}
-        self.broker.portions.begin(GivingBack(self.broker.settlement, deliveries, consumers))
+        self.broker.portions.begin(AbandonJob(self.broker.settlement, deliveries, consumers))
 
     def end(self, reason: str = "the connection was lost") -> None:
-        """The connection is over, by a close or by a loss: all sessions end, temporary queues go."""
+        """End all sessions and delete the temporary nodes."""
         if self.ended:
             return
         if self.engine.rest is not None:
-            for event in take_rest(self.engine):  # what it has said in one frame holds as a whole
+            for event in take_rest(self.engine):  # a disposition frame applies in full or not at all
                 self._disposed(*event[1:])
         self.ended = True
-        # Transactions first: what was retired in them is decided by their rollback, not by the loss (b.5, 9).
+        # Roll back first, so that messages retired in a transaction count as rolled back rather than abandoned.
         for session in self._sessions:
-            for terminal in session.context:
-                if isinstance(terminal, ControlLink):
-                    terminal.lost(reason)
+            for handler in session.context:
+                if isinstance(handler, ControlLink):
+                    handler.lost(reason)
         for session in self._sessions:
             self._lose_session(session)
         self._sessions.clear()
         self.broker.router.subscriptions.ended(self)
         self.broker.freezes.lost(self)
-        self.orphan_temporaries()
+        self.temporaries.close()
         self.answers.clear()
         self.leases = Leases()
         self.stalled.clear()
@@ -520,7 +508,7 @@ class ServerConnection(Guest, Temporaries):
         self.broker.forget(self)
 
     def drop_rest(self) -> None:
-        """What came in the same batch is not heard any more; what it would have settled is given up with the rest."""
+        """Discard the rest of the batch and apply the default outcome to deliveries that it would have settled."""
         settlement = self.broker.settlement
         for event in self._at_hand:
             if event[0] == events.DISPOSED:

@@ -1,4 +1,4 @@
-"""How much memory the contents of a broker or a router account for: by counts, not by looking at each."""
+"""Estimate how many allocator blocks a broker or router needs, to decide when a full garbage collection pays off."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ if TYPE_CHECKING:
 
 __all__ = ["blocks_of"]
 
-# Measured, with what the driver has of a connection, and half as much again: what is counted too high hides a loss for
-# a while, what is counted too low has everything looked at in vain.
-CONNECTION: Final = 250
-LINK: Final = 60
-QUEUE: Final = 40
-MESSAGE: Final = 8
+# Measured values, including the driver's share, plus 50 %. Too high an estimate hides garbage for a while; too low an
+# estimate triggers needless collections.
+_BLOCKS_PER_CONNECTION: Final = 250
+_BLOCKS_PER_LINK: Final = 60
+_BLOCKS_PER_QUEUE: Final = 40
+_BLOCKS_PER_MESSAGE: Final = 8
 
 
 def blocks_of(connections: Iterable[Guest], queues: Iterable[Queue] = ()) -> int:
-    """About how many blocks of memory these are made of, whatever the sizes of the blocks."""
+    """Estimate the number of blocks from object counts."""
     blocks = 0
     for connection in connections:
-        blocks += CONNECTION + LINK * connection.engine.remote_link_count
+        blocks += _BLOCKS_PER_CONNECTION + _BLOCKS_PER_LINK * connection.engine.remote_link_count
     for queue in queues:
-        blocks += QUEUE + MESSAGE * queue.depth
+        blocks += _BLOCKS_PER_QUEUE + _BLOCKS_PER_MESSAGE * queue.depth
     return blocks

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from jmsish.broker import Broker, QueueView
+from jmsish.broker import QueueView
+from jmsish.broker.emulation.broker import create_broker
 from jmsish.codec import encode_described, encode_list, encode_string, encode_ulong
 from jmsish.codec.message import Header, encode_header, split_header
 from jmsish.codec.transactions import (
@@ -47,7 +48,7 @@ class World:
     def __init__(self, config: dict[str, Any] | None = None, *, portion: int = 0, **options: Any) -> None:
         """With a ``portion`` the broker does so little of its long jobs in a step."""
         self.clock = Clock()
-        self.broker = Broker("test", config, clock=self.clock, **options)
+        self.broker = create_broker("test", config, clock=self.clock, **options)
         if portion:
             self.broker.portions.size = portion
             self.broker._engine_limits = replace(self.broker._engine_limits, most_disposed=portion)

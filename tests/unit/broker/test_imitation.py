@@ -643,12 +643,12 @@ def test_others_let_a_link_be_idle(name: str) -> None:
 
 def test_without_a_profile_there_is_nothing_of_it() -> None:
     world = World()
-    assert world.broker.imitation is None and type(world.connect().connection).__name__ == "ServerConnection"
+    assert type(world.broker).__name__ == "Broker" and type(world.connect().connection).__name__ == "ServerConnection"
 
 
 @pytest.mark.parametrize("name", ["jmsish", None])
 def test_jmsish_imitates_nobody(name: str | None) -> None:
-    assert World(profile=name).broker.imitation is None
+    assert type(World(profile=name).broker).__name__ == "Broker"
 
 
 def test_an_unknown_profile_names_what_was_meant() -> None:

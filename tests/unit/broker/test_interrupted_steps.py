@@ -47,8 +47,14 @@ def test_a_fault_in_serving_one_queue_leaves_no_other_unserved(world: World, mon
         assert bodies(receivers[name].take()) == [f"one of {name}", f"two of {name}"]
 
 
-WHERE = ["broker.serve", "consumers._serve_takers", "consumers._answer_drains", "broker.Broker.wake",
-         "outgoing.OutgoingLink.deliver", "outgoing.OutgoingLink.can_take"]  # fmt: skip
+WHERE = [
+    "server.broker.serve",
+    "queues.dispatch._serve_consumers",
+    "queues.dispatch._answer_drains",
+    "server.broker.Broker.wake",
+    "links.outgoing.OutgoingLink.deliver",
+    "links.outgoing.OutgoingLink.can_take",
+]
 
 
 @pytest.mark.parametrize("where", WHERE)

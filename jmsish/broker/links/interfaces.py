@@ -1,0 +1,120 @@
+"""What links need from their connection and broker. The ``server`` package implements and documents the members."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from jmsish.broker.common.log_limiter import Told
+from jmsish.broker.common.scheduler import Portions, Timed
+from jmsish.broker.config import BrokerConfig
+from jmsish.broker.exchanges.freeze import Freezes
+from jmsish.broker.nodes.filters import Filters
+from jmsish.broker.nodes.registry import Router
+from jmsish.broker.nodes.temporary import TemporaryNodes
+from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.parser import Intake
+from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.settlement import Settlement
+from jmsish.broker.security.admission import Denials
+from jmsish.broker.security.permissions import Grant
+from jmsish.codec.transactions import AmqpError
+from jmsish.engine.native.connection import Engine
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.session import EngineSession
+
+if TYPE_CHECKING:
+    from jmsish.broker.links.coordinator import ControlLink
+    from jmsish.broker.links.incoming import IncomingLink
+    from jmsish.broker.links.outgoing import OutgoingLink
+    from jmsish.broker.links.transactions import Sink, Transaction
+
+_Connection = TypeVar("_Connection")
+_Connection_contra = TypeVar("_Connection_contra", contravariant=True)
+
+
+class PolicyContext(Protocol):
+    """A broker or router, as far as it holds limits and counts violations."""
+
+    config: BrokerConfig
+    denials: Denials
+
+
+class PolicySubject(Protocol):
+    """A broker or router connection whose sessions, links and message sizes are limited."""
+
+    engine: Engine
+    grant: Grant
+    peer: str
+    links_denied: int
+    sessions_denied: int
+
+    @property
+    def broker(self) -> PolicyContext: ...
+    def count_links(self, *, receivers: bool) -> int: ...
+    def touched(self) -> None: ...
+    def close(self, error: AmqpError | None) -> None: ...
+
+
+class AddressSubject(Protocol):
+    """A connection whose access to addresses is checked."""
+
+    grant: Grant
+    temporaries: TemporaryNodes
+
+
+class RequestNode(Protocol[_Connection_contra]):
+    """A built-in request/response node, such as ``$management``, that has no queue behind it."""
+
+    def check(self, connection: _Connection_contra, *, receives: bool) -> None:
+        """Raise ``LinkDenied`` unless the connection may use the node."""
+
+    def requests(self, connection: _Connection_contra) -> Sink:
+        """Return the sink for the connection's requests."""
+
+    def receives(self, connection: _Connection_contra, link: Link, queue: Queue) -> None:
+        """Send responses addressed to the link's target into ``queue``."""
+
+
+class BrokerContext(PolicyContext, Protocol):
+    """The broker-wide services that links use."""
+
+    freezes: Freezes
+    portions: Portions
+    router: Router
+    settlement: Settlement
+    told: Told
+
+    def now(self) -> float: ...
+    def next_number(self) -> int: ...
+    def remind(self, due: float, target: Timed, /) -> None: ...
+    def dismiss(self, target: Timed, /) -> None: ...
+
+
+class LinkHost(PolicySubject, AddressSubject, Protocol):
+    """The broker connection that a link belongs to."""
+
+    container_id: str
+    control_kind: type[ControlLink]
+    ended: bool
+    fed: list[IncomingLink]
+    half_sent: list[tuple[OutgoingLink, Delivery, Entry]]
+    hindered: list[ControlLink]
+    room: int
+    selecting: int
+    stalled: list[OutgoingLink]
+    transactions: dict[bytes, Transaction]
+
+    @property
+    def broker(self) -> BrokerContext: ...
+    def output_set(self: _Connection) -> dict[_Connection, None]: ...
+    def own_node(self: _Connection, address: str | None) -> RequestNode[_Connection] | None: ...
+    def intake(self) -> Intake: ...
+    def read_filters(self, requested: Mapping[Any, Any] | None, /) -> Filters: ...
+    def refuse(self, link: Link, error: AmqpError) -> None: ...
+    def missed(self, session: EngineSession, where: str, state: Any) -> None: ...
+    def grant_grace(self, link: OutgoingLink) -> None: ...
+    def is_posting(self, txn_id: bytes) -> bool: ...
+    def is_aborting(self) -> bool: ...
+    def flush_dispositions(self, current: EngineSession) -> None: ...

@@ -1,0 +1,36 @@
+"""Pause dispatch while a job changes a queue over several steps.
+
+Without the pause, a consumer could receive the second of two requeued messages before the first one is back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from jmsish.broker.queues.queue import Queue
+
+
+class DispatchPause:
+    """Stops dispatch from a set of queues until it is lifted. Pauses on the same queue can overlap."""
+
+    __slots__ = ("_queues",)
+
+    def __init__(self, queues: Iterable[Queue] = ()) -> None:
+        self._queues: dict[Queue, None] = {}
+        for queue in queues:
+            self.add(queue)
+
+    def add(self, queue: Queue) -> None:
+        if queue not in self._queues:
+            self._queues[queue] = None
+            queue.halts += 1
+
+    def lift(self) -> None:
+        """End the pause. Queues that were woken meanwhile are dispatched in this step."""
+        queues, self._queues = self._queues, {}
+        for queue in queues:
+            queue.halts -= 1
+            if queue.dirty and not queue.halts:
+                queue.home.wake(queue)
