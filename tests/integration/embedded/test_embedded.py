@@ -101,7 +101,7 @@ def test_stop_ends_the_connections() -> None:
         connection.create_session()
         broker.stop()
         assert heard.wait(PATIENCE)
-    assert "the broker stops" in str(failures[0])
+    assert "shutting down" in str(failures[0])
     connection.close()
 
 

@@ -79,7 +79,7 @@ def test_a_view_can_be_shown_from_inside_the_broker() -> None:
     """Where nothing can be read, its name is shown, and the error that names it is the one that is raised."""
     with EmbeddedBroker() as broker:
         queue, x = broker.declare_queue("q"), broker.declare_exchange("x", "headers")
-        with pytest.raises(ValueError, match="'a' has a value that no property of a message has"):
+        with pytest.raises(ValueError, match="'a' has the unsupported type"):
             x.bind(queue, "k", {"x-match": "all", "a": queue})
         assert broker._call(lambda: (repr(queue), repr(x))) == ("<QueueView 'q'>", "<ExchangeView 'x'>")
 
@@ -105,7 +105,7 @@ def test_other_arguments_only_by_replacing() -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
         view = broker.exchange("amq.match")
-        with pytest.raises(ValueError, match="needs the argument 'x-match'"):
+        with pytest.raises(ValueError, match="one 'x-match'"):
             view.bind("q")
         assert view.bind("q", "k", {"x-match": "all", "a": 1})
         with pytest.raises(ValueError, match="and other arguments"):
@@ -202,9 +202,9 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({"bindings": [{"exchange": "x", "queue": "q", "arguments": {"x-filter-jms-selector": "= 1"}}], **TOPIC},
      "[[bindings]] 1: x-filter-jms-selector"),
     ({"bindings": [{"exchange": "x", "queue": "q", "kind": "topic"}], **TOPIC}, "'queue' or 'exchange', not 'topic'"),
-    ({"bindings": [{"exchange": "amq.match", "queue": "q"}], **QUEUES}, "needs the argument 'x-match'"),
+    ({"bindings": [{"exchange": "amq.match", "queue": "q"}], **QUEUES}, "one 'x-match'"),
     ({"bindings": [{"exchange": "amq.match", "queue": "q", "arguments": {"x-match": "all", "a": {"b": 1}}}], **QUEUES},
-     "[[bindings]] 1: the argument 'a' has a value"),
+     "[[bindings]] 1: the argument 'a' has the unsupported type"),
     ({"bindings": [{"exchange": "x", "queue": "q"},
                    {"exchange": "x", "queue": "q", "arguments": {"x-filter-jms-selector": "n = 1"}}], **TOPIC},
      "[[bindings]] 2: 'q' has another binding with this key and other arguments"),
@@ -252,7 +252,7 @@ def test_what_is_wrong_in_a_file_is_told_with_its_path(text: str, tmp_path: Path
 def test_a_key_that_fits_into_no_message_is_refused(type: str) -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
-        with pytest.raises(ValueError, match="half a character"):
+        with pytest.raises(ValueError, match="unpaired surrogate"):
             broker.declare_exchange("x", type).bind(
                 "q", "half \ud800", {"x-match": "all"} if type == "headers" else None
             )
@@ -265,7 +265,7 @@ def test_a_key_that_fits_into_no_message_is_refused(type: str) -> None:
 def test_arguments_that_fit_into_no_message_are_refused_for_they_would_hide_all_bindings(arguments: Any) -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
-        with pytest.raises(ValueError, match=r"half a character|has no AMQP form"):
+        with pytest.raises(ValueError, match=r"unpaired surrogate|has no AMQP form"):
             broker.declare_exchange("x", "headers").bind("q", "k", {"x-match": "all", **arguments})
         assert broker.exchange("x").bindings() == []
 

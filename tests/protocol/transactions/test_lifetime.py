@@ -131,7 +131,7 @@ def test_a_rollback_nobody_asked_for_is_in_the_log(scene: Scene, way: str, caplo
     assert record.name == "jmsish.broker" and record.levelno == logging.WARNING
     assert stage.txn.hex() in text and "'peer-0'" in text and "1 posted, 1 taken" in text
     if way == "broker stop":
-        assert "the broker stops" in text
+        assert "the broker is shutting down" in text
         (error,) = stage.peer.closed
         assert error is not None and error.condition == "amqp:connection:forced", "and the peer is told as well"
 
@@ -153,7 +153,7 @@ def test_a_refused_commit_is_in_the_log(scene: Scene, caplog: pytest.LogCaptureF
     with caplog.at_level(logging.INFO, logger="jmsish.broker"):
         stage.control.commit(stage.txn)
     (record,) = caplog.records
-    assert "the queue 'results' is gone" in record.getMessage()
+    assert "the queue 'results' was deleted" in record.getMessage()
 
 
 def test_t053_the_end_from_here_rolls_back_too(scene: Scene) -> None:

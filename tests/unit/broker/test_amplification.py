@@ -64,7 +64,7 @@ def test_annotations_for_all_messages_of_a_session_at_once_end_it() -> None:
     peer, receiver = filled(world, count)
     receiver.dispose(receiver.take(), notes(10))
     (error,) = peer.ended
-    assert error is not None and error.condition == LIMIT and f"to {count} messages at once" in str(error)
+    assert error is not None and error.condition == LIMIT and f"{count} messages" in str(error)
     assert world.depth() == (count, 0)
     assert all(b"x-note" not in payload for payload in world.queue().payloads())
 
@@ -294,7 +294,7 @@ def test_annotations_that_are_long_to_read_are_refused(address: str | None) -> N
     assert sender.send_octets(annotations_of(LONGEST_BEGINNING - 1000) + bare) == [ACCEPTED]
     (answer,) = sender.send_octets(annotations_of(LONGEST_BEGINNING + 1000) + bare)
     assert isinstance(answer, Rejected) and answer.error is not None
-    assert answer.error.condition == "amqp:decode-error" and f"where {LONGEST_BEGINNING} are" in str(answer.error)
+    assert answer.error.condition == "amqp:decode-error" and f"limit is {LONGEST_BEGINNING}" in str(answer.error)
     assert not sender.detached and world.queue().depth == 1
 
 
@@ -412,7 +412,7 @@ def test_messages_that_a_sender_never_settles_end_its_session() -> None:
     sender.send("one too many")
     (error,) = peer.ended
     assert error is not None and error.condition == LIMIT
-    assert "has sent 11 messages and not settled them, where 10 may be" in str(error)
+    assert "11 unsettled sends; limits.max_unsettled is 10" in str(error)
 
 
 def test_names_of_headers_bindings_are_gathered_for_a_message_and_not_for_each_binding(

@@ -103,7 +103,7 @@ def test_a_link_too_many_is_refused_and_the_others_work() -> None:
     first, second = peer.sender("a"), peer.sender("b")
     third = peer.sender("c")
     assert third.detached and third.error is not None and third.error.condition == LIMIT
-    assert "a connection has at most 2 links" in str(third.error) and not first.detached
+    assert "at most 2 links" in str(third.error) and not first.detached
     assert clock.broker.denials.links_denied == 1
     assert first.send("m") == [[ACCEPTED]]
     third.detach()
@@ -125,7 +125,7 @@ def test_who_attaches_on_and_on_and_detaches_nothing_is_closed() -> None:
 def test_a_long_name_of_a_link() -> None:
     clock = world(max_name_length=64)
     peer = clock.connect()
-    for name, said in (("n" * 64, None), ("ü" * 33, "66 octets, and at most 64")):
+    for name, said in (("n" * 64, None), ("ü" * 33, "66 bytes; the limit is 64")):
         peer.session.sender(name, source=Source(), target=Target(address="q"), context=(end := End(peer)))
         clock.run()
         assert end.detached is (said is not None)

@@ -209,5 +209,5 @@ def test_what_the_broker_names_itself_is_no_name_for_a_queue_nor_for_dead_letter
 
 
 def test_half_a_character_is_no_name() -> None:
-    with pytest.raises(ValueError, match="half a character"):
+    with pytest.raises(ValueError, match="unpaired surrogate"):
         Broker("test", clock=lambda: 0.0).declare_exchange("a\udc00", "topic")

@@ -101,7 +101,7 @@ def test_a_selector_may_look_at_the_delivery_count(world: World) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [("colour = ", "colour = "), ("(" * 10_000, None), ("a = 'x" + "y" * 100_000, None),
-     (7, "a selector is a string"), (None, "a selector is a string"), ([], "a selector is a string")],
+     (7, "must be a string"), (None, "must be a string"), ([], "must be a string")],
 )  # fmt: skip
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 def test_a_bad_selector_is_refused_by_the_field(world: World, text: Any, words: str | None, kind: str) -> None:

@@ -169,10 +169,10 @@ def test_the_case_of_letters_is_of_no_matter(key: str, mode: str, every: bool) -
 
 
 @pytest.mark.parametrize(("arguments", "words"), [
-    (None, "needs the argument 'x-match' once"),
-    ({}, "needs the argument 'x-match' once"),
-    ({"a": 1}, "needs the argument 'x-match' once"),
-    ({"x-match": "all", "X-Match": "all"}, "this one has it 2 times"),
+    (None, "one 'x-match'"),
+    ({}, "one 'x-match'"),
+    ({"a": 1}, "one 'x-match'"),
+    ({"x-match": "all", "X-Match": "all"}, "found 2"),
     ({"x-match": "some"}, "must be 'all' or 'any', not 'some'"),
     ({"x-match": ""}, "must be 'all' or 'any', not ''"),
     ({"x-match": None}, "must be 'all' or 'any', not None"),
@@ -193,14 +193,14 @@ NESTED = [{"b": 1}, {}, [1], (1,), {1}, Array([1], 0x71), Described(Symbol("x"),
 @pytest.mark.parametrize("value", NESTED, ids=lambda value: type(value).__name__)
 def test_a_nested_value_is_refused(wiring: Wiring, exchange: Exchange, value: Any) -> None:
     """lavinmq 575: nested tables never matched. Here they are no arguments."""
-    with pytest.raises(ValueError, match="'a' has a value that no property of a message has"):
+    with pytest.raises(ValueError, match="'a' has the unsupported type"):
         wiring.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
     assert list(exchange.table) == []
 
 
 @pytest.mark.parametrize("value", [1 << 64, -(1 << 63) - 1])
 def test_a_number_of_more_than_64_bits_is_refused(wiring: Wiring, exchange: Exchange, value: int) -> None:
-    with pytest.raises(ValueError, match="too large for a number of 64 bits"):
+    with pytest.raises(ValueError, match="too large for 64 bits"):
         wiring.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
 
 

@@ -122,7 +122,7 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({"queues": {"a": {"max_messages": 1 << 63}}}, "[queues.a]: max_messages must be 9223372036854775807 at most"),
     ({"queues": {"a": {"redelivery_delay": 10**400}}}, "[queues.a]: redelivery_delay must be seconds, 0 or more"),
     ({"vhosts": {"": {}}}, "[vhosts]: the virtual host '' is blank"),
-    ({"vhosts": {"a\ud800": {}}}, "[vhosts]: a virtual host cannot be called"),
+    ({"vhosts": {"a\ud800": {}}}, "[vhosts]: a virtual host"),
     (vhost(groups={"": {}}), "[vhosts.shop]: a group needs a name, not ''"),
     (staff(users=[""]), f"{AT} users has one without a name"),
     ({"users": {"": {"password": "x"}}}, "[users]: a user needs a name, not ''"),

@@ -335,8 +335,8 @@ def test_refused_sessions_are_told_in_the_log_and_do_not_fill_it(caplog: pytest.
     told = [record.getMessage() for record in caplog.records]
     assert len(told) == 11 and counted(made)[1] == 120
     who = "the user 'joe', in the group 'all' of '$default'"
-    assert told[0] == f"a session of memory is denied to {who}: it has 1, and at most 1"
-    assert "100 sessions of this connection" in told[-1]
+    assert told[0] == f"a session of memory is denied to {who}: it has 1 sessions; the limit is 1"
+    assert "100 sessions denied" in told[-1]
 
 
 @pytest.mark.parametrize("allowed", [True, False])

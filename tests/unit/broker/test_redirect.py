@@ -57,7 +57,7 @@ def test_040_050_a_queue_that_goes_with_its_user_is_refused(world: World, is_sou
     receiver = world.connect().receiver(None, dynamic=True)
     temporary = receiver.link.remote_source.address
     pair = (temporary, "b") if is_source else ("a", temporary)
-    with pytest.raises(ValueError, match="only lasting queues"):
+    with pytest.raises(ValueError, match="cannot be redirected"):
         world.broker.redirect(*pair)
     assert names(world) == [None] * 3
 
@@ -84,7 +84,7 @@ def test_100_a_pair_is_made_and_ended(world: World) -> None:
 def test_110_a_second_pair_is_refused(world: World) -> None:
     world.broker.redirect("a", "b")
     for pair in (("a", "c"), ("c", "a"), ("b", "c"), ("c", "b"), ("a", "b"), ("b", "a")):
-        with pytest.raises(IllegalStateError, match="redirected already"):
+        with pytest.raises(IllegalStateError, match="already redirected"):
             world.broker.redirect(*pair)
     assert names(world) == ["b", "a", None]
 

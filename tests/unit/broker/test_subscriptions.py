@@ -637,7 +637,7 @@ def test_the_queue_of_a_subscription_is_not_made_by_its_name(world: World) -> No
     peer = world.connect()
     name = "jmsish.subscription.durable/client/sub"
     assert condition(peer.sender(name)) == condition(peer.receiver(name)) == "amqp:not-found"
-    with pytest.raises(ValueError, match="the broker's own"):
+    with pytest.raises(ValueError, match="reserved"):
         world.broker.declare_queue(name)
 
 

@@ -15,7 +15,7 @@ def test_so_many_lines_in_a_while_and_the_next_one_says_how_many_had_none() -> N
     told = Told()
     assert [told.more("login", 5.0) for _ in range(MOST + 7)] == [""] * MOST + [None] * 7
     assert told.more("login", 5.0 + WHILE - 1) is None
-    assert told.more("login", 5.0 + WHILE) == " (8 more like this had no line)"
+    assert told.more("login", 5.0 + WHILE) == " (8 similar records suppressed)"
     assert told.more("login", 5.0 + WHILE) == ""
 
 
@@ -46,7 +46,7 @@ def test_logins_that_are_refused_do_not_fill_the_log(caplog: pytest.LogCaptureFi
     assert lines(caplog, "a login from") == MOST
     world.advance(WHILE)
     world.connect(trusted=False, sasl=SaslClient(("PLAIN",), username="alice", password="guess"), peer="10.9.9.9:5")
-    assert "(50 more like this had no line)" in caplog.records[-1].getMessage()
+    assert "(50 similar records suppressed)" in caplog.records[-1].getMessage()
 
 
 def test_connections_that_policy_denies_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
