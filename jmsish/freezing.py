@@ -19,15 +19,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from jmsish import _freeze_context as _holding
-from jmsish.broker.exchanges.bindings import Binding
+from jmsish.broker.config.bindings import Binding
 from jmsish.broker.exchanges.changeset import Changes, Item
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import FreezeReentryError, IllegalStateError
 
 if TYPE_CHECKING:
+    from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.exchanges.freeze import Change, Freezes
     from jmsish.broker.exchanges.freeze import Freeze as BrokerFreeze
-    from jmsish.broker.exchanges.registry import Exchange
 
 __all__ = ["Freeze", "FrozenExchange", "change"]
 

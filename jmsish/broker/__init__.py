@@ -1,26 +1,22 @@
-"""The bundled broker: a whole one as a state machine, without socket, thread or clock.
+"""The bundled broker, as a state machine without sockets, threads or a clock.
 
-``broker`` holds all; ``connection`` answers one engine's events with ``attach``, ``incoming``, ``outgoing``,
-``dispositions`` and ``coordinator``; ``router`` turns addresses into queues and topics; ``exchanges``, with
-``bindings``, ``tables``, ``headers``, ``patterns``, ``changes`` and ``routing``, and ``subscriptions`` bring what is
-sent to a topic into the queues of those who want it (``filters``); ``queues`` and
-``order`` keep messages in order; ``consumers`` hands them out; ``settlement`` and ``transactions`` say what becomes of
-them; ``users`` knows who may come in; ``config`` reads what all of it is told, and ``grants`` says what a connection
-may do.
+Applications run it through :class:`jmsish.EmbeddedBroker`. This module exports its configuration and view types.
 """
 
 from __future__ import annotations
 
 from jmsish.broker.config import BrokerConfig, ConfigurationError, ListenerConfig
+from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User, scram_key
-from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
-from jmsish.broker.exchanges.registry import Binding
+from jmsish.broker.config.settings import ExchangeOptions, ExchangeSettings, QueueOptions, QueueSettings
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
 from jmsish.broker.security.admission import Denials, VhostDenials
 from jmsish.broker.security.permissions import Grant
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.sasl.oauth import read_bearer
+
+Permissions = Grant
 
 __all__ = [
     "Binding",
@@ -29,10 +25,13 @@ __all__ = [
     "ConfigurationError",
     "ConnectionView",
     "Denials",
+    "ExchangeOptions",
     "ExchangeSettings",
     "ExchangeView",
     "Grant",
     "ListenerConfig",
+    "Permissions",
+    "QueueOptions",
     "QueueSettings",
     "QueueView",
     "ServerConnection",

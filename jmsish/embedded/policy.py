@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from jmsish.broker.config.acl import INSIDE, host_said
+from jmsish.broker.config.remote_hosts import INSIDE, host_said
 from jmsish.broker.router.node import RouterNode
 from jmsish.broker.security.admission import Denials, Denied
 from jmsish.broker.security.permissions import Grant

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
+from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
-from jmsish.broker.exchanges.bindings import Binding
 from jmsish.broker.exchanges.changeset import Item
 from jmsish.broker.exchanges.freeze import Freezes
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView

@@ -22,7 +22,7 @@ from itertools import count, cycle, islice
 from statistics import median
 from typing import Any
 
-from jmsish.broker.exchanges.registry import DISCARD, Exchange
+from jmsish.broker.exchanges.exchange import DISCARD, Exchange
 from jmsish.broker.server.broker import Broker
 from tests.bench import report
 from tests.bench.inmemory import payload

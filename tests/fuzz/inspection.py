@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from jmsish.broker.exchanges.bindings import Binding
+from jmsish.broker.config.bindings import Binding
 from tests.fuzz.bystander import QUIET
 from tests.fuzz.conversations import PASSWORD, USER
 

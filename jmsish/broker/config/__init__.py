@@ -1,4 +1,4 @@
-"""What a broker is told before it starts: one file for each section, and :mod:`.whole` for all of it."""
+"""Immutable broker settings and their validation. Each section has a module, and ``root`` combines them."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""The section ``[authentication]``: by what who connects may prove a name, and where the users are."""
+"""The ``[authentication]`` section: SASL mechanisms and the users file."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from jmsish.broker.config.errors import Table
 from jmsish.broker.config.settings import near_miss
-from jmsish.broker.security.authentication import COMMON_NAME, IDENTITIES, AuthenticationConfig
 from jmsish.sasl.oauth import TOKEN_MECHANISMS
 from jmsish.sasl.scram import SCRAM_MECHANISMS
 
@@ -14,8 +14,28 @@ AUTHENTICATION_KEYS: Final = ("users_file", "mechanisms", "allow_cleartext", "ce
 MECHANISMS: Final = ("EXTERNAL", *TOKEN_MECHANISMS, *SCRAM_MECHANISMS, "PLAIN", "ANONYMOUS")
 
 
+COMMON_NAME: Final = "common-name"
+SUBJECT: Final = "subject"
+IDENTITIES: Final = (COMMON_NAME, SUBJECT, "email", "dns", "uri")
+"""The common name, the whole subject (RFC 4514), or the first subject alternative name of a type."""
+
+
+@dataclass(frozen=True, slots=True)
+class AuthenticationConfig:
+    """The ``[authentication]`` section."""
+
+    users_file: str = ""
+    """The path of a file written by ``jmsish user``. It is reloaded when it changes."""
+    mechanisms: tuple[str, ...] | None = None
+    """The mechanisms to offer, in order. None offers all that apply."""
+    allow_cleartext: bool = False
+    """Whether remote peers may send passwords and tokens without TLS."""
+    certificate_identity: str = COMMON_NAME
+    """The client certificate field that holds the user's identity."""
+
+
 def read_authentication(config: Table) -> AuthenticationConfig:
-    """The section, or its defaults."""
+    """Parse the ``[authentication]`` section."""
     table = config.table_of("authentication")
     table.check_keys(AUTHENTICATION_KEYS)
     names = table.texts("mechanisms", None)
@@ -23,7 +43,7 @@ def read_authentication(config: Table) -> AuthenticationConfig:
         if name not in MECHANISMS:
             table.faults.add(f"{table.where} mechanisms: unknown mechanism {name!r}: {near_miss(name, MECHANISMS)}")
     if names == ():
-        table.faults.add(f"{table.where} mechanisms is empty: nobody could come in")
+        table.faults.add(f"{table.where} mechanisms is empty: list at least one, or omit the key")
     return AuthenticationConfig(
         users_file=table.text("users_file", ""),
         mechanisms=names,

@@ -1,4 +1,4 @@
-"""What is wrong in a configuration: all of it is found, each fault with its place, and told in one error."""
+"""Reads typed values from configuration tables, collecting every error with its location."""
 
 from __future__ import annotations
 
@@ -11,49 +11,58 @@ from jmsish.errors import InvalidSelectorError
 
 
 class ConfigurationError(ValueError):
-    """A configuration that is not valid: every fault that it has, in its order, each with its place."""
+    """The broker configuration is invalid.
+
+    Args:
+        errors: One message per problem, each naming its section.
+        path: The configuration file, if there is one.
+    """
 
     def __init__(self, errors: Iterable[str], path: str = "") -> None:
+        self._path = path
         self.errors = tuple(errors)
-        """One sentence for each fault."""
-        head = f"{path}: " if path else ""
+        """One message per problem."""
+        prefix = f"{path}: " if path else ""
         if len(self.errors) == 1:
-            text = f"{head}{self.errors[0]}"
+            text = f"{prefix}{self.errors[0]}"
         else:
-            text = "\n  ".join((f"{head}{len(self.errors)} errors in the configuration:", *self.errors))
+            text = "\n  ".join((f"{prefix}{len(self.errors)} errors in the configuration:", *self.errors))
         super().__init__(text)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.errors, self._path), self.__dict__
+
     def in_file(self, path: str) -> ConfigurationError:
-        """The same, with the path of the file in front."""
+        """Return a copy whose message starts with the file's path."""
         return ConfigurationError(self.errors, path)
 
 
 class Faults:
-    """The faults found so far."""
+    """Collects validation errors so that they can be reported together."""
 
     def __init__(self) -> None:
         self.found: list[str] = []
 
-    def add(self, sentence: str) -> None:
-        """One more, which names its place."""
-        self.found.append(sentence)
+    def add(self, message: str) -> None:
+        """Record an error. The message must include its location."""
+        self.found.append(message)
 
     @contextmanager
     def caught(self, where: str = "") -> Iterator[None]:
-        """What the block raises of a value is a fault, at ``where`` if its sentence does not say that itself."""
+        """Record a validation error raised in the block, prefixed with ``where`` if given."""
         try:
             yield
         except (ValueError, TypeError, InvalidSelectorError) as error:
             self.add(f"{where}: {error}" if where else str(error))
 
     def check(self) -> None:
-        """Raise :class:`ConfigurationError` where there were any."""
+        """Raise ConfigurationError if any errors were recorded."""
         if self.found:
             raise ConfigurationError(self.found)
 
 
 class Table:
-    """One table of a configuration, read key by key; what is wrong is added to the faults and read as its default."""
+    """One configuration table. Reading an invalid value records an error and returns the default."""
 
     __slots__ = ("faults", "table", "where")
 
@@ -73,46 +82,46 @@ class Table:
         return key in self.table
 
     def get(self, key: str, default: Any = None) -> Any:
-        """The value as it stands there."""
+        """Return a value without validating it."""
         return self.table.get(key, default)
 
-    def check_keys(self, known: Sequence[str], not_yet: Sequence[str] = ()) -> None:
-        """Every key is one of those; ``not_yet`` are refused by name, never silently ignored."""
+    def check_keys(self, known: Sequence[str]) -> None:
+        """Record an error for each unknown key."""
         for key in self.table:
-            if key in not_yet:
-                self.faults.add(f"{key!r} in {self.where} is not supported in this version")
-            elif key not in known:
+            if key not in known:
                 self.faults.add(f"unknown key {key!r} in {self.where}: {near_miss(key, tuple(known))}")
 
-    def wrong(self, key: str, wanted: str) -> None:
-        """The value of a key is not what is wanted there."""
-        self.faults.add(f"{self.where} {key} must be {wanted}, not {self.table[key]!r}")
+    def wrong(self, key: str, expected: str) -> None:
+        """Record that a key has an invalid value."""
+        self.faults.add(f"{self.where} {key} must be {expected}, not {_describe(key, self.table[key])}")
 
     # --- values
 
     def flag(self, key: str, default: Any = False) -> Any:
-        """True or false, and nothing that only looks so: the text ``"True"`` is refused."""
+        """Read a boolean. Strings such as ``"True"`` are invalid."""
         value = self.table.get(key, default)
         if key in self.table and not isinstance(value, bool):
             self.wrong(key, "true or false")
             return default
         return value
 
-    def count(self, key: str, default: Any = 0, *, least: int = 0, most: int | None = None) -> Any:
-        """A whole number, which fits 64 bits with a sign unless ``most`` says otherwise."""
+    def count(self, key: str, default: Any = 0, *, minimum: int = 0, maximum: int | None = None) -> Any:
+        """Read an integer within bounds. The default maximum is that of an AMQP long."""
         value = self.table.get(key, default)
         if key not in self.table:
             return default
-        is_whole = isinstance(value, int) and not isinstance(value, bool)
-        if is_whole and least <= value <= (LARGEST_LONG if most is None else most):
+        is_integer = isinstance(value, int) and not isinstance(value, bool)
+        if is_integer and minimum <= value <= (LARGEST_LONG if maximum is None else maximum):
             return value
-        is_bounded = most is not None or (is_whole and value > least)
-        top = LARGEST_LONG if most is None else most
-        self.wrong(key, f"a whole number from {least} to {top}" if is_bounded else f"a whole number, {least} or more")
+        is_bounded = maximum is not None or (is_integer and value > minimum)
+        upper = LARGEST_LONG if maximum is None else maximum
+        self.wrong(
+            key, f"a whole number from {minimum} to {upper}" if is_bounded else f"a whole number, {minimum} or more"
+        )
         return default
 
     def seconds(self, key: str, default: float = 0.0) -> float:
-        """A number of seconds, 0 or more; to wait for ever is 0, and not an infinite number."""
+        """Read a finite, non-negative number of seconds."""
         value = self.table.get(key, default)
         if not is_number(value) or value < 0:
             self.wrong(key, "seconds, 0 or more")
@@ -120,7 +129,7 @@ class Table:
         return float(value)
 
     def text(self, key: str, default: Any = None) -> Any:
-        """A string."""
+        """Read a string."""
         value = self.table.get(key, default)
         if key in self.table and not isinstance(value, str):
             self.wrong(key, "a string")
@@ -128,41 +137,41 @@ class Table:
         return value
 
     def choice(self, key: str, known: Sequence[str], default: Any = None) -> Any:
-        """One of a few words."""
+        """Read one of the known strings."""
         value = self.table.get(key, default)
         if key in self.table and value not in known:
             self.wrong(key, f"one of {', '.join(known)}")
             return default
         return value
 
-    def texts(self, key: str, default: Any = (), *, or_one: bool = False) -> Any:
-        """A list of strings; ``or_one``: one by itself is a list of one."""
+    def texts(self, key: str, default: Any = (), *, allow_single: bool = False) -> Any:
+        """Read a list of strings, or with ``allow_single`` also a single string."""
         value = self.table.get(key)
         if key not in self.table:
             return default
-        if or_one and isinstance(value, str):
+        if allow_single and isinstance(value, str):
             return (value,)
         if isinstance(value, (str, bytes)) or not isinstance(value, Sequence):
-            self.wrong(key, "a string, or a list of strings" if or_one else "a list of strings")
+            self.wrong(key, "a string, or a list of strings" if allow_single else "a list of strings")
             return default
-        for each in value:
-            if not isinstance(each, str):
-                self.faults.add(f"{self.where} {key} must be a list of strings, and has {each!r}")
-        return tuple(each for each in value if isinstance(each, str))
+        for item in value:
+            if not isinstance(item, str):
+                self.faults.add(f"{self.where} {key} must be a list of strings, but contains {_describe(key, item)}")
+        return tuple(item for item in value if isinstance(item, str))
 
     # --- tables
 
     def table_of(self, key: str) -> Table:
-        """The table of that name, empty where there is none."""
-        return Table(self.table.get(key, {}), f"{self._head}{key}]", self.faults)
+        """Return the subtable ``[key]``, which is empty if absent."""
+        return Table(self.table.get(key, {}), f"{self._prefix}{key}]", self.faults)
 
     def tables_of(self, key: str) -> dict[str, Table]:
-        """The tables by name in the table of that name: ``[key.NAME]``."""
+        """Return the subtables ``[key.NAME]`` by name."""
         outer = self.table_of(key)
-        return {name: Table(value, f"{self._head}{key}.{name}]", self.faults) for name, value in outer.table.items()}
+        return {name: Table(value, f"{self._prefix}{key}.{name}]", self.faults) for name, value in outer.table.items()}
 
     def list_of(self, key: str) -> list[Table]:
-        """The tables ``[[key]]``, numbered from 1."""
+        """Return the array of tables ``[[key]]``. Errors number them from 1."""
         value = self.table.get(key, ())
         if isinstance(value, (str, bytes)) or not isinstance(value, Sequence):
             self.faults.add(f"[[{key}]] must be a list of tables, not {type(value).__name__}")
@@ -170,5 +179,10 @@ class Table:
         return [Table(item, f"[[{key}]] {number}", self.faults) for number, item in enumerate(value, 1)]
 
     @property
-    def _head(self) -> str:
+    def _prefix(self) -> str:
         return f"{self.where[:-1]}." if self.where.startswith("[") else "["
+
+
+def _describe(key: str, value: object) -> str:
+    """Show a value in an error, or only its type if it may hold a secret, as a misplaced table of users does."""
+    return type(value).__name__ if key in ("url", "key", "key_password") or isinstance(value, Mapping) else repr(value)

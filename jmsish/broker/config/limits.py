@@ -1,4 +1,4 @@
-"""The section ``[limits]``: what one peer may cost, whoever it is."""
+"""The ``[limits]`` section: the resources that any one peer may use."""
 
 from __future__ import annotations
 
@@ -10,65 +10,67 @@ from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.engine.limits import Limits
 
 LARGEST_UINT: Final = (1 << 32) - 1
-LARGEST_CHANNEL: Final = (1 << 16) - 1
+MAX_CHANNEL: Final = (1 << 16) - 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caps:
-    """Caps and times of connections; 0 is no limit, but for the last three, which have to be something."""
+    """Connection limits and timeouts. 0 disables a limit, except for the last three."""
 
     handshake_timeout: float = 15.0
-    """Seconds for the handshakes of TLS and WebSocket."""
+    """Seconds allowed for the TLS and WebSocket handshakes."""
     opening_timeout: float = 10.0
-    """Seconds from there to say who one is and to open; who says nothing holds a socket for no longer."""
+    """Seconds allowed after that to authenticate and send the open frame."""
     frame_timeout: float = 60.0
-    """Seconds for a frame that was begun to come whole: the largest, at 2.2 KiB a second."""
+    """Seconds allowed to finish a frame. With the defaults, the largest frame needs 2.2 KiB/s."""
     idle_timeout: float = 60.0
-    """Seconds without a word after which a connection counts as lost; the peer is told half of it (Part 2, 2.4.5)."""
+    """Seconds of silence before a connection is dropped. Half is advertised (AMQP 1.0, 2.4.5)."""
     stall_timeout: float = 60.0
-    """Seconds in which a peer for which there is something takes nothing of it, until its connection ends."""
+    """Seconds that a peer may leave pending output unread before it is disconnected."""
     max_opening: int = 4096
-    """Connections that have not opened, at a time. One more, and the one that has waited longest of the host that has
-    the most of them goes: those who mean it open within milliseconds."""
+    """Connections that have not yet opened. Beyond this, the host with the most loses its oldest one; legitimate
+    clients open within milliseconds.
+    """
     max_opening_per_host: int = 2048
-    """Of them from one host; one more is closed as soon as it is accepted."""
+    """Unopened connections per host. Further ones are closed immediately."""
     max_links: int = 10_000
-    """Links of a connection; one more is refused. Each costs the broker about 4 KiB."""
+    """Links per connection. Each uses about 4 KiB."""
     max_unsettled: int = 100_000
-    """Messages that a session has got and not settled; it gets no more until it settles some. Each costs 0.5 KiB
-    beside its message. And messages that it has sent and not settled, where it is the one to (rcv-settle-mode second):
-    more of them end the session."""
+    """Unsettled deliveries per session, each using 0.5 KiB plus its message. At the limit the broker stops sending.
+    A peer that exceeds it as a sender (rcv-settle-mode second) loses the session.
+    """
     max_unfinished: int = 1 << 28
-    """Octets of the messages that a connection has begun and not finished, beside the largest of them."""
+    """Bytes of partially received messages per connection, not counting the largest."""
     max_transactions: int = 1_000
-    """Transactions that a connection has declared and not discharged; a further declare is refused."""
+    """Open transactions per connection."""
     max_frame_size: int = 1 << 17
-    """Octets of a frame that the peer may send. A frame is one turn of everybody's work, and a message has many."""
+    """Largest incoming frame, in bytes. Other connections wait while a frame is processed."""
     max_sessions: int = 4096
-    """Sessions of a connection: its channels, of which the broker says how many there are."""
+    """Sessions per connection, advertised through channel-max."""
     max_name_length: int = 8192
-    """Octets of the name of a link, which is kept as long as the link; one with a longer name is refused. (A name of a
-    container fits into an open of 512 octets.)"""
+    """Longest link name, in bytes. Container ids are already bounded by the 512-byte open frame."""
 
     def of_engine(self) -> Limits:
-        """Those that hold below the broker. A link that was refused counts until it is detached."""
+        """Return the limits for the engine, which also counts rejected links until they are detached."""
         links = 2 * self.max_links if self.max_links else LARGEST_UINT
         return Limits(frame_timeout=self.frame_timeout or None, max_links=links, max_unfinished=self.max_unfinished)
 
 
 def read_limits(config: Table) -> Caps:
-    """The section, key by key."""
+    """Parse the ``[limits]`` section."""
     table = config.table_of("limits")
-    times = ("handshake_timeout", "opening_timeout", "frame_timeout", "idle_timeout", "stall_timeout")
+    timeouts = ("handshake_timeout", "opening_timeout", "frame_timeout", "idle_timeout", "stall_timeout")
     counts = ("max_opening", "max_opening_per_host", "max_links", "max_unsettled", "max_unfinished",
               "max_transactions")  # fmt: skip
-    table.check_keys((*times, *counts, "max_frame_size", "max_sessions", "max_name_length"))
-    usual = Caps()
-    found: dict[str, Any] = {name: table.seconds(name, getattr(usual, name)) for name in times}
-    found |= {name: table.count(name, getattr(usual, name)) for name in counts}
+    table.check_keys((*timeouts, *counts, "max_frame_size", "max_sessions", "max_name_length"))
+    defaults = Caps()
+    values: dict[str, Any] = {name: table.seconds(name, getattr(defaults, name)) for name in timeouts}
+    values |= {name: table.count(name, getattr(defaults, name)) for name in counts}
     return Caps(
-        **found,
-        max_frame_size=table.count("max_frame_size", usual.max_frame_size, least=MIN_MAX_FRAME_SIZE, most=LARGEST_UINT),
-        max_sessions=table.count("max_sessions", usual.max_sessions, least=1, most=LARGEST_CHANNEL + 1),
-        max_name_length=table.count("max_name_length", usual.max_name_length, least=64),
+        **values,
+        max_frame_size=table.count(
+            "max_frame_size", defaults.max_frame_size, minimum=MIN_MAX_FRAME_SIZE, maximum=LARGEST_UINT
+        ),
+        max_sessions=table.count("max_sessions", defaults.max_sessions, minimum=1, maximum=MAX_CHANNEL + 1),
+        max_name_length=table.count("max_name_length", defaults.max_name_length, minimum=64),
     )

@@ -1,4 +1,4 @@
-"""The section ``[[listeners]]``: where the broker is to be reached."""
+"""The ``[[listeners]]`` section: the addresses on which the broker accepts connections."""
 
 from __future__ import annotations
 
@@ -12,47 +12,60 @@ from jmsish.broker.config.router import ROLES, RouterConfig, check_listener_role
 TLS_KEYS: Final = ("certificate", "key", "key_password", "client_ca", "require_client_certificate")
 LISTENER_KEYS: Final = ("host", "port", "role", "protocol", "origins", *TLS_KEYS, "allow_insecure")
 PROTOCOLS: Final = ("amqp", "ws")
-"""AMQP on the socket itself (or in TLS), or over WebSocket."""
 
 
 @dataclass(frozen=True, slots=True)
 class ListenerConfig:
-    """Where the broker is to listen; the broker itself opens no socket, its driver does."""
+    """The settings of one listener. Paths are relative to the configuration file.
+
+    Attributes:
+        host: The address to bind.
+        port: The TCP port; 0 picks a free one.
+        protocol: ``"amqp"``, or ``"ws"`` for AMQP over WebSocket.
+        origins: Web origins allowed to connect over WebSocket, besides the listener's own.
+        certificate: PEM file with the server certificate. Setting it enables TLS.
+        key: PEM file with the private key, if that is not in the certificate file.
+        key_password: The password of an encrypted private key.
+        client_ca: CA file used to verify client certificates.
+        require_client_certificate: Reject clients without a valid certificate.
+        allow_insecure: Allow a non-loopback address without TLS or without authentication.
+        role: ``"normal"`` for clients; ``"inter-router"`` or ``"edge"`` for routers.
+    """
 
     host: str = "127.0.0.1"
     port: int = 5672
     protocol: str = "amqp"
     origins: tuple[str, ...] = ()
-    """The web sites whose pages may connect over WebSocket, besides those of the listener itself."""
     certificate: str | None = None
-    """A file with the certificate to show, in PEM: then there is TLS."""
     key: str | None = None
-    """A file with its key; None: it is in the same file."""
     key_password: str | None = field(default=None, repr=False)
     client_ca: str | None = None
-    """A file with the certificates of those who issue certificates to clients."""
     require_client_certificate: bool = False
     allow_insecure: bool = False
-    """Whether to serve other machines without TLS, or without asking who they are."""
     role: str = "normal"
-    """Who comes in there: clients, or by ``"inter-router"`` and ``"edge"`` other routers."""
 
 
 _ORIGIN: Final = re.compile(r"\*|null|[a-z][a-z0-9+.-]*://[!-.0-@\[-~]+")
 
 
+def check_pem_path(name: str, path: object) -> None:
+    """Reject PEM text given instead of a path, because errors and logs show paths."""
+    if "-----BEGIN" in str(path):
+        raise ValueError(f"{name} must be the path of a PEM file, not its contents")
+
+
 def check_origin(origin: str) -> None:
-    """``ValueError`` for what no browser says of a page (RFC 6454, 6.2), and which would let in nobody."""
+    """Raise ValueError for an origin that no browser would send (RFC 6454, 6.2)."""
     if not _ORIGIN.fullmatch(origin):
-        raise ValueError(f"{origin!r} is no origin, such as https://app.example: small letters, without a path")
+        raise ValueError(f"{origin!r} is not a valid origin: use lower case and no path, as in https://app.example")
 
 
 def read_listeners(config: Table, router: RouterConfig) -> tuple[ListenerConfig, ...]:
-    """The listeners in their order."""
-    return tuple(_listener(table, router) for table in config.list_of("listeners"))
+    """Parse the ``[[listeners]]`` section."""
+    return tuple(_read_listener(table, router) for table in config.list_of("listeners"))
 
 
-def _listener(table: Table, router: RouterConfig) -> ListenerConfig:
+def _read_listener(table: Table, router: RouterConfig) -> ListenerConfig:
     table.check_keys(LISTENER_KEYS)
     role = table.choice("role", ROLES, "normal")
     check_listener_role(table, role, router)
@@ -64,7 +77,7 @@ def _listener(table: Table, router: RouterConfig) -> ListenerConfig:
     protocol = table.choice("protocol", PROTOCOLS, "amqp")
     origins = table.texts("origins")
     if origins and protocol != "ws":
-        table.faults.add(f"{table.where} has origins, which are for the protocol ws only")
+        table.faults.add(f"{table.where} origins requires protocol 'ws'")
     for origin in origins:
         with table.faults.caught(table.where):
             check_origin(origin)
@@ -73,23 +86,20 @@ def _listener(table: Table, router: RouterConfig) -> ListenerConfig:
         port,
         protocol,
         origins,
-        **_tls(table),
+        **_read_tls(table),
         allow_insecure=table.flag("allow_insecure"),
         role=role,
     )
 
 
-def _tls(table: Table) -> dict[str, Any]:
-    found = {key: table.text(key) for key in TLS_KEYS[:2]}
-    # A password of the wrong type is not shown either.
-    password = table.get("key_password")
-    if password is not None and not isinstance(password, str):
-        table.faults.add(f"{table.where} key_password must be a string, not {type(password).__name__}")
-        password = None
-    found |= {"key_password": password, "client_ca": table.text("client_ca")}
-    found["require_client_certificate"] = table.flag("require_client_certificate")
-    if found["certificate"] is None and any(found.values()):
-        table.faults.add(f"{table.where}: {', '.join(TLS_KEYS[1:])} go with certificate")
-    elif found["require_client_certificate"] and found["client_ca"] is None:
+def _read_tls(table: Table) -> dict[str, Any]:
+    values = {key: table.text(key) for key in ("certificate", "key", "key_password", "client_ca")}
+    for key in ("certificate", "key"):
+        with table.faults.caught(table.where):
+            check_pem_path(key, values[key])
+    values["require_client_certificate"] = table.flag("require_client_certificate")
+    if values["certificate"] is None and any(values.values()):
+        table.faults.add(f"{table.where}: {', '.join(TLS_KEYS[1:])} require certificate")
+    elif values["require_client_certificate"] and values["client_ca"] is None:
         table.faults.add(f"{table.where} require_client_certificate needs client_ca")
-    return found
+    return values

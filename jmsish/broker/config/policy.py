@@ -1,4 +1,4 @@
-"""The section ``[policy]``: what holds for the whole broker."""
+"""The ``[policy]`` section: broker-wide settings that can change at run time."""
 
 from __future__ import annotations
 
@@ -20,25 +20,24 @@ GLOBAL_KEYS: Final = (
 )
 ON_OVERSIZE: Final = ("connection", "link")
 LARGEST_SIZE: Final = (1 << 64) - 1
-"""A maximum message size is a ulong (2.7.3)."""
+"""max-message-size is a ulong (AMQP 1.0, 2.7.3)."""
 MAX_TRANSACTION_SIZE: Final = 100_000
-"""A discharge is one step, and this many posts or retirements take about 50 ms: the longest that others wait for it.
-What a transaction holds is in memory, too."""
+"""Bounds a transaction's memory and the time its discharge blocks other work (about 50 ms at this size)."""
 
 
 def read_policy(config: Table) -> dict[str, Any]:
-    """The fields of the broker's configuration that this section sets."""
+    """Parse the ``[policy]`` section into BrokerConfig fields."""
     table = config.table_of("policy")
     table.check_keys(GLOBAL_KEYS)
     return read_global(table)
 
 
 def read_global(table: Table) -> dict[str, Any]:
-    """The same, of a table that is this section."""
+    """Read the values of a policy table, without checking for unknown keys."""
     if table.get("default_vhost") == "":
         table.wrong("default_vhost", "the name of a virtual host")
     return {
-        "max_message_size": table.count("max_message_size", 0, most=LARGEST_SIZE),
+        "max_message_size": table.count("max_message_size", 0, maximum=LARGEST_SIZE),
         "on_oversize": table.choice("on_oversize", ON_OVERSIZE, "connection"),
         "max_connections": table.count("max_connections", MAX_CONNECTIONS),
         "max_queues": table.count("max_queues", 0),

@@ -1,4 +1,4 @@
-"""The section ``[queues]``: queues that are there from the beginning, with their settings."""
+"""The ``[queues]`` section: queues declared at startup."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ from jmsish.broker.config.settings import QueueSettings
 
 
 def read_queues(config: Table) -> dict[str, QueueSettings]:
-    """The settings of the queues by name."""
+    """Parse the ``[queues]`` section."""
     queues = {}
     for name, table in config.tables_of("queues").items():
         with table.faults.caught():
             check_queue_name(name, table.where)
-        right = {}
+        valid = {}
         for key, value in table.table.items():
             with table.faults.caught():
-                QueueSettings.from_mapping({key: value}, table.where)  # no setting's rule depends on another's
-                right[key] = value
-        queues[name] = QueueSettings.from_mapping(right, table.where)
+                QueueSettings.from_mapping({key: value}, table.where)  # one at a time, to report every error
+                valid[key] = value
+        with table.faults.caught():
+            queues[name] = QueueSettings.from_mapping(valid, table.where)
     return queues

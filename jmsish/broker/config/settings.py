@@ -1,39 +1,136 @@
-"""What virtual hosts and their groups were told: frozen settings, which say nothing of who is there now.
-
-What a queue was told to do: its settings, frozen and checked.
-"""
+"""Immutable settings of queues, exchanges, virtual hosts and user groups."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from difflib import get_close_matches
+from functools import wraps
 from math import log
 from sys import float_info
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar
 
 from jmsish.broker.common.names import check_queue_name
-from jmsish.broker.config.acl import Access, RemoteHosts
+from jmsish.broker.config.acl import Access
+from jmsish.broker.config.remote_hosts import RemoteHosts
 
 DEFAULT_DEAD_LETTER = "DLQ"
 OVERFLOWS = ("reject", "drop-head", "block")
 UNROUTABLE = ("discard", "reject", "release")
 A_YEAR = 366 * 86_400.0
-"""The longest delay of a redelivery where none is set."""
-LARGEST_FLOAT = float_info.max
+"""The cap on the redelivery delay if none is configured."""
+MAX_FLOAT = float_info.max
 LARGEST_LONG = (1 << 63) - 1
-"""What a count may be: what is asked for it is told as an AMQP long."""
+"""The upper bound of counts, which management reports as AMQP longs."""
+
+_T = TypeVar("_T")
+
+_SYNONYMS: Final = {
+    "max_delivery_attempts": "max_retries retries max_attempts max_redeliveries max_delivery_count delivery_limit",
+    "dead_letter": "dlq dead_letter_queue dead_letter_address dead_letter_exchange",
+    "redelivery_delay": "retry_delay retry_interval backoff",
+    "redelivery_multiplier": "backoff_multiplier backoff_factor",
+    "max_redelivery_delay": "max_backoff max_retry_delay",
+    "max_messages": "max_length max_depth capacity",
+    "max_bytes": "max_size max_size_bytes max_length_bytes",
+    "durable": "persistent",
+    "exclusive_consumer": "single_active_consumer",
+    "idle_timeout": "heartbeat keepalive",
+    "key": "routing_key binding_key keyfile private_key",
+    "certificate": "cert certfile",
+    "client_ca": "ca cafile ca_file",
+    "host": "bind address interface",
+    "listeners": "acceptors",
+    "exchanges": "topics",
+    "authentication": "auth sasl",
+}
+"""For each key, the names that users may know from other brokers and libraries."""
 
 
 def near_miss(name: str, known: tuple[str, ...]) -> str:
-    """The end of an error's sentence: the known name that was probably meant, or all of them."""
-    close = get_close_matches(name, known, n=1, cutoff=0.5)
-    return f"did you mean {close[0]!r}?" if close else f"known: {', '.join(known) or 'none'}"
+    """Return a hint for an unknown name: a synonym, a similar spelling, or else all known names."""
+    word = name.lower().replace("-", "_").removeprefix("x_")
+    matches = [key for key in known if word in _SYNONYMS.get(key, "").split()]
+    matches = matches or get_close_matches(name, known, n=1, cutoff=0.5)
+    return f"did you mean {matches[0]!r}?" if matches else f"known: {', '.join(known) or 'none'}"
 
 
+class QueueOptions(TypedDict, total=False):
+    """The keyword arguments of ``declare_queue``, described in :class:`QueueSettings`."""
+
+    durable: bool
+    max_delivery_attempts: int
+    dead_letter: str
+    expiry_address: str
+    redelivery_delay: float
+    redelivery_multiplier: float
+    max_redelivery_delay: float
+    message_groups: bool
+    group_key: str
+    sticky_groups: bool
+    group_window: int
+    exclusive_consumer: bool
+    delayed_delivery: bool
+    max_messages: int
+    max_bytes: int
+    max_octets: int
+    overflow: Literal["reject", "drop-head", "block"]
+
+
+class ExchangeOptions(TypedDict, total=False):
+    """The keyword arguments of ``declare_exchange``, described in :class:`ExchangeSettings`."""
+
+    durable: bool
+    auto_delete: bool
+    alternate: str | None
+    unroutable: Literal["discard", "reject", "release"] | None
+    sequence: bool
+    initial_value: bool
+
+
+def _accept_max_bytes(cls: type[_T]) -> type[_T]:
+    """Add the constructor keyword ``max_bytes``, which overrides ``max_octets``.
+
+    A second field would not do: ``dataclasses.replace`` would pass its stale value along with the new one.
+    """
+    init = cls.__init__
+
+    @wraps(init)
+    def init_with_alias(self: _T, **settings: Any) -> None:
+        if "max_bytes" in settings:
+            _check_count("max_bytes", settings["max_bytes"])
+            settings["max_octets"] = settings.pop("max_bytes")
+        init(self, **settings)
+
+    cls.__init__ = init_with_alias  # type: ignore[method-assign, assignment]
+    return cls
+
+
+@_accept_max_bytes
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueSettings:
-    """The settings of one queue; 0 means no limit, and a message nobody wants goes to ``dead_letter`` ("" drops it)."""
+    """The settings of a queue.
+
+    Attributes:
+        durable: Mark the queue as durable. Without a store, messages are still kept only in memory.
+        max_delivery_attempts: Failed deliveries after which a message is dead-lettered; 0 for no limit.
+        dead_letter: The queue for messages that are rejected or fail too often; ``""`` discards them.
+        expiry_address: The queue for expired messages; ``""`` discards them.
+        redelivery_delay: Seconds before a message is available again after its first failed delivery.
+        redelivery_multiplier: The factor by which the delay grows with each further failure.
+        max_redelivery_delay: Longest redelivery delay, in seconds; 0 means one year.
+        message_groups: Deliver messages of the same group to the same consumer.
+        group_key: An application property to group by instead of the group id.
+        sticky_groups: Keep a group with its consumer even when none of its messages is unsettled.
+        group_window: Limit on unsettled messages per group; 0 for no limit.
+        exclusive_consumer: Deliver to one consumer while the others stand by.
+        delayed_delivery: Accept messages that have a delivery delay.
+        max_messages: Limit on the number of messages; 0 for no limit.
+        max_bytes: Limit on the total size of the encoded messages, in bytes; 0 for no limit.
+        max_octets: The older name of ``max_bytes``.
+        overflow: The action when the queue is full. ``"reject"`` rejects the new message, ``"drop-head"`` discards
+            the oldest one of the lowest priority, and ``"block"`` makes producers wait.
+    """
 
     durable: bool = False
     max_delivery_attempts: int = 0
@@ -52,6 +149,11 @@ class QueueSettings:
     max_octets: int = 0
     overflow: str = "reject"
 
+    if TYPE_CHECKING:
+        max_bytes: int = 0
+    else:
+        max_bytes = property(lambda self: self.max_octets)
+
     def __post_init__(self) -> None:
         for name in ("max_delivery_attempts", "group_window", "max_messages", "max_octets"):
             _check_count(name, getattr(self, name))
@@ -69,28 +171,42 @@ class QueueSettings:
             _check_number(name, getattr(self, name), 0, "seconds, 0 or more")
         _check_number("redelivery_multiplier", self.redelivery_multiplier, 1, "a number, 1 or more")
         for name in ("redelivery_delay", "max_redelivery_delay", "redelivery_multiplier"):
-            object.__setattr__(self, name, float(getattr(self, name)))  # a whole one may be larger than a long
+            object.__setattr__(self, name, float(getattr(self, name)))  # an int might not fit in an AMQP long
         if self.overflow not in OVERFLOWS:
             raise ValueError(f"overflow must be one of {', '.join(OVERFLOWS)}, not {self.overflow!r}")
 
     def delay_after(self, attempts: int) -> float:
-        """Seconds until the redelivery of a message after so many failed attempts (one, at least)."""
+        """Return the redelivery delay, in seconds, after ``attempts`` failed deliveries (at least 1)."""
         delay = float(self.redelivery_delay)
         if not delay:
             return 0.0
-        longest = float(self.max_redelivery_delay) or A_YEAR
-        rises = max(attempts - 1, 0)
-        # Compared by logarithms: the power itself may be too large for a float.
-        if delay >= longest or rises * log(self.redelivery_multiplier) >= log(longest / delay):
-            return longest
-        return float(delay * self.redelivery_multiplier**rises)
+        maximum = float(self.max_redelivery_delay) or A_YEAR
+        exponent = max(attempts - 1, 0)
+        # Compare logarithms, because the power could overflow a float.
+        if delay >= maximum or exponent * log(self.redelivery_multiplier) >= log(maximum / delay):
+            return maximum
+        return float(delay * self.redelivery_multiplier**exponent)
 
     @classmethod
     def from_mapping(cls, settings: Mapping[str, Any], where: str) -> QueueSettings:
-        """Settings by name, as in the configuration and in ``declare_queue``; an unknown one names its near miss."""
+        """Validate queue settings.
+
+        Args:
+            settings: Values by setting name.
+            where: A description of the queue for error messages.
+
+        Returns:
+            The settings, with defaults for those omitted.
+
+        Raises:
+            ValueError: A name is unknown, a value is out of range, or ``max_bytes`` and ``max_octets`` differ.
+            TypeError: A value has the wrong type.
+        """
         for name in settings:
             if name not in SETTING_NAMES:
                 raise ValueError(f"unknown setting {name!r} of {where}: {near_miss(name, SETTING_NAMES)}")
+        if "max_bytes" in settings and "max_octets" in settings and settings["max_bytes"] != settings["max_octets"]:
+            raise ValueError(f"{where}: max_bytes and max_octets are the same setting but differ; give only max_bytes")
         try:
             return cls(**settings)
         except (TypeError, ValueError) as error:
@@ -99,7 +215,17 @@ class QueueSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExchangeSettings:
-    """The settings of one exchange. ``unroutable`` None is by type: reject for direct, discard for the others."""
+    """The settings of an exchange.
+
+    Attributes:
+        durable: Mark the exchange as durable.
+        auto_delete: Delete the exchange when its last binding and producer are gone.
+        alternate: The exchange that receives messages that reach no queue.
+        unroutable: The outcome of a message that reaches no queue: ``"discard"``, ``"reject"`` or ``"release"``. By
+            default, direct exchanges reject and the others discard.
+        sequence: Number messages in the ``qpid.msg_sequence`` annotation.
+        initial_value: Keep the last message and deliver it to each new binding that matches.
+    """
 
     durable: bool = False
     auto_delete: bool = False
@@ -115,7 +241,7 @@ class ExchangeSettings:
         if self.alternate is not None and not isinstance(self.alternate, str):
             raise TypeError(f"alternate must be the name of an exchange, not {self.alternate!r}")
         if self.alternate == "":
-            raise ValueError("alternate must be the name of an exchange, which is not empty")
+            raise ValueError("alternate must be the name of an exchange, not an empty string")
         if self.unroutable is not None and self.unroutable not in UNROUTABLE:
             raise ValueError(f"unroutable must be one of {', '.join(UNROUTABLE)}, not {self.unroutable!r}")
 
@@ -123,7 +249,20 @@ class ExchangeSettings:
     def from_mapping(
         cls, settings: Mapping[str, Any], where: str, before: ExchangeSettings | None = None
     ) -> ExchangeSettings:
-        """Settings by name, as in the configuration and in ``declare_exchange``, over those there were before."""
+        """Validate exchange settings.
+
+        Args:
+            settings: Values by setting name.
+            where: A description of the exchange for error messages.
+            before: Supplies the omitted values; None uses the defaults.
+
+        Returns:
+            The combined settings.
+
+        Raises:
+            ValueError: A name is unknown or a value is invalid.
+            TypeError: A value has the wrong type.
+        """
         for name in settings:
             if name not in EXCHANGE_SETTING_NAMES:
                 raise ValueError(f"unknown setting {name!r} of {where}: {near_miss(name, EXCHANGE_SETTING_NAMES)}")
@@ -142,34 +281,34 @@ def _check_count(name: str, value: object) -> None:
         raise ValueError(f"{name} must be {LARGEST_LONG} at most, not {value}")
 
 
-def _check_number(name: str, value: Any, least: int, wanted: str) -> None:
-    if not is_number(value) or value < least:
-        raise ValueError(f"{name} must be {wanted}, not {value!r}")
+def _check_number(name: str, value: Any, minimum: int, expected: str) -> None:
+    if not is_number(value) or value < minimum:
+        raise ValueError(f"{name} must be {expected}, not {value!r}")
 
 
 def is_number(value: object) -> bool:
-    """Whether it is a number that a float can be: neither infinite nor none, nor a whole one that is too large."""
-    return isinstance(value, (int, float)) and not isinstance(value, bool) and -LARGEST_FLOAT <= value <= LARGEST_FLOAT
+    """Return whether the value is an int or float within the finite range of a float."""
+    return isinstance(value, (int, float)) and not isinstance(value, bool) and -MAX_FLOAT <= value <= MAX_FLOAT
 
 
-SETTING_NAMES = tuple(field.name for field in fields(QueueSettings))
+SETTING_NAMES = (*(field.name for field in fields(QueueSettings)), "max_bytes")
 DEFAULT_SETTINGS = QueueSettings()
 EXCHANGE_SETTING_NAMES = tuple(field.name for field in fields(ExchangeSettings))
 
 
 DEFAULT: Final = "$default"
-"""The virtual host of who names none that there is, and the group of who is in no other."""
+"""The name of the fallback virtual host and of the fallback group."""
 EVERYBODY: Final = "*"
-"""A user of a group: whoever is in no group by name."""
+"""In a group's ``users``, matches every user that no group lists by name."""
 MAX_CONNECTIONS: Final = 65_535
 UNLIMITED: Final = 2_147_483_647
-"""Links: as good as no limit."""
+"""A link limit this high is treated as no limit."""
 RIGHTS: Final = ("may_create", "may_delete", "may_bind", "may_freeze", "may_purge", "may_manage")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupSettings:
-    """A group of users: from where they may come, how much they may have, and what they may do."""
+    """The members, allowed hosts, limits and permissions of a user group."""
 
     users: tuple[str, ...] = ()
     remote_hosts: RemoteHosts = RemoteHosts()
@@ -192,19 +331,19 @@ class GroupSettings:
     may_freeze: bool = True
     may_purge: bool = True
     may_manage: bool | None = None
-    """None: where the lists of addresses have the management node in them."""
+    """None allows management only if the address lists include the management node."""
 
     def described(self) -> dict[str, Any]:
-        """As in the configuration."""
-        found: dict[str, Any] = {"users": list(self.users), "remote_hosts": list(self.remote_hosts.texts)}
+        """Return the settings in configuration format."""
+        values: dict[str, Any] = {"users": list(self.users), "remote_hosts": list(self.remote_hosts.texts)}
         for name, access in (("source", self.sources), ("target", self.targets)):
             if access.patterns:
-                found[f"{name}_pattern"] = list(access.patterns)
+                values[f"{name}_pattern"] = list(access.patterns)
             else:
-                found[f"{name}s"] = list(access.items)
-        plain = (each for each in self.__slots__ if each not in ("users", "remote_hosts", "sources", "targets"))
-        found.update((name, value) for name in plain if (value := getattr(self, name)) is not None)
-        return found
+                values[f"{name}s"] = list(access.items)
+        scalars = (slot for slot in self.__slots__ if slot not in ("users", "remote_hosts", "sources", "targets"))
+        values.update((name, value) for name in scalars if (value := getattr(self, name)) is not None)
+        return values
 
 
 OPEN_GROUP: Final = GroupSettings(
@@ -216,14 +355,14 @@ OPEN_GROUP: Final = GroupSettings(
     allow_user_id_proxy=True,
     may_manage=True,
 )
-"""Where nothing is restricted."""
+"""A group without restrictions."""
 IMPLIED_GROUP: Final = replace(OPEN_GROUP, may_manage=None)
-"""Of unknown users, where they are allowed and there is no group for them: all is open but the policy itself."""
+"""The group of allowed unknown users if none is configured. It may do anything but administer."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VhostSettings:
-    """A virtual host: by what it is called, how many may be there, and its groups."""
+    """The aliases, connection limits and groups of a virtual host."""
 
     aliases: tuple[str, ...] = ()
     max_message_size: int | None = None
@@ -234,32 +373,35 @@ class VhostSettings:
     groups: Mapping[str, GroupSettings] = field(default_factory=dict)
 
     def group_of(self, user: str) -> str | None:
-        """The group of a user: the one that names it, else the one for everybody, else ``$default`` if unknown users
-        are allowed; None where it has none."""
-        everybody = None
+        """Return the name of the user's group, or None.
+
+        A group that lists the user comes first, then the ``*`` group, then ``$default`` if unknown users are
+        allowed.
+        """
+        wildcard_group = None
         for name, group in self.groups.items():
             if user in group.users and user != EVERYBODY:
                 return name
             if EVERYBODY in group.users:
-                everybody = name
-        if everybody is None and self.allow_unknown_user:
+                wildcard_group = name
+        if wildcard_group is None and self.allow_unknown_user:
             return DEFAULT
-        return everybody
+        return wildcard_group
 
     def described(self) -> dict[str, Any]:
-        """As in the configuration, without the groups."""
-        found: dict[str, Any] = {"aliases": list(self.aliases)}
-        plain = (each for each in self.__slots__ if each not in ("aliases", "groups"))
-        found.update((name, value) for name in plain if (value := getattr(self, name)) is not None)
-        return found
+        """Return the settings in configuration format, without the groups."""
+        values: dict[str, Any] = {"aliases": list(self.aliases)}
+        scalars = (slot for slot in self.__slots__ if slot not in ("aliases", "groups"))
+        values.update((name, value) for name in scalars if (value := getattr(self, name)) is not None)
+        return values
 
 
 OPEN_VHOST: Final = VhostSettings(allow_unknown_user=True, groups={DEFAULT: OPEN_GROUP})
-"""What holds where no virtual host is configured (W12)."""
+"""Used if no virtual host is configured, so that a broker works without configuration."""
 
 
 def memberships(groups: Mapping[str, GroupSettings]) -> Iterator[tuple[str, str, str]]:
-    """Users that are in two groups: user, first and second group."""
+    """Yield (user, first group, second group) for each user listed in two groups."""
     known: dict[str, str] = {}
     for name, group in groups.items():
         for user in dict.fromkeys(group.users):

@@ -1,4 +1,4 @@
-"""The section ``[users]``: who may log in, by a password, by a salted key in its place, or by a certificate."""
+"""The ``[users]`` section: passwords, salted keys and certificate identities."""
 
 from __future__ import annotations
 
@@ -17,46 +17,46 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
 
 def read_users(config: Table) -> dict[str, User]:
-    """The users by name."""
+    """Parse the ``[users]`` section."""
     users: dict[str, User] = {}
     logins: dict[str, str] = {}
     certificates: dict[str, str] = {}
     for name, table in config.tables_of("users").items():
-        user = _user(table)
+        user = _read_user(table)
         with config.faults.caught():
             _check_name(name)
             users[name] = user
             other = logins.setdefault(login_name(name), name)
             if other != name:
-                config.faults.add(f"{table.where} is the same name to a login as {other!r}, by SASLprep")
+                config.faults.add(f"{table.where} is the same name as {other!r} after SASLprep; rename one of them")
         if user.certificate is not None and (other := certificates.setdefault(user.certificate, name)) != name:
-            config.faults.add(f"{table.where} has the certificate of {other!r}: which of them would it be?")
+            config.faults.add(f"{table.where} has the same certificate as {other!r}; each user needs their own")
     return users
 
 
 def _check_name(name: object) -> None:
     check_text(name, "[users]: a user")
     if _CONTROL.search(str(name)):
-        raise ValueError(f"[users]: a user cannot be called {name!r}: no login can carry control characters")
+        raise ValueError(f"[users]: invalid user name {name!r}: contains control characters")
 
 
 def login_name(name: str) -> str:
-    """A name as a login sees it (RFC 4616, 2; RFC 5802, 5.1): two that are one here are one user."""
+    """Normalise a user name as SASL does (RFC 4616, 2; RFC 5802, 5.1)."""
     return name if name.isascii() else normalise(name) or name
 
 
-def _user(table: Table) -> User:
+def _read_user(table: Table) -> User:
     table.check_keys(USER_KEYS)
     if not table.table:
-        table.faults.add(f"{table.where} needs a password, or in its place {', '.join(USER_KEYS[1:])}")
+        table.faults.add(f"{table.where} needs a password or one of {', '.join(USER_KEYS[1:])}")
     keys = {}
-    texts: dict[str, str] = {}
+    strings: dict[str, str] = {}
     for key in USER_KEYS:
         if key not in table:
             continue
         value = table.get(key)
         if not isinstance(value, str):
-            # The value itself is never told.
+            # The value may be a secret, so show only its type.
             table.faults.add(f"{key} in {table.where} must be a string, not {type(value).__name__}")
         elif key in SCRAM_KEYS:
             try:
@@ -66,5 +66,5 @@ def _user(table: Table) -> User:
         elif not value:
             table.faults.add(f"{key} in {table.where} is empty")
         else:
-            texts[key] = value
-    return User(texts.get("password"), keys, texts.get("certificate"))
+            strings[key] = value
+    return User(strings.get("password"), keys, strings.get("certificate"))

@@ -1,6 +1,6 @@
-"""The file of users that ``jmsish user`` writes: salted keys by the names of the users, and no password.
+"""The format of the users file, in which ``jmsish user`` stores salted keys.
 
-It is TOML of the same shape as ``[users]`` of the configuration, without the ``users.`` in front::
+It is TOML shaped like the ``[users]`` section, without the ``users.`` prefix::
 
     [alice]
     scram_sha_256 = "65536:SALT:STORED-KEY:SERVER-KEY"
@@ -26,67 +26,65 @@ else:
     import tomli as tomllib
 
 ITERATIONS: Final = 65_536
-"""What a guess at a password costs who has stolen the file, and each login its client: 0.03 to 0.1 s."""
+"""Makes each offline password guess, and each login, take 0.03 to 0.1 s."""
 
-_BARE: Final = re.compile(r"[A-Za-z0-9_-]+")
+_BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 
-_HEAD: Final = """\
-# Users of a jmsish broker, written by `jmsish user`. Nobody can read a password from these keys, but try many by them:
-# keep the file readable for the broker alone.
+_HEADER: Final = """\
+# Users of a jmsish broker, written by `jmsish user`. These keys allow offline password guessing,
+# so make this file readable only by the broker.
 """
 
 
 def parse_users(text: str) -> dict[str, User]:
-    """The users in the text of a file. ``ValueError`` says what is wrong, and shows no key."""
+    """Parse a users file. Raise ValueError, without showing any key, if it is invalid."""
     try:
-        found = tomllib.loads(text.removeprefix("\ufeff"))  # with which some editors begin a file
+        tables = tomllib.loads(text.removeprefix("\ufeff"))  # some editors add a byte order mark
     except tomllib.TOMLDecodeError as error:
-        raise ValueError(f"it is not TOML: {error}") from None
-    faults = Faults()
-    users = read_users(Table({"users": found}, "the file", faults))
-    faults.check()
+        raise ValueError(f"invalid TOML: {error}") from None
+    errors = Faults()
+    users = read_users(Table({"users": tables}, "the file", errors))
+    errors.check()
     return users
 
 
 def format_users(users: Mapping[str, User]) -> str:
-    """The text of a file, the users in the order of their names."""
-    parts = [_HEAD]
+    """Return the text of a users file, sorted by user name."""
+    parts = [_HEADER]
     for name in sorted(users):
         user = users[name]
-        lines = [f"[{name if _BARE.fullmatch(name) else _quoted(name)}]"]
+        lines = [f"[{name if _BARE_KEY.fullmatch(name) else _quote(name)}]"]
         if user.password is not None:
-            lines.append(f"password = {_quoted(user.password)}")
+            lines.append(f"password = {_quote(user.password)}")
         lines += [
-            f"{key} = {_quoted(user.keys[mechanism].text())}"
+            f"{key} = {_quote(user.keys[mechanism].text())}"
             for key, mechanism in SCRAM_KEYS.items()
             if mechanism in user.keys
         ]
         if user.certificate is not None:
-            lines.append(f"certificate = {_quoted(user.certificate)}")
+            lines.append(f"certificate = {_quote(user.certificate)}")
         parts.append("\n".join(lines) + "\n")
     return "\n".join(parts)
 
 
-def _quoted(text: str) -> str:
-    """A basic string of TOML."""
+def _quote(text: str) -> str:
+    """Format text as a TOML basic string."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return '"' + "".join(f"\\u{ord(each):04x}" if each < " " or each == "\x7f" else each for each in escaped) + '"'
+    return '"' + "".join(f"\\u{ord(char):04x}" if char < " " or char == "\x7f" else char for char in escaped) + '"'
 
 
 def make_user(name: str, password: str, *, iterations: int = ITERATIONS) -> User:
-    """A user with the keys of a password, for all mechanisms. ``ValueError`` where name or password cannot be one."""
+    """Create a user with salted keys for every SCRAM mechanism; raise ValueError for an invalid argument."""
     if not name or not name.isprintable() or normalise(name) is None:
-        raise ValueError(f"{name!r} cannot be the name of a user")
+        raise ValueError(f"invalid user name {name!r}: expected printable characters that SASLprep allows")
     if not password:
         raise ValueError("the password is empty")
     if len(password) > LONGEST_TEXT:
-        raise ValueError(f"the password has {len(password)} characters, where {LONGEST_TEXT} are the most")
+        raise ValueError(f"the password has {len(password)} characters; the limit is {LONGEST_TEXT}")
     if not normalise(password):
-        raise ValueError("the password has characters that SCRAM forbids (SASLprep): control characters, for one")
+        raise ValueError("the password has characters that SCRAM forbids (SASLprep), such as control characters")
     if not DEFAULT_ITERATIONS <= iterations <= MOST_ITERATIONS:
-        raise ValueError(
-            f"the number of iterations is from {DEFAULT_ITERATIONS} to {MOST_ITERATIONS}, not {iterations}"
-        )
+        raise ValueError(f"iterations must be from {DEFAULT_ITERATIONS} to {MOST_ITERATIONS}, not {iterations}")
     return User(
         None,
         {

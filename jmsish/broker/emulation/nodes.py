@@ -9,8 +9,8 @@ from urllib.parse import unquote
 
 from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, Refusal
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
+from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
-from jmsish.broker.exchanges.registry import TOPIC
 from jmsish.broker.nodes.registry import QUEUE, Router, Topic
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Grant

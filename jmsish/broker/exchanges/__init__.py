@@ -1,0 +1,6 @@
+"""Exchanges, bindings and freezes.
+
+A message goes once to every queue with a matching binding, or to none if one of them is full. The queues share its
+bytes. An exchange's bindings are an immutable table that a change set replaces as a whole, so routing never sees a
+partial change.
+"""

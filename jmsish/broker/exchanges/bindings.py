@@ -1,166 +1,46 @@
-"""Bindings: what one says, what its arguments ask of a message, and the binding in force."""
+"""Active bindings, and the results of matching a message against them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.common.header_match import Criteria
-from jmsish.broker.common.selectors import read_selector
-from jmsish.broker.common.topic_trie import normalised
-from jmsish.broker.config.settings import near_miss
-from jmsish.codec.encoder import encode
-from jmsish.codec.message.selectors import Predicate, predicate
-from jmsish.errors import InvalidSelectorError
-from jmsish.selector import Selector
-from jmsish.types import ULong
+from jmsish.broker.config.bindings import (
+    DIRECT,
+    FANOUT,
+    HEADERS,
+    QUEUE,
+    SELECTOR,
+    TOPIC,
+    TYPES,
+    Asked,
+    Binding,
+)
+from jmsish.broker.queues.entries import Arrival
+from jmsish.codec.message.selectors import Predicate
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.registry import Exchange
-    from jmsish.broker.exchanges.routing import Match
+    from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.queues.queue import Queue
 
-DIRECT: Final = "direct"
-TOPIC: Final = "topic"
-FANOUT: Final = "fanout"
-HEADERS: Final = "headers"
-TYPES: Final = (DIRECT, TOPIC, FANOUT, HEADERS)
-
-QUEUE: Final = "queue"
-EXCHANGE: Final = "exchange"
-
-SELECTOR: Final = "x-filter-jms-selector"
-"""The argument that is a selector: the binding takes what it selects."""
-EXCLUSIVE: Final = "qpid.exclusive-binding"
-"""The argument, of direct exchanges, that makes a binding take the place of all others with its key."""
-
-_LARGEST_LONG: Final = (1 << 63) - 1
 
 Accepts = Callable[[bytes, int, object], bool]
-"""Whether a binding wants a message: its octets, its failed deliveries so far, the connection it came on."""
-
-
-@dataclass(frozen=True, slots=True)
-class Binding:
-    """A queue that gets what an exchange is given for a key; exchange, queue and key together are one binding.
-
-    ``key`` is in its normal form: patterns that match the same keys are the same. With the kind ``"exchange"``,
-    ``queue`` is the name of another exchange, which is given the message in turn.
-    """
-
-    exchange: str
-    queue: str
-    key: str = ""
-    arguments: Mapping[str, Any] | None = field(default=None, hash=False)
-    kind: str = QUEUE
-
-
-@dataclass(frozen=True, slots=True)
-class Asked:
-    """What the arguments of a binding ask, understood; equal if they ask the same, however it is written."""
-
-    criteria: Criteria | None = None
-    """Of a headers exchange: which messages match."""
-    selector: str | None = None
-    exclusive: bool = False
-    selects: Predicate | None = field(default=None, compare=False)
-
-
-NOTHING_ASKED: Final = Asked()
-
-
-def understood(type: str, key: str, arguments: Mapping[str, Any] | None) -> tuple[str, Asked]:
-    """The key in the normal form of a type of exchange, and what the arguments ask there.
-
-    ``ValueError`` or ``TypeError`` for what is illegal, ``InvalidSelectorError`` for a selector that cannot be read.
-    """
-    if not isinstance(key, str):
-        raise TypeError(f"the key of a binding is a str, not {_kind(key)}")
-    if not key.isascii():
-        _check_form(key, "the key of a binding")
-    if type == TOPIC:
-        key = normalised(key)
-    if arguments is None and type != HEADERS:
-        return key, NOTHING_ASKED
-    return key, _asked(type, {} if arguments is None else arguments)
-
-
-def _asked(type: str, arguments: Mapping[str, Any]) -> Asked:
-    if not isinstance(arguments, Mapping):
-        raise TypeError(f"the arguments of a binding are a mapping, not {_kind(arguments)}")
-    for name in arguments:
-        if not isinstance(name, str):
-            raise TypeError(f"the name of an argument is a str, not {name!r}")
-    selector = _selector(arguments.get(SELECTOR))
-    if type == HEADERS:
-        others = {name: value for name, value in arguments.items() if name != SELECTOR}
-        criteria, exclusive = Criteria.read(others), False
-    else:
-        criteria, exclusive = None, type == DIRECT and _flag(arguments.get(EXCLUSIVE, False))
-        known = (SELECTOR, EXCLUSIVE) if type == DIRECT else (SELECTOR,)
-        for name in arguments:
-            if name not in known:
-                raise ValueError(f"a {type} exchange knows no argument {name!r}: {near_miss(name, known)}")
-    for name, value in sayable(arguments).items():
-        _check_form(name, "the name of an argument")
-        _check_form(value, f"the argument {name!r}")
-    if selector is None:
-        return Asked(criteria, None, exclusive)
-    return Asked(criteria, selector.text, exclusive, predicate(selector))
-
-
-def sayable(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """A copy of the arguments, as they are told: whole numbers that only fit without a sign are such."""
-    return {
-        name: ULong(value) if type(value) is int and _LARGEST_LONG < value <= 2 * _LARGEST_LONG + 1 else value
-        for name, value in arguments.items()
-    }
-
-
-def _check_form(value: object, what: str) -> None:
-    """Whatever a binding asks must fit into a message: one that does not would make all of them unreadable."""
-    try:
-        encode(value)
-    except UnicodeEncodeError:
-        raise ValueError(f"{what} is {value!r}: half a character is no text") from None
-    except (ValueError, TypeError) as error:
-        raise ValueError(f"{what} is {value!r}, and has no AMQP form: {error}") from None
-
-
-def _selector(text: object) -> Selector | None:
-    if text is not None and not isinstance(text, str):
-        raise TypeError(f"{SELECTOR} is a selector, a str, not {_kind(text)}")
-    try:
-        return read_selector(text)
-    except InvalidSelectorError as error:
-        raise InvalidSelectorError(f"{SELECTOR}: {error}", position=error.position) from None
-
-
-def _flag(value: object) -> bool:
-    # Peers that write tables of AMQP 0-10 say 1 where others say true.
-    if not isinstance(value, int) or value not in (0, 1):
-        raise ValueError(f"{EXCLUSIVE} is true or false, not {value!r}")
-    return bool(value)
-
-
-def _kind(value: object) -> str:
-    return type(value).__name__
+"""A binding's filter, called with the encoded message, its delivery count and the sending connection."""
 
 
 def identity(target: Queue | Exchange | Binding) -> str:
-    """How a table knows a target: a queue and an exchange may have one name, and are two (QPID-8572)."""
+    """Return ``kind:name``, because a queue and an exchange may share a name (QPID-8572)."""
     if isinstance(target, Binding):
         return f"{target.kind}:{target.queue}"
     return f"{target.kind}:{target.name}"
 
 
 class Bound:
-    """A binding in force: the queue or exchange itself, and what it asks of a message beyond the key."""
+    """A binding with its resolved target, message filter and match counter."""
 
     __slots__ = ("accepts", "alone", "asked", "binding", "counted", "exchange", "queue", "target")
 
-    def __init__(self, binding: Binding, target: Queue | Exchange, asked: Asked, accepts: Accepts | None) -> None:
+    def __init__(self, binding: Binding, target: Queue | Exchange, options: Asked, accepts: Accepts | None) -> None:
         self.binding = binding
         self.target = identity(target)
         self.queue: Queue | None = None
@@ -169,29 +49,130 @@ class Bound:
             self.queue = target  # type: ignore[assignment]
         else:
             self.exchange = target  # type: ignore[assignment]
-        self.asked = asked
-        self.accepts = _both(accepts, asked.selects)
-        """None: it wants whatever matches."""
+        self.asked = options
+        self.accepts = _combine_filters(accepts, options.selects)
+        """None accepts every message that the table matches."""
         self.counted = 0
-        """How many messages it has wanted, but for those that a match has still to tell it of."""
+        """Matched messages, excluding hits that a Match has not flushed yet."""
         self.alone: Match | None = None
-        """What a key leads to that leads to this binding only; made for the first."""
+        """The Match shared by all keys that match only this binding; created on first use."""
 
     @property
     def matched(self) -> int:
-        """How many messages it has wanted; if its table has told it of all (:meth:`Table.count`)."""
+        """The number of matched messages. It is exact once the table has flushed its hits."""
         if self.alone is None or self.accepts is not None or self.queue is None:
-            return self.counted  # who looks at each message, and who leads on, counts by itself
+            return self.counted  # filtered and exchange-to-exchange bindings count each message directly
         return self.counted + self.alone.hits
 
     def retire(self) -> None:
-        """It is in force no more."""
+        """Finalise the counter when the binding is removed."""
         self.counted, self.alone = self.matched, None
 
 
-def _both(accepts: Accepts | None, selects: Predicate | None) -> Accepts | None:
+def _combine_filters(accepts: Accepts | None, selects: Predicate | None) -> Accepts | None:
     if selects is None:
         return accepts
     if accepts is None:
         return lambda payload, count, origin: selects(payload, count)
     return lambda payload, count, origin: selects(payload, count) and accepts(payload, count, origin)
+
+
+class Routed:
+    """The target queues of a message, with the same enqueue interface as a single queue."""
+
+    __slots__ = ("queues",)
+
+    def __init__(self, queues: tuple[Queue, ...]) -> None:
+        self.queues = queues
+
+    @property
+    def present(self) -> tuple[Queue, ...]:
+        """The queues that still exist. A deleted queue is not a reason to reject the message."""
+        return tuple(queue for queue in self.queues if not queue.deleted)
+
+    def append(self, payload: bytes, priority: int) -> None:
+        """Enqueue a message that needs no delivery history in every queue."""
+        for queue in self.queues:
+            if not queue.deleted:
+                queue.append(payload, priority)
+
+    def add(self, arrival: Arrival) -> None:
+        """Enqueue a message in every queue, each with its own delivery history."""
+        for queue in self.queues:
+            if not queue.deleted:
+                queue.add(arrival.copy())
+
+    def refusal(self, messages: int, size: int) -> str | None:
+        """Return why one of the queues has no room, or None. Delivery is to all queues or none."""
+        for queue in self.queues:
+            if queue.limited and not queue.deleted:
+                reason = queue.refusal(messages, size)
+                if reason is not None:
+                    return reason
+        return None
+
+
+NOWHERE: Final = Routed(())
+
+
+class Match:
+    """The bindings of one table that match a key, grouped for fast routing."""
+
+    __slots__ = ("_plain", "bounds", "choosy", "hits", "is_easy", "lasting", "leads_on", "routed")
+
+    def __init__(self, bindings: tuple[Bound, ...]) -> None:
+        self.bounds = bindings
+        self.hits = 0
+        """Messages not yet added to the unfiltered bindings' counters; this keeps counting O(1) per message."""
+        self.lasting = len(bindings) < 2
+        """Whether hits never need flushing, because a sole binding reads them directly."""
+        self._plain = tuple(binding for binding in bindings if binding.accepts is None and binding.queue is not None)
+        self.choosy = tuple(
+            (binding, binding.accepts, binding.queue)
+            for binding in bindings
+            if binding.accepts is not None and binding.queue is not None
+        )
+        self.leads_on = any(binding.exchange is not None for binding in bindings)
+        # One copy for a queue, however many of its bindings match.
+        self.routed = Routed(
+            tuple(dict.fromkeys(binding.queue for binding in self._plain if binding.queue is not None))
+        )
+        self.is_easy = bool(self.routed.queues) and not self.choosy and not self.leads_on
+        """Whether every message goes to the same queues, without filters or further exchanges."""
+
+    @classmethod
+    def of(cls, bindings: Iterable[Bound]) -> Match:
+        """Return the match for a set of distinct bindings."""
+        matched = tuple(bindings)
+        if len(matched) == 1:
+            # The common case: all keys that lead to this one binding share a Match.
+            (binding,) = matched
+            match = binding.alone
+            if match is None:
+                match = binding.alone = cls(matched)
+            return match
+        return cls(matched) if matched else NO_MATCH
+
+    def count(self) -> int:
+        """Add the hits to the bindings' counters and return the amount of work done."""
+        hits, self.hits = self.hits, 0
+        if not hits:
+            return 1
+        for binding in self._plain:
+            binding.counted += hits
+        return 1 + len(self._plain)
+
+    def chosen(self, payload: bytes, count: int, origin: object) -> Routed:
+        """Return the target queues after applying the bindings' filters."""
+        queues = dict.fromkeys(self.routed.queues)
+        for binding, accepts, queue in self.choosy:
+            if accepts(payload, count, origin):
+                binding.counted += 1
+                queues[queue] = None
+        return Routed(tuple(queues))
+
+
+NO_MATCH: Final = Match(())
+
+
+__all__ = ["Binding", "DIRECT", "FANOUT", "HEADERS", "SELECTOR", "TOPIC", "TYPES"]

@@ -1,39 +1,40 @@
-"""Changes to the bindings of one exchange: collected aside, then put in force in one step, or forgotten."""
+"""Stages changes to the bindings of an exchange and commits them atomically."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from jmsish.broker.exchanges.bindings import EXCHANGE, QUEUE, Accepts, Binding, Bound, identity, sayable, understood
+from jmsish.broker.config.bindings import EXCHANGE, QUEUE, Binding, sayable, understood
+from jmsish.broker.exchanges.bindings import Accepts, Bound, identity
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.registry import Exchange
+    from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.queues.queue import Queue
 
 Mark = tuple[Any, ...]
-"""How far a collection had come, for :meth:`Changes.back_to`."""
+"""A state that a change set can be rolled back to."""
 Item = Binding | Sequence[Any]
-"""A binding as one says it in a list: a Binding, or ``(queue, key)``, or ``(queue, key, arguments)``."""
+"""A Binding, ``(queue, key)`` or ``(queue, key, arguments)``."""
 
 
 class Changes:
-    """What is to become of the bindings of an exchange; until :meth:`put_in_force` nothing has changed.
+    """Uncommitted binding changes for one exchange. ``table`` shows their result.
 
-    ``table`` shows them as they will be. Who collects over time sees that nobody else changes the exchange meanwhile.
+    The caller must prevent other changes to the exchange until the commit, for example with a freeze.
     """
 
-    __slots__ = ("_base", "_fresh", "_gone", "_targets", "exchange", "table")
+    __slots__ = ("_added", "_base", "_removed", "_targets", "exchange", "table")
 
     def __init__(self, exchange: Exchange) -> None:
         self.exchange = exchange
         self._base = self.table = exchange.table
-        self._fresh: list[Bound] = []
-        self._gone: list[Bound] = []
+        self._added: list[Bound] = []
+        self._removed: list[Bound] = []
         self._targets: dict[str, None] = {}
 
-    # --- by objects
+    # --- changes by target object
 
     def bind(
         self,
@@ -44,146 +45,146 @@ class Changes:
         *,
         replace: bool = False,
     ) -> bool:
-        """Bind a queue or an exchange; False where this binding is there already, and asks the same.
+        """Stage a binding and return whether anything changed.
 
-        ``ValueError`` for an illegal pattern or argument, and for other arguments than those it has, unless ``replace``
-        says that they give way. ``InvalidDestinationError`` where one of both ends is gone.
+        Raises:
+            ValueError: The key or arguments are invalid, or the binding exists with different arguments and
+                ``replace`` is false.
+            InvalidDestinationError: The exchange or target was deleted.
         """
         exchange = self.exchange
-        key, asked = understood(exchange.type, key, arguments)
-        for end in (exchange, target):
-            if end.deleted:
-                raise InvalidDestinationError(f"the {end.kind} {end.name!r} is gone")
+        key, options = understood(exchange.type, key, arguments)
+        for node in (exchange, target):
+            if node.deleted:
+                raise InvalidDestinationError(f"the {node.kind} {node.name!r} was deleted")
         existing = self.table.find(identity(target), key)
-        changed = asked.exclusive and self._clear(key, identity(target))
+        changed = options.exclusive and self._remove_others(key, identity(target))
         if existing is not None:
-            if existing.asked == asked:
+            if existing.asked == options:
                 return changed
             if not replace:
                 raise ValueError(
-                    f"{exchange.name!r} has a binding of {target.name!r} with the key {key!r} and other arguments: "
-                    "unbind it first, or say replace"
+                    f"{exchange.name!r} already has a binding of {target.name!r} with the key {key!r} and "
+                    "different arguments: unbind it first, or pass replace=True"
                 )
             self._remove(existing)
         copy = None if arguments is None else sayable(arguments)
         binding = Binding(exchange.name, target.name, key, copy, target.kind)
-        bound = Bound(binding, target, asked, accepts)
-        self.table = self.table.bind(bound)
-        self._fresh.append(bound)
-        self._targets[bound.target] = None
+        active = Bound(binding, target, options, accepts)
+        self.table = self.table.bind(active)
+        self._added.append(active)
+        self._targets[active.target] = None
         return True
 
-    def _clear(self, key: str, target: str) -> bool:
-        """Take the bindings of all others with a key away, for an exclusive one."""
-        others = [bound for bound in self.table.at(key) if bound.target != target]
-        for bound in others:
-            self._remove(bound)
+    def _remove_others(self, key: str, target: str) -> bool:
+        """Remove other targets' bindings with this key, to make way for an exclusive binding."""
+        others = [active for active in self.table.at(key) if active.target != target]
+        for active in others:
+            self._remove(active)
         return bool(others)
 
-    def _remove(self, bound: Bound) -> None:
-        self.table = self.table.unbind(bound)
-        self._gone.append(bound)
-        self._targets[bound.target] = None
+    def _remove(self, active: Bound) -> None:
+        self.table = self.table.unbind(active)
+        self._removed.append(active)
+        self._targets[active.target] = None
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
-        """Take a binding away; False where there was none. Any spelling of a pattern will do."""
-        bound = self.table.find(identity(target), self.exchange.normal(key))
-        if bound is None:
+        """Remove a binding and return whether it existed. Equivalent patterns match."""
+        active = self.table.find(identity(target), self.exchange.normal(key))
+        if active is None:
             return False
-        self._remove(bound)
+        self._remove(active)
         return True
 
     def unbind_all(self, target: str) -> None:
-        """Take all bindings of a target away, by its identity."""
-        bounds = self.table.of(target)
-        if bounds:
-            self.table = self.table.unbind_all(bounds)
-            self._gone += bounds
+        """Remove all bindings of a target id."""
+        bindings = self.table.of(target)
+        if bindings:
+            self.table = self.table.unbind_all(bindings)
+            self._removed += bindings
             self._targets[target] = None
 
     def unbind_gone(self, target: str) -> bool:
-        """Take the bindings away of a target that was deleted; whether one was bound only in this collection.
+        """Remove the bindings of a deleted target and return whether any of them was uncommitted.
 
-        A new one of the same name keeps its own.
+        A new target with the same name keeps its bindings.
         """
-        fresh = False
-        for bound in self.table.of(target):
-            if (bound.queue or bound.exchange).deleted:  # type: ignore[union-attr]
-                fresh = fresh or bound in self._fresh
-                self._remove(bound)
-        return fresh
+        added = False
+        for active in self.table.of(target):
+            if (active.queue or active.exchange).deleted:  # type: ignore[union-attr]
+                added = added or active in self._added
+                self._remove(active)
+        return added
 
-    # --- up to here, and back
+    # --- savepoints
 
     def mark(self) -> Mark:
-        """How far it has come."""
-        return self.table, len(self._fresh), len(self._gone), dict(self._targets)
+        """Capture the current state."""
+        return self.table, len(self._added), len(self._removed), dict(self._targets)
 
-    def back_to(self, mark: Mark) -> None:
-        """Forget what was collected since."""
-        self.table, fresh, gone, self._targets = mark
-        del self._fresh[fresh:], self._gone[gone:]
+    def back_to(self, savepoint: Mark) -> None:
+        """Discard the changes made since a savepoint."""
+        self.table, added, removed, self._targets = savepoint
+        del self._added[added:], self._removed[removed:]
 
-    # --- by names
+    # --- changes by target name
 
     def add(self, item: Item, *, replace: bool = False) -> bool:
-        """Bind what an item names; the error says which item was wrong."""
+        """Stage a binding, identifying it in any error."""
         try:
-            name, key, arguments, kind = self._read(item)
+            name, key, arguments, kind = self._unpack(item)
             return self.bind(self._target(name, kind), key, None, arguments, replace=replace)
         except InvalidSelectorError as error:
-            raise InvalidSelectorError(f"{_said(item)}: {error}", position=error.position) from None
+            raise InvalidSelectorError(f"{_describe(item)}: {error}", position=error.position) from None
         except (ValueError, TypeError, InvalidDestinationError) as error:
-            raise type(error)(f"{_said(item)}: {error}") from None
+            raise type(error)(f"{_describe(item)}: {error}") from None
 
     def remove(self, item: Item) -> None:
-        """Unbind what an item names; ``ValueError`` where there is no such binding."""
+        """Stage the removal of a binding; raise ValueError if it does not exist."""
         try:
-            name, key, _, kind = self._read(item)
+            name, key, _, kind = self._unpack(item)
             if not self.unbind(self._target(name, kind), key):
                 raise ValueError(f"there is no such binding in {self.exchange.name!r}")
         except (ValueError, TypeError, InvalidDestinationError) as error:
-            raise type(error)(f"{_said(item)}: {error}") from None
+            raise type(error)(f"{_describe(item)}: {error}") from None
 
-    def _read(self, item: Item) -> tuple[str, str, Mapping[str, Any] | None, str]:
+    def _unpack(self, item: Item) -> tuple[str, str, Mapping[str, Any] | None, str]:
         if isinstance(item, Binding):
             if item.exchange != self.exchange.name:
                 raise ValueError(f"it is a binding of {item.exchange!r}, not of {self.exchange.name!r}")
             return item.queue, item.key, item.arguments, item.kind
         if isinstance(item, str) or not isinstance(item, Sequence) or not 1 <= len(item) <= 3:
-            raise TypeError("a binding is a Binding, (queue, key) or (queue, key, arguments)")
+            raise TypeError("a binding must be a Binding, (queue, key) or (queue, key, arguments)")
         return item[0], item[1] if len(item) > 1 else "", item[2] if len(item) > 2 else None, QUEUE
 
     def _target(self, name: str, kind: str) -> Queue | Exchange:
         if kind not in (QUEUE, EXCHANGE):
-            raise ValueError(f"the kind of a binding is {QUEUE!r} or {EXCHANGE!r}, not {kind!r}")
-        home = self.exchange.home
-        return home.named(name) if kind == EXCHANGE else home.queue(name)
-
-    # --- done
+            raise ValueError(f"the kind of a binding must be {QUEUE!r} or {EXCHANGE!r}, not {kind!r}")
+        registry = self.exchange.home
+        return registry.named(name) if kind == EXCHANGE else registry.queue(name)
 
     def put_in_force(self) -> None:
-        """From now on messages follow the changed table; what is new gets the initial value, if there is one."""
+        """Install the new table and send the exchange's initial value, if any, to new bindings."""
         exchange, base, table = self.exchange, self._base, self.table
         if exchange.table is not base:
-            raise RuntimeError(f"the bindings of {exchange.name!r} were changed by somebody else meanwhile")
+            raise RuntimeError(f"the bindings of {exchange.name!r} were changed concurrently")
         if table is base:
             return
         exchange.table = table
         base.retire()
         exchange.home.bound(exchange, self._targets)
         if exchange.last is not None:
-            for bound in self._fresh:
-                if table.find(bound.target, bound.binding.key) is bound:
-                    exchange.send_initial(bound, base)
-        for bound in self._gone:
-            bound.retire()
-        self._base, self._fresh, self._gone, self._targets = table, [], [], {}
+            for active in self._added:
+                if table.find(active.target, active.binding.key) is active:
+                    exchange.send_initial(active, base)
+        for active in self._removed:
+            active.retire()
+        self._base, self._added, self._removed, self._targets = table, [], [], {}
         if not table.size:
             exchange.home.perhaps_unused(exchange)
 
 
-def _said(item: object) -> str:
+def _describe(item: object) -> str:
     if isinstance(item, Binding):
         return f"the binding of {item.queue!r} with the key {item.key!r}"
     return f"the binding {item!r}"

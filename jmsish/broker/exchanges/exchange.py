@@ -1,7 +1,4 @@
-"""One exchange: what it does with a message, who is bound to it, and who uses it.
-
-It knows nothing of AMQP; who brings messages has read them, and says where they come from.
-"""
+"""An exchange: routes messages through its binding table and counts the outcomes."""
 
 from __future__ import annotations
 
@@ -9,11 +6,12 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.common.topic_trie import normalised
+from jmsish.broker.config.bindings import DIRECT, EXCHANGE, HEADERS, TOPIC
 from jmsish.broker.config.settings import ExchangeSettings
-from jmsish.broker.exchanges.bindings import DIRECT, EXCHANGE, HEADERS, TOPIC, Accepts, Bound
+from jmsish.broker.exchanges.bindings import NOWHERE, Accepts, Bound, Routed
 from jmsish.broker.exchanges.changeset import Changes, Item
 from jmsish.broker.exchanges.gates import Gate, GateClosed, Waiter
-from jmsish.broker.exchanges.routing import NOWHERE, Routed, Way
+from jmsish.broker.exchanges.routing import Way
 from jmsish.broker.exchanges.tables import TABLES, Table
 from jmsish.broker.queues.entries import Arrival
 from jmsish.broker.queues.queue import Queue
@@ -28,14 +26,14 @@ RELEASE: Final = "release"
 
 
 class Publisher(Protocol):
-    """Who brings messages to an exchange."""
+    """A link that sends to an exchange."""
 
     def lost_exchange(self) -> None:
-        """The exchange was deleted."""
+        """Handle the deletion of the exchange."""
 
 
 class Exchange:
-    """One exchange."""
+    """A direct, topic, fanout or headers exchange."""
 
     __slots__ = (
         "alternate", "alternate_of", "deleted", "dropped", "gate", "home", "last", "name", "octets", "owner",
@@ -43,59 +41,62 @@ class Exchange:
     )  # fmt: skip
     kind: Final = EXCHANGE
 
-    def __init__(self, name: str, type: str, settings: ExchangeSettings, home: Exchanges, owner: object = None) -> None:
+    def __init__(
+        self, name: str, type: str, settings: ExchangeSettings, registry: Exchanges, owner: object = None
+    ) -> None:
         self.name = name
         self.type = type
-        self.home = home
+        self.home = registry
         self.owner = owner
         """The connection a temporary topic belongs to."""
         self.table: Table = TABLES[type]()
         self.gate = Gate(name)
-        """Before its table: whoever routes or binds passes it, or waits there (see `freezes`)."""
+        """Holds back messages and binding changes while the exchange is frozen."""
         self.deleted = False
         self.publishers: dict[Publisher, None] = {}
         self.alternate: Exchange | None = None
-        """Which is given what goes nowhere."""
+        """Receives messages that reach no queue."""
         self.alternate_of: dict[Exchange, None] = {}
-        """Whose alternate this is."""
+        """The exchanges that use this one as their alternate."""
         self.routed = self.dropped = self.rejected = self.released = self.octets = 0
         self.sequence = 0
-        """The last number given, if messages are numbered."""
+        """The last sequence number assigned."""
         self.last: tuple[str, Arrival] | None = None
-        """The last message and its key, if it is kept for those who come later."""
+        """The last key and message, kept if ``initial_value`` is set."""
         self.change(settings)
 
     def change(self, settings: ExchangeSettings) -> None:
-        """Take over settings. ValueError or InvalidDestinationError where they cannot be, and nothing has changed."""
+        """Apply settings. An invalid alternate raises ValueError or InvalidDestinationError and changes nothing."""
         alternate = None if settings.alternate is None else self.home.named(settings.alternate)
         if alternate is self:
             raise ValueError(f"the exchange {self.name!r} cannot be its own alternate")
-        before = self.alternate
+        previous = self.alternate
         if alternate is not None:
             alternate.alternate_of[self] = None
         self.alternate, self.settings = alternate, settings
         self.unroutable = settings.unroutable or (REJECT if self.type == DIRECT else DISCARD)
-        """What becomes of a message that goes nowhere, unless its sender asked for something else."""
+        """The outcome of a message that reaches no queue, unless its link overrides it."""
         self.simple = alternate is None and not (settings.sequence or settings.initial_value)
-        """Nothing is done but to look into the table."""
+        """Whether routing needs only a table lookup."""
         if not settings.initial_value:
             self.last = None
-        if before is not None and before is not alternate:
-            before.serve_no_more(self)
+        if previous is not None and previous is not alternate:
+            previous.serve_no_more(self)
 
     # --- routing
 
     @property
     def received(self) -> int:
-        """How many messages were ever sent to it, whatever became of them."""
+        """The number of messages received, whatever their outcome."""
         return self.routed + self.dropped + self.rejected + self.released
 
     def route(
         self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None
-    ) -> Routed:  # hot: run for every message that is published
-        """The queues that get a message: none if it goes nowhere, which is counted as ``unroutable`` says.
+    ) -> Routed:  # hot path
+        """Return the queues for a message, and count it. ``unroutable`` overrides the exchange's setting.
 
-        GateClosed where it has to wait, here or further on its way: then it was not counted, and is to start anew.
+        Raise GateClosed if any exchange on the route is frozen. Nothing is counted then, and the caller retries
+        later.
         """
         if self.gate.closed:
             raise GateClosed(self.gate, self)
@@ -109,9 +110,9 @@ class Exchange:
             match.hits += 1
             return match.routed
         if match.leads_on or not self.simple:
-            way = Way(key, payload, count, origin)
-            way.follow(self)
-            routed = way.end()
+            traversal = Way(key, payload, count, origin)
+            traversal.follow(self)
+            routed = traversal.end()
         else:
             self.octets += len(payload)
             match.hits += 1
@@ -125,7 +126,7 @@ class Exchange:
         return routed
 
     def lose(self, outcome: str) -> None:
-        """Count a message that went nowhere."""
+        """Count a message that reached no queue."""
         if outcome == DISCARD:
             self.dropped += 1
         elif outcome == REJECT:
@@ -134,69 +135,71 @@ class Exchange:
             self.released += 1
 
     def refuse(self) -> None:
-        """A message that was routed goes nowhere, for one of its queues has no room: its sender is told."""
+        """Recount a routed message as rejected, because one of its queues is full."""
         self.routed -= 1
         self.rejected += 1
 
     def count(self, reached: bool) -> None:
-        """Count a message that came from another exchange; if it goes nowhere from here, no sender hears of it."""
+        """Count a message from another exchange. A dead end here is not reported to the sender."""
         if reached:
             self.routed += 1
         else:
             self.dropped += 1
 
     def reach(self, key: str) -> tuple[Queue, ...] | None:
-        """All queues that messages with a key may go to; None where that is not for the key to say."""
+        """Return all queues that a key can reach, or None if that depends on message headers."""
         queues: dict[Queue, None] = {}
         seen: dict[Exchange, None] = {self: None}
-        waiting: list[Exchange] = [self]
-        while waiting:
-            exchange = waiting.pop()
+        pending: list[Exchange] = [self]
+        while pending:
+            exchange = pending.pop()
             if exchange.type == HEADERS:
                 return None
             onward = [exchange.alternate]
-            for bound in exchange.table.match(key, b"").bounds:
-                if bound.queue is not None:
-                    queues[bound.queue] = None
-                onward.append(bound.exchange)
-            for each in onward:
-                if each is not None and each not in seen:
-                    seen[each] = None
-                    waiting.append(each)
+            for binding in exchange.table.match(key, b"").bounds:
+                if binding.queue is not None:
+                    queues[binding.queue] = None
+                onward.append(binding.exchange)
+            for target in onward:
+                if target is not None and target not in seen:
+                    seen[target] = None
+                    pending.append(target)
         return tuple(queues)
 
-    def send_initial(self, bound: Bound, before: Table) -> None:
-        """Give the last message to a new binding that matches it, unless its queue had it already by another."""
+    def send_initial(self, binding: Bound, previous: Table) -> None:
+        """Send the last message to a new binding if it matches, unless an older binding already delivered it."""
         assert self.last is not None
         key, arrival = self.last
         payload = arrival.payload
         count = 0 if arrival.history is None else arrival.history.count
-        if bound not in self.table.match(key, payload).bounds:
+        if binding not in self.table.match(key, payload).bounds:
             return
-        if bound.accepts is not None and not bound.accepts(payload, count, None):
+        if binding.accepts is not None and not binding.accepts(payload, count, None):
             return
-        if any(each.target == bound.target and (each.accepts is None or each.accepts(payload, count, None))
-               for each in before.match(key, payload).bounds):  # fmt: skip
+        if any(
+            existing.target == binding.target and (existing.accepts is None or existing.accepts(payload, count, None))
+            for existing in previous.match(key, payload).bounds
+        ):
             return
-        bound.counted += 1
-        if bound.exchange is not None:
-            Initial(bound.exchange, key, arrival, count).go()
-        elif bound.queue is not None and bound.queue.refusal(1, len(payload)) is None:
-            bound.queue.add(arrival.copy())
+        binding.counted += 1
+        if binding.exchange is not None:
+            Initial(binding.exchange, key, arrival, count).go()
+        elif binding.queue is not None and binding.queue.refusal(1, len(payload)) is None:
+            binding.queue.add(arrival.copy())
 
     # --- bindings
 
     def normal(self, key: str) -> str:
-        """The normal form of a key of a binding. ValueError for a pattern that is illegal, TypeError for no text."""
+        """Normalise a binding key; raise ValueError or TypeError if it is invalid."""
         if not isinstance(key, str):
-            raise TypeError(f"the key of a binding is a str, not {type(key).__name__}")
+            raise TypeError(f"the key of a binding must be a str, not {type(key).__name__}")
         return normalised(key) if self.type == TOPIC else key
 
     def changes(self) -> Changes:
-        """To collect changes that are put in force together."""
+        """Start a set of binding changes."""
         return Changes(self)
 
-    def _live(self) -> Changes:
+    def _changes_if_open(self) -> Changes:
         if self.gate.closed:
             raise GateClosed(self.gate, self)
         return self.changes()
@@ -210,28 +213,25 @@ class Exchange:
         *,
         replace: bool = False,
     ) -> bool:
-        """Bind a queue or an exchange; what it says and raises is said at :meth:`Changes.bind`.
+        """Bind a queue or exchange immediately; see :meth:`ChangeSet.bind`.
 
-        This and the others below are writers: GateClosed where they have to wait.
+        Like ``unbind`` and ``rebind``, this raises GateClosed while the exchange is frozen.
         """
-        changes = self._live()
+        changes = self._changes_if_open()
         changed = changes.bind(target, key, accepts, arguments, replace=replace)
         changes.put_in_force()
         return changed
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
-        """Take a binding away; False where there was none. Any spelling of the pattern will do."""
-        changes = self._live()
+        """Remove a binding and return whether it existed. Equivalent patterns match."""
+        changes = self._changes_if_open()
         changed = changes.unbind(target, key)
         changes.put_in_force()
         return changed
 
     def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
-        """Take bindings away and add others, by names, in one step: no message sees a part of it.
-
-        ``ValueError``, ``TypeError`` or ``InvalidDestinationError`` names what is wrong, and nothing has changed.
-        """
-        changes = self._live()
+        """Remove and add bindings atomically. If any item is invalid, nothing changes."""
+        changes = self._changes_if_open()
         for item in remove:
             changes.remove(item)
         for item in add:
@@ -239,7 +239,7 @@ class Exchange:
         changes.put_in_force()
 
     def unbind_all(self, target: str) -> None:
-        """A queue or exchange goes, and its bindings with it, in one step: at the thaw, if somebody holds this one."""
+        """Remove the bindings of a deleted target, now or when the current freeze ends."""
         hold = self.gate.hold
         if hold is not None:
             hold.target_gone(target)
@@ -249,44 +249,44 @@ class Exchange:
         changes.put_in_force()
 
     def bound(self, target: str, key: str) -> Bound:
-        """The binding of a target, by its identity; ``InvalidDestinationError`` where there is none."""
-        bound = self.table.find(target, self.normal(key))
-        if bound is None:
+        """Return a binding with its counter up to date; raise InvalidDestinationError if it does not exist."""
+        binding = self.table.find(target, self.normal(key))
+        if binding is None:
             kind, _, name = target.partition(":")
             raise InvalidDestinationError(f"{self.name!r} has no binding of the {kind} {name!r} with the key {key!r}")
         self.table.count()
-        return bound
+        return binding
 
-    def is_durable(self, bound: Bound) -> bool:
-        """Whether one of its bindings is durable: only if both ends are."""
-        target = bound.queue or bound.exchange
+    def is_durable(self, binding: Bound) -> bool:
+        """Return whether both ends of a binding are durable."""
+        target = binding.queue or binding.exchange
         return self.settings.durable and target is not None and target.settings.durable
 
-    # --- who uses it
+    # --- usage tracking for auto-delete
 
     def join(self, publisher: Publisher) -> None:
-        """A link publishes to it from now on."""
+        """Register a sending link."""
         self.publishers[publisher] = None
 
     def leave(self, publisher: Publisher) -> None:
-        """A link publishes to it no more."""
+        """Unregister a sending link."""
         if self.publishers.pop(publisher, self) is None and not self.publishers:
             self.home.perhaps_unused(self)
 
     def serve_no_more(self, other: Exchange) -> None:
-        """It is the alternate of another exchange no more."""
+        """Stop being the alternate of another exchange."""
         self.alternate_of.pop(other, None)
         if not self.alternate_of:
             self.home.perhaps_unused(self)
 
     @property
     def is_used(self) -> bool:
-        """Whether it has bindings, links, exchanges whose alternate it is, or somebody who waits for it or holds it."""
+        """Whether the exchange has bindings or publishers, is an alternate, or is frozen."""
         return bool(self.table.size or self.publishers or self.alternate_of or self.gate.closed)
 
 
 class Initial(Waiter):
-    """The last message of an exchange, on its way to another one that was bound to it."""
+    """Delivers an exchange's last message to a newly bound exchange, waiting if that is frozen."""
 
     __slots__ = ("_arrival", "_count", "_exchange", "_key")
 
@@ -298,7 +298,7 @@ class Initial(Waiter):
         self._count = count
 
     def go(self) -> None:
-        """It goes to the queues that the other leads to, all or none; no sender is there to hear of it."""
+        """Enqueue in all target queues or none. There is no sender to report a failure to."""
         arrival = self._arrival
         try:
             routed = self._exchange.route(self._key, arrival.payload, self._count, None, DISCARD)
@@ -310,12 +310,11 @@ class Initial(Waiter):
 
 
 class Nameless(Exchange):
-    """The nameless exchange: every queue is bound by its own name, and by no other, nor can anybody else bind."""
+    """The default exchange, which routes to the queue named by the key and has no other bindings."""
 
     __slots__ = ()
 
     def route(self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None) -> Routed:
-        """The queue whose name is the key."""
         self.octets += len(payload)
         queue = self.home.queues.get(key)
         if queue is None:
@@ -329,4 +328,4 @@ class Nameless(Exchange):
         return () if queue is None else (queue,)
 
     def changes(self) -> Changes:
-        raise ValueError("in the nameless exchange every queue is bound by its own name; nothing else can be")
+        raise ValueError("cannot change the bindings of the nameless exchange: every queue is bound by its own name")

@@ -1,16 +1,11 @@
-"""Freezes: who holds which exchanges, what is to change when the hold ends, and when it ends by itself.
+"""Freezes: exclusive holds on exchanges, with binding changes staged until the hold ends.
 
-Theory of operation.  A freeze takes the gates of its exchanges one after the other in the order of their names, so that
-two that want the same never wait for each other. It is *staged*: what the holder changes is collected aside
-(:class:`~jmsish.broker.exchanges.changeset.Changes`) and put in force in one step at the end, or forgotten. What
-others do to the
-bindings meanwhile waits in the line of the gate, with the messages; only that a queue or an exchange is deleted waits
-for nobody, and its bindings go when the hold is over, before anything is routed.
+A freeze acquires its exchanges' gates in name order to avoid deadlock. The owner's changes are committed atomically
+on release, or discarded. Messages and other callers' changes wait at the gate. Deleting a bound target does not
+wait; its bindings are removed when the hold ends, before routing resumes.
 
-A hold ends by its holder, by the limit of its time, and by the holder's end: that of a connection is told (by
-:meth:`Freezes.lost`), that of a thread or a task is looked for while somebody waits. Time is the broker's.
-
-Holds: an exchange that is held, the freeze that holds it, and the changes of others that wait (see `freezes`).
+A freeze also ends after ``max_hold`` seconds on the broker's clock, or when its owner goes away. Connections report
+that they have closed; threads and tasks are polled while anything waits at the gate.
 """
 
 from __future__ import annotations
@@ -33,16 +28,15 @@ from jmsish.errors import (
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
     from jmsish.broker.exchanges.changeset import Changes, Mark
-    from jmsish.broker.exchanges.registry import Exchange, Exchanges
-
-__all__ = ["AT_A_TIME", "Change", "Freeze", "Freezes", "Hold", "MAX_HOLD"]
+    from jmsish.broker.exchanges.exchange import Exchange
+    from jmsish.broker.exchanges.registry import Exchanges
 
 
 WAITING, HOLDING, OVER = range(3)
 
 
 class Hold:
-    """One exchange that is held: by which freeze, how often, and what is to become of its bindings."""
+    """One frozen exchange, with its nesting depth and staged changes."""
 
     __slots__ = ("_changes", "checked", "depth", "exchange", "freeze", "gone", "lost")
 
@@ -52,46 +46,46 @@ class Hold:
         self.depth = 1
         self._changes: Changes | None = None
         self.gone: dict[str, None] = {}
-        """Queues and exchanges that were deleted meanwhile, by their identities: their bindings go with the thaw."""
+        """The ids of targets deleted during the hold."""
         self.lost: str | None = None
-        """One of them that was to be bound."""
+        """A deleted target that had a staged binding, which makes the commit fail."""
         self.checked = False
-        """Somebody looks from time to time whether the holder lives."""
+        """Whether a check that the owner is alive has been scheduled."""
 
     @property
     def changes(self) -> Changes:
-        """What is collected."""
+        """The staged changes."""
         if self._changes is None:
             self._changes = self.exchange.changes()
         return self._changes
 
     def target_gone(self, target: str) -> None:
-        """A queue or exchange was deleted that may be bound here."""
+        """Stage the removal of a deleted target's bindings."""
         self.gone[target] = None
         if self.changes.unbind_gone(target):
             self.lost = target
 
-    def back_to(self, mark: Mark) -> None:
-        """Forget what was collected since."""
-        self.changes.back_to(mark)
+    def back_to(self, savepoint: Mark) -> None:
+        """Roll back to a savepoint, keeping deleted targets unbound."""
+        self.changes.back_to(savepoint)
         self.lost = None
         for target in self.gone:
             if self.changes.unbind_gone(target):
                 self.lost = target
 
     def forget(self) -> None:
-        """Nothing of what was collected is to be; what is gone is gone."""
+        """Discard all staged changes, keeping deleted targets unbound."""
         self._changes = None
         for target in self.gone:
             self.changes.unbind_gone(target)
 
 
 class Freeze(Waiter):
-    """A freeze of some exchanges, from the wish to the end."""
+    """A freeze of one or more exchanges, from request to release."""
 
     __slots__ = (
         "_freezes",
-        "_left",
+        "_remaining",
         "alive",
         "granted",
         "holds",
@@ -114,105 +108,105 @@ class Freeze(Waiter):
     ) -> None:
         super().__init__()
         self._freezes = freezes
-        self._left = exchanges
+        self._remaining = exchanges
         self.names = tuple(exchange.name for exchange in exchanges)
         self.owner = owner
         self.max_hold = max_hold
         self.alive = alive
-        """Tells whether the owner lives, where nobody would tell of its end."""
+        """Tests whether an owning thread or task is still running."""
         self.state = WAITING
         self.granted: Future[None] = Future()
-        """Done when all are held, or when it is clear that they will not be."""
-        self.granted.set_running_or_notify_cancel()  # who stops waiting for it cannot take it from us
+        """Completes when all exchanges are held or acquisition fails."""
+        self.granted.set_running_or_notify_cancel()  # so that a waiter cannot cancel the future
         self.holds: list[Hold] = []
         self.inner: list[tuple[Hold, Mark]] = []
-        """Those that the owner held already, and what it had collected before."""
+        """Holds shared with an outer freeze of the same owner, each with a savepoint."""
         self.why = ""
-        """Why it is over, where its holder did not end it."""
+        """The reason, if the broker ended the freeze."""
 
     def __repr__(self) -> str:
         return f"<Freeze of {', '.join(self.names)} {('waiting', 'holding', 'over')[self.state]}>"
 
     @property
     def is_held(self) -> bool:
-        """Whether it was granted and is not over."""
+        """Whether the freeze has been granted and has not ended."""
         return self.state == HOLDING
 
     def hold_of(self, name: str) -> Hold:
-        """What is collected for one of its exchanges. FreezeExpiredError, or IllegalStateError while it holds none."""
+        """Return the hold on an exchange; raise FreezeExpiredError or IllegalStateError if not holding."""
         if self.state != HOLDING:
-            raise self.lifted() if self.why else IllegalStateError("the exchange is not frozen (any more)")
-        for hold in self._all():
+            raise self.lifted() if self.why else IllegalStateError("the exchange is not frozen")
+        for hold in self._all_holds():
             if hold.exchange.name == name:
                 return hold
         if name in self.names:
-            raise InvalidDestinationError(f"the exchange {name!r} was deleted meanwhile, and is not frozen any more")
+            raise InvalidDestinationError(f"the exchange {name!r} was deleted during the freeze")
         raise ValueError(f"{name!r} is not among the exchanges of this freeze: {', '.join(map(repr, self.names))}")
 
-    def _all(self) -> Iterator[Hold]:
+    def _all_holds(self) -> Iterator[Hold]:
         yield from self.holds
         for hold, _ in self.inner:
             yield hold
 
     def lifted(self) -> FreezeExpiredError:
-        """What its holder is told."""
+        """Return the error for the owner of a freeze that the broker ended."""
         names = ", ".join(map(repr, self.names))
         return FreezeExpiredError(f"the freeze of {names} was lifted, and nothing was changed: {self.why}")
 
     def proceed(self) -> None:
-        """Take one gate after the other, as far as they are open."""
-        while self._left:
-            exchange = self._left[0]
+        """Acquire the remaining gates in order, queueing at the first closed one."""
+        while self._remaining:
+            exchange = self._remaining[0]
             if exchange.deleted:
-                return self._freezes.fail(self, _gone(exchange))
+                return self._freezes.fail(self, _deleted_error(exchange))
             hold = exchange.gate.hold
             if isinstance(hold, Hold) and hold.freeze.owner == self.owner:
                 hold.depth += 1
                 self.inner.append((hold, hold.changes.mark()))
-                self._left.pop(0)
+                self._remaining.pop(0)
             elif exchange.gate.come(self):
-                self._take()
+                self._hold_next()
             else:
                 return self._freezes.waits(exchange.gate)
         self._freezes.grant(self)
 
     def go(self) -> None:
-        exchange = self._left[0]
-        self._take()
+        exchange = self._remaining[0]
+        self._hold_next()
         if exchange.deleted:
-            self._freezes.fail(self, _gone(exchange))
+            self._freezes.fail(self, _deleted_error(exchange))
         else:
             self.proceed()
 
-    def _take(self) -> None:
-        exchange = self._left.pop(0)
+    def _hold_next(self) -> None:
+        exchange = self._remaining.pop(0)
         hold = exchange.gate.hold = Hold(exchange, self)
         exchange.home.held[exchange] = None
         self.holds.append(hold)
 
     def stop(self) -> None:
-        self._freezes.fail(self, IllegalStateError("the broker stops"))
+        self._freezes.fail(self, IllegalStateError("the broker is stopping"))
 
     def on_time(self, now: float) -> None:
-        """The time is over, for waiting or for holding."""
+        """Expire the freeze after ``max_hold``."""
         if self.state == HOLDING:
             self._freezes.expire(self, now)
 
 
 class Patience:
-    """The time within which something has to come about."""
+    """A timer that runs a callback."""
 
     __slots__ = ("_give_up",)
 
-    def __init__(self, give_up: Callable[[], None]) -> None:
-        self._give_up = give_up
+    def __init__(self, on_timeout: Callable[[], None]) -> None:
+        self._give_up = on_timeout
 
     def on_time(self, now: float) -> None:
         self._give_up()
 
 
 class Check:
-    """Looks after a holder that may have died unseen, as long as somebody waits for it."""
+    """A timer that checks that a freeze's owner is alive while anything waits at the gate."""
 
     __slots__ = ("_freezes", "_gate", "_hold")
 
@@ -229,7 +223,7 @@ class Check:
 
 
 class Change(Waiter):
-    """A change of bindings, live: done when the gate lets it in."""
+    """A binding change that runs when the gate admits it."""
 
     __slots__ = ("_action", "done")
     kind: ClassVar[int] = WRITER
@@ -249,57 +243,57 @@ class Change(Waiter):
             self.done.set_result(result)
 
     def fail(self, error: Exception) -> None:
-        """It is not to be done, unless it is done already."""
+        """Abandon the change, unless it has already run."""
         self.give_up()
         if not self.done.done():
             self.done.set_exception(error)
 
     def stop(self) -> None:
-        self.fail(IllegalStateError("the broker stops"))
+        self.fail(IllegalStateError("the broker is stopping"))
 
 
-def _gone(exchange: Exchange) -> InvalidDestinationError:
+def _deleted_error(exchange: Exchange) -> InvalidDestinationError:
     return InvalidDestinationError(f"the exchange {exchange.name!r} was deleted while the freeze waited for it")
 
 
 MAX_HOLD: Final = 30.0
-"""Seconds that a freeze is held at most, unless something else is said."""
+"""The default limit on the duration of a freeze, in seconds."""
 CHECK: Final = 1.0
-"""Seconds between two looks, while somebody waits, at whether a holder still lives that cannot say so."""
+"""Seconds between checks that an owning thread or task is alive."""
 AT_A_TIME: Final = 2000
-"""So many of a line are called in one step of the broker; then others have their turn."""
+"""Waiters resumed per gate in one broker step, so that other work is not starved."""
 
 
 Lookup = Callable[[str, str], "tuple[Exchange, str | None] | None"]
-"""The exchange and the key that an address and the capability of its kind mean, if they mean any."""
+"""Resolves an address and its terminus capability to an exchange and routing key."""
 
 
 class Home(Protocol):
-    """What freezes ask of their broker."""
+    """The broker's clock and timers."""
 
     def now(self) -> float:
-        """Seconds of its clock."""
+        """Return the time in seconds."""
 
     def remind(self, due: float, timed: Timed) -> None:
-        """Call ``timed.on_time`` then."""
+        """Schedule a timer for the time ``due``."""
 
     def dismiss(self, timed: Timed) -> None:
-        """Call it no more."""
+        """Cancel a timer."""
 
 
 class Freezes:
-    """All freezes of a broker."""
+    """Grants, releases and expires the freezes of a broker."""
 
-    def __init__(self, exchanges: Exchanges, home: Home, lookup: Lookup) -> None:
+    def __init__(self, exchanges: Exchanges, timers: Home, lookup: Lookup) -> None:
         self._exchanges = exchanges
         self._lookup = lookup
-        self._home = home
-        self._of: dict[object, list[Freeze]] = {}
-        """By their owners, those that wait or hold."""
+        self._timers = timers
+        self._by_owner: dict[object, list[Freeze]] = {}
+        """Freezes that are waiting or holding."""
         self.unfinished: list[Gate] = []
-        """Gates with a line that was not called to its end, for the sake of all others."""
+        """Thawed gates with waiters left for the next broker step."""
 
-    # --- a freeze begins
+    # --- acquisition
 
     def acquire(
         self,
@@ -310,41 +304,43 @@ class Freezes:
         max_hold: float | None = None,
         alive: Callable[[], bool] | None = None,
     ) -> Freeze:
-        """A freeze for ``owner``; ``granted`` says when it holds, or how it failed: FreezeTimeoutError after
-        ``timeout`` seconds (0: unless it holds at once). ValueError and InvalidDestinationError for wrong exchanges,
-        FreezeReentryError where it would wait for its own end.
+        """Request a freeze. Its ``granted`` future fails with FreezeTimeoutError after ``timeout`` seconds.
+
+        Raises:
+            ValueError: No names were given.
+            InvalidDestinationError: An exchange does not exist.
+            FreezeReentryError: Waiting would deadlock.
         """
-        named = {name: self._exchanges.named(name) for name in names}
-        if not named:
+        by_name = {name: self._exchanges.named(name) for name in names}
+        if not by_name:
             raise ValueError("a freeze needs at least one exchange")
-        exchanges = [named[name] for name in sorted(named)]
+        exchanges = [by_name[name] for name in sorted(by_name)]
         freeze = Freeze(self, exchanges, owner, MAX_HOLD if max_hold is None else max_hold, alive)
-        self._of.setdefault(owner, []).append(freeze)
+        self._by_owner.setdefault(owner, []).append(freeze)
         freeze.proceed()
         if freeze.state == WAITING:
-            if self._waits_for_itself(freeze):
-                at = "" if freeze.gate is None else freeze.gate.name
-                why = f"who holds {at!r} waits for what is held here: both would wait for ever"
-                self.fail(freeze, FreezeReentryError(why))
-                raise FreezeReentryError(why)  # another: what is raised refers to this frame, and so to the freeze
-            self._limit(timeout, lambda: self.fail(freeze, _late(freeze.names, timeout)))
+            if self._would_deadlock(freeze):
+                blocked_at = "" if freeze.gate is None else freeze.gate.name
+                reason = f"freezing {blocked_at!r} would deadlock: its holder is waiting for the caller"
+                self.fail(freeze, FreezeReentryError(reason))
+                raise FreezeReentryError(reason)  # a new instance: the traceback would form a cycle with the freeze
+            self._set_timeout(timeout, lambda: self.fail(freeze, _timeout_error(freeze.names, timeout)))
         return freeze
 
-    def _limit(self, timeout: float | None, give_up: Callable[[], None]) -> None:
+    def _set_timeout(self, timeout: float | None, on_timeout: Callable[[], None]) -> None:
         if timeout is None:
             return
         if timeout <= 0:
-            give_up()
+            on_timeout()
         else:
-            self._home.remind(self._home.now() + timeout, Patience(give_up))
+            self._timers.remind(self._timers.now() + timeout, Patience(on_timeout))
 
-    def _waits_for_itself(self, freeze: Freeze) -> bool:
-        """Whether the holder of the gate it waits at waits, perhaps by others, for what its own owner holds.
+    def _would_deadlock(self, freeze: Freeze) -> bool:
+        """Return whether the gate's holder waits, directly or indirectly, for this freeze's owner.
 
-        Or whether it stands behind another freeze of its owner, which begins no block while this one waits (as where
-        a signal freezes in a thread that waits for the same already).
+        Queueing behind another freeze of the same owner also deadlocks, which can happen in a signal handler.
         """
-        if any(each is not freeze and each.gate is freeze.gate for each in self._of[freeze.owner]):
+        if any(other is not freeze and other.gate is freeze.gate for other in self._by_owner[freeze.owner]):
             return True
         seen: set[object] = set()
         waiting = [freeze]
@@ -358,62 +354,65 @@ class Freezes:
                 return True
             if owner not in seen:
                 seen.add(owner)
-                waiting.extend(each for each in self._of.get(owner, ()) if each.state == WAITING)
+                waiting.extend(other for other in self._by_owner.get(owner, ()) if other.state == WAITING)
         return False
 
     def grant(self, freeze: Freeze) -> None:
-        """All of its exchanges are held."""
+        """Start the hold once all gates are acquired."""
         freeze.state = HOLDING
-        if freeze.holds:  # else the limit of the outer one holds
-            self._home.remind(self._home.now() + freeze.max_hold, freeze)
+        if freeze.holds:  # otherwise the outer freeze's limit applies
+            self._timers.remind(self._timers.now() + freeze.max_hold, freeze)
         freeze.granted.set_result(None)
 
     def fail(self, freeze: Freeze, error: Exception) -> None:
-        """It will not be granted; nothing of it stays."""
+        """Fail a waiting freeze and release the gates it has acquired."""
         if freeze.state != WAITING:
             return
         freeze.give_up()
         self._end(freeze)
         freeze.granted.set_exception(error)
 
-    # --- and ends
+    # --- release
 
     def cancel(self, freeze: Freeze) -> None:
-        """Nobody waits for it any more, or wants it any more."""
+        """End a waiting or holding freeze, discarding its changes."""
         if freeze.state == HOLDING:
             self._end(freeze)
         else:
             self.fail(freeze, IllegalStateError("the freeze was cancelled"))
 
     def release(self, freeze: Freeze, *, commit: bool = True) -> None:
-        """The holder is done: what it collected is in force, in one step, or forgotten.
+        """End a freeze and commit or discard its changes. A nested freeze leaves the commit to the outer one.
 
-        FreezeExpiredError where the freeze was lifted before; InvalidDestinationError where a queue is gone that was
-        to be bound, and nothing was changed. An inner freeze leaves it to the outer one.
+        Raises:
+            FreezeExpiredError: The broker has already ended the freeze.
+            InvalidDestinationError: The target of a staged binding was deleted. Nothing is committed.
         """
         if freeze.state != HOLDING:
-            raise freeze.lifted() if freeze.why else IllegalStateError("this freeze is over")
-        lost = next((hold.lost for hold in freeze.holds if hold.lost), None) if commit else None
-        if commit and lost is None:
+            raise freeze.lifted() if freeze.why else IllegalStateError("this freeze has ended")
+        deleted_target = next((hold.lost for hold in freeze.holds if hold.lost), None) if commit else None
+        if commit and deleted_target is None:
             self._end(freeze, commit=True)
             return
         self._end(freeze)
-        if lost is not None:
-            raise InvalidDestinationError(f"the {lost.replace(':', ' ', 1)} was deleted meanwhile; nothing was changed")
+        if deleted_target is not None:
+            raise InvalidDestinationError(
+                f"the {deleted_target.replace(':', ' ', 1)} was deleted meanwhile; nothing was changed"
+            )
 
     def _end(self, freeze: Freeze, *, commit: bool = False) -> None:
         freeze.state = OVER
-        mine = self._of.get(freeze.owner)
-        if mine is not None:
-            mine.remove(freeze)
-            if not mine:
-                del self._of[freeze.owner]
-        self._home.dismiss(freeze)
-        for hold, mark in freeze.inner:
+        owned = self._by_owner.get(freeze.owner)
+        if owned is not None:
+            owned.remove(freeze)
+            if not owned:
+                del self._by_owner[freeze.owner]
+        self._timers.dismiss(freeze)
+        for hold, savepoint in freeze.inner:
             hold.depth -= 1
             if not commit and hold.freeze.state == HOLDING:
-                hold.back_to(mark)
-        self._hand_on(freeze, commit)
+                hold.back_to(savepoint)
+        self._transfer_holds(freeze, commit)
         try:
             for hold in freeze.holds:
                 if not commit:
@@ -426,75 +425,77 @@ class Freezes:
                 self._thaw(hold.exchange)
             holds, freeze.holds, freeze.inner = freeze.holds, [], []
             for hold in holds:
-                self._call(hold.exchange.gate)
+                self._drain(hold.exchange.gate)
                 hold.exchange.home.perhaps_unused(hold.exchange)
 
-    def _hand_on(self, freeze: Freeze, commit: bool) -> None:
-        """An outer freeze that ends before an inner one, as leases may, leaves it what both hold."""
-        for each in self._of.get(freeze.owner, ()):
-            kept = [(hold, mark) for hold, mark in each.inner if hold.freeze is freeze]
-            for hold, mark in kept:
+    def _transfer_holds(self, freeze: Freeze, commit: bool) -> None:
+        """Pass shared holds to a nested freeze that outlives the outer one, as leases can."""
+        for other in self._by_owner.get(freeze.owner, ()):
+            shared = [(hold, savepoint) for hold, savepoint in other.inner if hold.freeze is freeze]
+            for hold, savepoint in shared:
                 if not commit:
                     hold.forget()
                 hold.depth -= 1
-                hold.freeze = each
+                hold.freeze = other
                 freeze.holds.remove(hold)
-                each.inner.remove((hold, mark))
-                each.holds.append(hold)
-            if kept and each.state == HOLDING:
-                self._home.dismiss(each)
-                self._home.remind(self._home.now() + each.max_hold, each)
+                other.inner.remove((hold, savepoint))
+                other.holds.append(hold)
+            if shared and other.state == HOLDING:
+                self._timers.dismiss(other)
+                self._timers.remind(self._timers.now() + other.max_hold, other)
 
     def expire(self, freeze: Freeze, now: float) -> None:
-        """It was held too long."""
-        self._lift(freeze, f"it was held longer than {freeze.max_hold:g} s")
+        """End a freeze that has exceeded ``max_hold``."""
+        self._revoke(freeze, f"it was held longer than {freeze.max_hold:g} s")
 
-    def _lift(self, freeze: Freeze, why: str) -> None:
-        """End a freeze whose holder does not, and those inside it."""
-        inside = [
-            each for each in self._of.get(freeze.owner, ()) if any(hold.freeze is freeze for hold, _ in each.inner)
+    def _revoke(self, freeze: Freeze, reason: str) -> None:
+        """Forcibly end a freeze and those nested in it."""
+        nested = [
+            other
+            for other in self._by_owner.get(freeze.owner, ())
+            if any(hold.freeze is freeze for hold, _ in other.inner)
         ]
-        for each in (*reversed(inside), freeze):
-            if each.state == HOLDING:
-                each.why = why
-                self._end(each)
+        for other in (*reversed(nested), freeze):
+            if other.state == HOLDING:
+                other.why = reason
+                self._end(other)
             else:
-                self.fail(each, FreezeExpiredError(why))
+                self.fail(other, FreezeExpiredError(reason))
 
     def lost(self, owner: object) -> None:
-        """The owner is gone: what it holds is thawed, and its changes are forgotten."""
-        for freeze in reversed(self._of.get(owner, [])[:]):
+        """End all freezes of an owner that has gone away, discarding their changes."""
+        for freeze in reversed(self._by_owner.get(owner, [])[:]):
             self._drop(freeze, "its holder is gone")
 
-    def _drop(self, freeze: Freeze, why: str) -> None:
+    def _drop(self, freeze: Freeze, reason: str) -> None:
         if freeze.state == WAITING:
-            self.fail(freeze, IllegalStateError(why))
+            self.fail(freeze, IllegalStateError(reason))
         elif freeze.state == HOLDING:
-            self._lift(freeze, why)
+            self._revoke(freeze, reason)
 
     def stop(self) -> None:
-        """The broker stops: nobody is to wait any more, and nothing of what was collected comes to be."""
-        for freeze in [each for mine in self._of.values() for each in mine]:
+        """Discard all freezes and fail all waiters at shutdown."""
+        for freeze in [other for owned in self._by_owner.values() for other in owned]:
             if freeze.state == HOLDING:
                 freeze.state, freeze.why = OVER, "the broker was stopped"
             freeze.holds, freeze.inner = [], []
-        self._of.clear()
+        self._by_owner.clear()
         self.unfinished.clear()
         self._exchanges.held.clear()
         waiting = [waiter for exchange in self._exchanges for waiter in exchange.gate.clear()]
         for waiter in waiting:
             waiter.stop()
 
-    # --- the others
+    # --- operations blocked by a freeze
 
     def wait(self, waiter: Waiter, gate: Gate) -> None:
-        """Who found the gate closed stands in its line."""
+        """Queue a waiter at a closed gate."""
         if gate.come(waiter):
             raise RuntimeError(f"{gate!r} is open")
         self.waits(gate)
 
     def waits(self, gate: Gate) -> None:
-        """Somebody waits at a gate; a holder that cannot tell of its end is looked after now and from time to time."""
+        """Check that the gate's owning thread or task is alive, and schedule the next check."""
         hold = gate.hold
         if not isinstance(hold, Hold):
             return
@@ -505,23 +506,25 @@ class Freezes:
             self._drop_dead(hold.freeze)
         else:
             hold.checked = True
-            self._home.remind(self._home.now() + CHECK, Check(self, gate, hold))
+            self._timers.remind(self._timers.now() + CHECK, Check(self, gate, hold))
 
     def _drop_dead(self, freeze: Freeze) -> None:
-        for each in (freeze, *(each for each in self._of.get(freeze.owner, ()) if each is not freeze)):
-            self._drop(each, "the thread or task that held it has ended")
+        for other in (freeze, *(other for other in self._by_owner.get(freeze.owner, ()) if other is not freeze)):
+            self._drop(other, "the thread or task that held it has ended")
 
     def write(
         self, exchange: Exchange, action: Callable[[], Any], owner: object = None, *, timeout: float | None = None
     ) -> Change:
-        """Change the bindings of an exchange, at once or when its gate lets it in; ``done`` has what ``action`` gives.
+        """Run ``action`` now or when the gate admits it. The ``done`` future receives its result.
 
-        FreezeReentryError where ``owner`` itself holds the exchange; FreezeTimeoutError after ``timeout`` seconds.
+        The future fails with FreezeTimeoutError after ``timeout`` seconds. Raise FreezeReentryError if ``owner``
+        holds the exchange.
         """
         hold = exchange.gate.hold
         if isinstance(hold, Hold) and owner is not None and hold.freeze.owner == owner:
             raise FreezeReentryError(
-                f"who holds the exchange {exchange.name!r} changes it by the freeze itself; this would wait for its end"
+                f"the caller has frozen the exchange {exchange.name!r}, so this would deadlock: make the change "
+                "through the freeze"
             )
         change = Change(action)
         if exchange.gate.come(change):
@@ -529,12 +532,12 @@ class Freezes:
         else:
             self.waits(exchange.gate)
             if not change.done.done():
-                self._limit(timeout, lambda: change.fail(_late((exchange.name,), timeout)))
+                self._set_timeout(timeout, lambda: change.fail(_timeout_error((exchange.name,), timeout)))
         return change
 
-    def obstacle(self, freeze: Freeze, address: str, kind: str, payload: bytes) -> str | None:
-        """The exchange at which a freeze would make a message wait that is sent to an address; or None."""
-        topic = self._lookup(address, kind)
+    def obstacle(self, freeze: Freeze, address: str, capability: str, payload: bytes) -> str | None:
+        """Return the name of the exchange at which this freeze's owner would block a message, or None."""
+        topic = self._lookup(address, capability)
         if topic is None:
             return None
         exchange, key = topic
@@ -546,38 +549,38 @@ class Freezes:
         return None
 
     def is_held_by(self, exchange: Exchange, owner: object) -> bool:
-        """Whether ``owner`` holds an exchange."""
+        """Return whether ``owner`` has frozen the exchange."""
         hold = exchange.gate.hold
         return isinstance(hold, Hold) and hold.freeze.owner == owner
 
     def deleted(self, exchange: Exchange) -> None:
-        """An exchange was deleted, by its holder or in spite of it: who waits there is told."""
+        """Drop the hold on a deleted exchange and resume its waiters."""
         hold = exchange.gate.hold
         if isinstance(hold, Hold):
             freeze = hold.freeze
             if hold in freeze.holds:
                 freeze.holds.remove(hold)
             self._thaw(exchange)
-            self._call(exchange.gate)
+            self._drain(exchange.gate)
 
-    # --- calling
+    # --- resuming waiters
 
     def _thaw(self, exchange: Exchange) -> None:
         self._exchanges.held.pop(exchange, None)
         exchange.gate.thaw()
 
-    def _call(self, gate: Gate) -> None:
+    def _drain(self, gate: Gate) -> None:
         gate.call(AT_A_TIME)
         if gate.state == CALLED and gate not in self.unfinished:
             self.unfinished.append(gate)
 
     def call_on(self) -> None:
-        """Call some more of the lines that were not called to their ends."""
+        """Resume the next batch of waiters at each thawed gate."""
         unfinished, self.unfinished = self.unfinished, []
         for gate in unfinished:
-            self._call(gate)
+            self._drain(gate)
 
 
-def _late(names: Iterable[str], timeout: float | None) -> FreezeTimeoutError:
-    said = ", ".join(map(repr, names))
-    return FreezeTimeoutError(f"{said} stayed frozen by somebody else for {timeout:g} s; nothing was changed")
+def _timeout_error(names: Iterable[str], timeout: float | None) -> FreezeTimeoutError:
+    listed = ", ".join(map(repr, names))
+    return FreezeTimeoutError(f"{listed} was still frozen by another owner after {timeout:g} s; nothing was changed")

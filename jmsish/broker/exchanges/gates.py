@@ -1,14 +1,10 @@
-"""Gates: one stands in front of every exchange, of whatever type, and says who passes and who waits (QPID-4616).
+"""The gate that holds back traffic while an exchange is frozen (after QPID-4616).
 
-Theory of operation.  A message that is routed passes as a reader, whoever changes bindings as a writer. The broker has
-one owner, so either is one step, and readers and writers never meet inside: an open gate is one attribute that is
-looked at. What takes longer than a step is a freeze: from the step in which it is granted to the step in which it ends
-the gate is HELD, and whoever comes waits, readers and writers in one line. When the hold is over the line is CALLED,
-first come first served, up to the next freeze in it; who comes meanwhile goes to its end, so that nothing overtakes.
-The one line is what keeps freezes that follow each other from starving publishers, and publishers from starving
-freezes; who gives up leaves no trace in it.
+Messages pass as readers and binding changes as writers. The broker runs one operation at a time, so they never
+overlap, and passing an open gate costs one attribute check. Only a freeze spans several steps. While it holds the
+gate, readers, writers and other freezes wait in one FIFO queue, which prevents starvation.
 
-This file knows neither messages nor exchanges nor time.
+After the thaw, the queue drains up to the next freeze. New arrivals join its end, which preserves message order.
 """
 
 from __future__ import annotations
@@ -17,14 +13,14 @@ from collections import deque
 from typing import ClassVar, Final, Protocol
 
 OPEN, HELD, CALLED = range(3)
-STATES: Final = ("open", "held", "called")
+STATES: Final = ("open", "held", "draining")
 
 READER, WRITER, FREEZER, CALL_READER, CALL_WRITER, CALL_FREEZER, END_OF_LINE, THAW = range(8)
-INPUTS: Final = ("reader", "writer", "freezer", "call reader", "call writer", "call freezer", "end of line", "thaw")
-_CALLS: Final = {READER: CALL_READER, WRITER: CALL_WRITER, FREEZER: CALL_FREEZER}
+INPUTS: Final = ("reader", "writer", "freezer", "resume reader", "resume writer", "resume freezer", "drained", "thaw")
+_RESUME_EVENTS: Final = {READER: CALL_READER, WRITER: CALL_WRITER, FREEZER: CALL_FREEZER}
 
 PASS, WAIT, HOLD, CALL, REST = range(5)
-ACTIONS: Final = ("pass", "wait", "hold", "call", "rest")
+ACTIONS: Final = ("pass", "wait", "hold", "drain", "idle")
 
 TABLE: Final[dict[tuple[int, int], tuple[int, int]]] = {
     (OPEN, READER): (OPEN, PASS),
@@ -42,50 +38,50 @@ TABLE: Final[dict[tuple[int, int], tuple[int, int]]] = {
     (CALLED, CALL_FREEZER): (HELD, HOLD),
     (CALLED, END_OF_LINE): (OPEN, REST),
 }
-"""What comes in which state: the state afterwards, and what is done. What is not here is a mistake of the caller."""
+"""Maps (state, event) to (next state, action). Any other combination is a bug in the caller."""
 
 
 class GateClosed(Exception):
-    """The gate of an exchange is closed: whoever came has to wait there, and nothing has been done."""
+    """An operation met a closed gate. It had no effect and must wait there."""
 
     def __init__(self, gate: Gate, entry: object) -> None:
         super().__init__(gate.name)
         self.gate = gate
         self.entry = entry
-        """The exchange that was to be passed first, on whose way the gate stands."""
+        """The exchange at which routing started."""
 
 
 class Waiter:
-    """Somebody who comes to a gate. Told to wait, it is called once, by :meth:`go`, unless it gave up."""
+    """An operation that can wait at a gate. It is resumed once, unless it leaves the queue first."""
 
     __slots__ = ("gate", "passed")
     kind: ClassVar[int] = READER
 
     def __init__(self) -> None:
         self.gate: Gate | None = None
-        """In whose line it stands."""
+        """The gate at which it is waiting."""
         self.passed: tuple[Gate, ...] = ()
-        """Those that have called it."""
+        """The gates that have already admitted it."""
 
     def go(self) -> None:
-        """Its turn has come."""
+        """Run the operation."""
         raise NotImplementedError
 
     def stop(self) -> None:
-        """The broker stops: it will not be called."""
+        """Handle a broker shutdown; the operation will not be resumed."""
 
     def give_up(self) -> None:
-        """Leave the line. The place stays behind, and is passed over."""
+        """Stop waiting. The queue entry remains and is skipped later."""
         if self.gate is not None:
             self.gate.waiting -= 1
             self.gate = None
 
 
 class Holder(Protocol):
-    """What a gate knows of who holds it."""
+    """The hold on a frozen gate."""
 
     def target_gone(self, target: str) -> None:
-        """A queue or exchange was deleted that may be bound here; its bindings go when the hold is over."""
+        """Remove a deleted target's bindings when the hold ends."""
 
 
 class Gate:
@@ -97,26 +93,25 @@ class Gate:
         self.name = name
         self.state = OPEN
         self.closed = False
-        """Whoever comes has to wait. The only thing that is looked at on behalf of each message."""
+        """Whether arrivals must wait. This is the only field read per message."""
         self.hold: Holder | None = None
-        """Who holds it."""
         self.line: deque[Waiter] = deque()
         self.waiting = 0
-        """How many stand in the line."""
+        """The number of waiters, excluding those that have left."""
 
     def __repr__(self) -> str:
         return f"<Gate {self.name!r} {STATES[self.state]} waiting={self.waiting}>"
 
-    def _advance(self, input: int) -> int:
-        following = TABLE.get((self.state, input))
-        if following is None:
-            raise RuntimeError(f"{INPUTS[input]!r} cannot come to a gate that is {STATES[self.state]}")
-        self.state, action = following
+    def _advance(self, event: int) -> int:
+        transition = TABLE.get((self.state, event))
+        if transition is None:
+            raise RuntimeError(f"invalid event {INPUTS[event]!r} for a gate that is {STATES[self.state]}")
+        self.state, action = transition
         self.closed = self.state != OPEN
         return action
 
     def come(self, waiter: Waiter) -> bool:
-        """Whether it passes now. If not, it stands in the line from now on."""
+        """Return True if the waiter may pass now; otherwise queue it."""
         if self._advance(waiter.kind) != WAIT:
             return True
         waiter.gate = self
@@ -125,30 +120,30 @@ class Gate:
         return False
 
     def thaw(self) -> None:
-        """The hold is over; :meth:`call` is to follow."""
+        """End the hold. The caller must then drain the gate."""
         self._advance(THAW)
         self.hold = None
 
-    def call(self, at_most: int) -> int:
-        """Call those in the line up to the next freeze; how many were. The gate may stay closed: call again then."""
-        called = 0
-        line = self.line
-        while self.state == CALLED and called < at_most:
-            if not line:
+    def call(self, limit: int) -> int:
+        """Resume at most ``limit`` waiters, stopping at the next freeze, and return their number."""
+        resumed = 0
+        waiters = self.line
+        while self.state == CALLED and resumed < limit:
+            if not waiters:
                 self._advance(END_OF_LINE)
                 break
-            waiter = line.popleft()
+            waiter = waiters.popleft()
             if waiter.gate is not self:
                 continue
             waiter.give_up()
-            called += 1
-            self._let_in(waiter)
-        return called
+            resumed += 1
+            self._admit(waiter)
+        return resumed
 
-    def _let_in(self, waiter: Waiter) -> None:
-        self._advance(_CALLS[waiter.kind])
-        # Its way may lead through this very gate, perhaps by another exchange, and it must not wait for itself; nor
-        # for those who stood behind it at a gate before this one, or two long lines send each other on without end.
+    def _admit(self, waiter: Waiter) -> None:
+        self._advance(_RESUME_EVENTS[waiter.kind])
+        # Open every draining gate that has admitted this waiter. Otherwise it would queue again at this gate or an
+        # earlier one on its route, and two long queues could pass waiters back and forth forever.
         if self not in waiter.passed:
             waiter.passed = (*waiter.passed, self)
         passed = waiter.passed
@@ -161,7 +156,7 @@ class Gate:
                 gate.closed = gate.state != OPEN
 
     def clear(self) -> list[Waiter]:
-        """Nobody will be called any more; who stood in the line, in its order."""
+        """Open the gate and return its waiters, in order, without resuming them."""
         waiting = [waiter for waiter in self.line if waiter.gate is self]
         for waiter in waiting:
             waiter.give_up()

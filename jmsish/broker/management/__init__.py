@@ -1,0 +1,1 @@
+"""The AMQP management node, its entity types, and views of broker state."""

@@ -1,10 +1,8 @@
-"""Requests that lead messages from one place to another: whose lists of addresses have to allow it.
+"""Checks address permissions for management requests that reroute messages.
 
-A binding, a redirect, an alternate exchange and an address for dead letters move messages without a link on which they
-could be checked. So what a group may receive from and send to holds for the two ends of what it asks for, or the
-lists of :mod:`jmsish.broker.config.acl` would be no more than a detour. Who may change the policy (``may_manage =
-true``)
-may do that anyway, and is not asked.
+Bindings, redirects, alternates and dead-letter addresses move messages without a link. Both ends are therefore
+checked here, or they would bypass the access control lists. Administrators (``may_manage = true``) are exempt, since
+they can change those lists.
 """
 
 from __future__ import annotations
@@ -13,43 +11,43 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from jmsish.broker.links.authorization import may_receive_key, may_send
-from jmsish.broker.management.entities import FORBIDDEN, Refused
+from jmsish.broker.management.request import FORBIDDEN, Refused
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.registry import Exchange
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.exchanges.exchange import Exchange
+    from jmsish.broker.management.interfaces import ManagedConnection
 
 
-def check_led_to(connection: ServerConnection | None, addresses: Iterable[str]) -> None:
-    """Messages may be led to these, as to where dead letters go; Refused where the user may not send there."""
+def check_led_to(connection: ManagedConnection | None, addresses: Iterable[str]) -> None:
+    """Require permission to send to each address."""
     if connection is None or connection.grant.may_administer:
         return
     for address in addresses:
         if not may_send(connection, address):
-            raise _refused(connection, f"to lead messages to {address!r}", "send there")
+            raise _forbidden(connection, f"to route messages to {address!r}", "send there")
 
 
-def check_binding(connection: ServerConnection | None, exchange: Exchange, key: str, target: str) -> None:
-    """A binding is a way to receive with this key, and to send to its target."""
+def check_binding(connection: ManagedConnection | None, exchange: Exchange, key: str, target: str) -> None:
+    """Require permission to receive with the key and to send to the target."""
     if connection is None or connection.grant.may_administer:
         return
     if not may_receive_key(connection, exchange, key):
-        raise _refused(connection, f"to bind {exchange.name!r} with the key {key!r}", "receive from it")
+        raise _forbidden(connection, f"to bind {exchange.name!r} with the key {key!r}", "receive from it")
     check_led_to(connection, (target,))
 
 
-def check_pair(connection: ServerConnection | None, *queues: str) -> None:
-    """Each of two queues that are redirected to each other gets what was sent to the other."""
+def check_pair(connection: ManagedConnection | None, *queues: str) -> None:
+    """Require permission to send to and receive from both queues of a redirect."""
     if connection is None or connection.grant.may_administer:
         return
     for queue in queues:
         if not connection.grant.sources(queue):
-            raise _refused(connection, f"to redirect {queue!r}", "receive from it")
+            raise _forbidden(connection, f"to redirect {queue!r}", "receive from it")
     check_led_to(connection, queues)
 
 
-def _refused(connection: ServerConnection, what: str, missing: str) -> Refused:
+def _forbidden(connection: ManagedConnection, action: str, permission: str) -> Refused:
     grant = connection.grant
     return Refused(
-        FORBIDDEN, f"{what} is not allowed to the user {grant.user!r}, who may not {missing} (group {grant.group!r})"
+        FORBIDDEN, f"the user {grant.user!r} is not allowed {action}: the group {grant.group!r} may not {permission}"
     )

@@ -1,104 +1,36 @@
-"""Connections as there is to manage them: who is there, and to end one.
-
-What there is to manage: for each type of entity its attributes, and how one is made, read, changed and deleted.
-"""
+"""The management entity types for queues, topics, subscriptions, connections and the broker."""
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, SETTING_NAMES, QueueSettings
+from jmsish.broker.management.request import (
+    BAD_REQUEST,
+    CONFLICT,
+    NOT_FOUND,
+    Kind,
+    Refused,
+)
 from jmsish.broker.management.views import ConnectionView, QueueView, SubscriptionView
 from jmsish.codec.transactions import AmqpError
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.registry import Exchange
+    from jmsish.broker.exchanges.exchange import Exchange
+    from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
     from jmsish.broker.nodes.subscriptions import Subscription
-    from jmsish.broker.server.broker import Broker
-    from jmsish.broker.server.connection import ServerConnection
 
 
-Home = TypeVar("Home")
-
-BAD_REQUEST, FORBIDDEN, NOT_FOUND, TIMED_OUT, CONFLICT, GONE = 400, 403, 404, 408, 409, 410
-
-
-class Refused(Exception):
-    """A request that is not granted, with the status that says how."""
-
-    def __init__(self, status: int, description: str) -> None:
-        super().__init__(description)
-        self.status = status
-
-
-class Kind(Generic[Home]):
-    """A type of entity, of a broker or of a router."""
-
-    name: ClassVar[str]
-    aliases: ClassVar[tuple[str, ...]]
-    """Names that other brokers have for it; of their attributes, those without a meaning here are passed over."""
-    operations: ClassVar[tuple[str, ...]]
-    attributes: ClassVar[tuple[str, ...]]
-    settings: ClassVar[Container[str]] = ()
-    """The attributes that can be given, by our names and by those of others."""
-    implied: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
-    """Attributes that one of the aliases says already."""
-    rights: ClassVar[Mapping[str, str]] = {}
-    """Where an operation needs another right than usual."""
-    named_by_key: ClassVar[bool] = True
-    """The application property ``key`` may say which one is meant."""
-    is_single: ClassVar[bool] = False
-    """There is one, and no need to name it."""
-
-    def create(self, broker: Home, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        """Make one; its attributes. Refused where there is one of that name."""
-        raise NotImplementedError
-
-    def read(self, broker: Home, name: str) -> dict[str, Any]:
-        """The attributes of one. Refused where there is none of that name."""
-        raise NotImplementedError
-
-    def update(self, broker: Home, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        """Change some attributes; all of them, as they are now."""
-        raise NotImplementedError
-
-    def leads(self, attributes: Mapping[str, Any]) -> Iterable[str]:
-        """The addresses that messages are led to by these attributes."""
-        return ()
-
-    def delete(self, broker: Home, name: str) -> None:
-        """Delete one with all it holds."""
-        raise NotImplementedError
-
-    def gated(self, broker: Home, name: str) -> Exchange | None:
-        """The exchange at whose gate a deletion waits while it is frozen."""
-        return None
-
-    def purge(self, broker: Home, name: str) -> int:
-        """Remove the messages that are available; how many went."""
-        raise NotImplementedError
-
-    def statistics(self, broker: Home) -> dict[str, Any]:
-        """Figures by the names that Broker-J has for them."""
-        raise NotImplementedError
-
-    def entities(self, broker: Home) -> Iterable[Any]:
-        """Each of them, in the order of their making."""
-        raise NotImplementedError
-
-    def describe(self, entity: Any) -> dict[str, Any]:
-        """The attributes of one of them."""
-        raise NotImplementedError
-
-
+# Newer attributes go last, so that the columns of an unrestricted QUERY keep their positions.
+_FIELDS: Final = tuple(asdict(DEFAULT_SETTINGS))
 _COUNTERS: Final = (
     "depth", "available", "acquired", "octets", "consumer_count", "enqueued", "dequeued", "redelivered",
     "dead_lettered", "expired", "dropped",
 )  # fmt: skip
 
-_FOREIGN_SETTINGS: Final[dict[str, tuple[str, dict[Any, Any]]]] = {
+_BROKER_J_SETTINGS: Final[dict[str, tuple[str, dict[Any, Any]]]] = {
     "maximumDeliveryAttempts": ("max_delivery_attempts", {}),
     "maximumQueueDepthMessages": ("max_messages", {}),
     "maximumQueueDepthBytes": ("max_octets", {}),
@@ -107,99 +39,102 @@ _FOREIGN_SETTINGS: Final[dict[str, tuple[str, dict[Any, Any]]]] = {
     "messageGroupType": ("sticky_groups", {"STANDARD": True, "SHARED_GROUPS": False, "NONE": True}),
     "overflowPolicy": ("overflow", {"REJECT": "reject", "RING": "drop-head", "PRODUCER_FLOW_CONTROL": "block"}),
 }
-"""What Broker-J calls a setting, and what it calls its values; its -1 is our 0, no limit."""
+"""Maps Qpid Broker-J's setting names and values to ours. Its -1 (no limit) becomes 0."""
 
 
-class QueueKind(Kind["Broker"]):
-    """Queues, those of subscriptions and temporary ones included."""
+class QueueKind(Kind["ManagedBroker"]):
+    """Queues, including temporary and subscription queues."""
 
     name = "queue"
     aliases = ("org.apache.qpid.Queue", "org.apache.qpid.StandardQueue", "org.apache.qpid.PriorityQueue")
     operations = ("CREATE", "READ", "UPDATE", "DELETE", "PURGE", "REDIRECT")
-    attributes = ("name", "identity", "type", "temporary", "redirected_to", *SETTING_NAMES, *_COUNTERS)
-    settings = frozenset({*SETTING_NAMES, *_FOREIGN_SETTINGS})
+    attributes = ("name", "identity", "type", "temporary", "redirected_to", *_FIELDS, *_COUNTERS, "max_bytes", "bytes")
+    settings = frozenset({*SETTING_NAMES, *_BROKER_J_SETTINGS})
 
-    def create(self, broker: Broker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if name in broker.router.queues:
-            raise Refused(CONFLICT, f"there is a queue {name!r} already")
-        broker.declare_queue(name, **_settings(attributes))
+            raise Refused(CONFLICT, f"the queue {name!r} already exists")
+        broker.declare_queue(name, **_queue_settings(attributes))
         return self.read(broker, name)
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self._find(broker, name))
 
-    def update(self, broker: Broker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         view = self._find(broker, name)
-        now = replace(view.settings, **_checked(_settings(attributes), name))
-        broker.declare_queue(name, **asdict(now))
+        updated = replace(view.settings, **_validate(_queue_settings(attributes), name))
+        broker.declare_queue(name, **asdict(updated))
         return self.read(broker, name)
 
     def leads(self, attributes: Mapping[str, Any]) -> list[str]:
-        found = (attributes.get(name) for name in ("dead_letter", "expiry_address"))
-        return [address for address in found if isinstance(address, str) and address]
+        addresses = (attributes.get(name) for name in ("dead_letter", "expiry_address"))
+        return [address for address in addresses if isinstance(address, str) and address]
 
-    def delete(self, broker: Broker, name: str) -> None:
+    def delete(self, broker: ManagedBroker, name: str) -> None:
         self._find(broker, name)
         broker.delete_queue(name)
 
-    def purge(self, broker: Broker, name: str) -> int:
+    def purge(self, broker: ManagedBroker, name: str) -> int:
         return self._find(broker, name).purge()
 
-    def entities(self, broker: Broker) -> Iterable[QueueView]:
+    def entities(self, broker: ManagedBroker) -> Iterable[QueueView]:
         return broker.queues()
 
     def describe(self, entity: QueueView) -> dict[str, Any]:
         settings = entity.settings
-        found: dict[str, Any] = {"name": entity.name, "identity": entity.name, "type": self.name}
-        found["temporary"] = entity.is_temporary
-        found["redirected_to"] = entity.redirected_to
-        found.update((name, getattr(settings, name)) for name in SETTING_NAMES)
-        found.update((name, getattr(entity, name)) for name in _COUNTERS)
-        return found
+        attributes: dict[str, Any] = {"name": entity.name, "identity": entity.name, "type": self.name}
+        attributes["temporary"] = entity.is_temporary
+        attributes["redirected_to"] = entity.redirected_to
+        attributes.update((name, getattr(settings, name)) for name in SETTING_NAMES)
+        attributes.update((name, getattr(entity, name)) for name in _COUNTERS)
+        attributes["bytes"] = attributes["octets"]
+        return attributes
 
-    def _find(self, broker: Broker, name: str) -> QueueView:
+    def _find(self, broker: ManagedBroker, name: str) -> QueueView:
         if name not in broker.router.queues:
             raise Refused(NOT_FOUND, f"there is no queue {name!r}")
         return broker.queue(name)
 
 
-def _settings(attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """Settings by our names; null stands for what a queue has where nothing is said."""
-    found: dict[str, Any] = {}
+def _queue_settings(attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert request attributes to queue settings. Null selects the default."""
+    settings: dict[str, Any] = {}
     for key, value in attributes.items():
-        if key in _FOREIGN_SETTINGS:
-            name, values = _FOREIGN_SETTINGS[key]
-            found[name] = 0 if value == -1 else values.get(value, value) if isinstance(value, str) else value
+        if key in _BROKER_J_SETTINGS:
+            name, values = _BROKER_J_SETTINGS[key]
+            settings[name] = 0 if value == -1 else values.get(value, value) if isinstance(value, str) else value
         else:
-            found[key] = value
-    usual = {key: getattr(DEFAULT_SETTINGS, key, None) for key in found}
-    return {key: usual[key] if value is None else plain(value, type(usual[key])) for key, value in found.items()}
+            settings[key] = value
+    defaults = {key: getattr(DEFAULT_SETTINGS, key, None) for key in settings}
+    return {
+        key: defaults[key] if value is None else plain(value, type(defaults[key])) for key, value in settings.items()
+    }
 
 
-def plain(value: Any, wanted: type) -> Any:
-    """A value of the setting's own type: some clients send all as texts."""
+def plain(value: Any, expected: type) -> Any:
+    """Convert a value to a setting's type, because some clients send everything as strings."""
     if isinstance(value, str):
-        if wanted is bool:
+        if expected is bool:
             return {"true": True, "false": False}.get(value.lower(), value)
-        if wanted is float:
-            return _float_of(value)
-        return int(value) if wanted is int and value.isascii() and value.isdigit() else value
+        if expected is float:
+            return _parse_float(value)
+        return int(value) if expected is int and value.isascii() and value.isdigit() else value
     return int(value) if type(value) is not bool and isinstance(value, int) else value
 
 
-def _float_of(text: str) -> Any:
+def _parse_float(text: str) -> Any:
     try:
         return float(text)
     except ValueError:
-        return text  # which is refused, as what it is
+        return text  # validation reports it later
 
 
-def _checked(settings: dict[str, Any], name: str) -> dict[str, Any]:
+def _validate(settings: dict[str, Any], name: str) -> dict[str, Any]:
     QueueSettings.from_mapping(settings, f"the queue {name!r}")
     return settings
 
 
-class TopicKind(Kind["Broker"]):
+class TopicKind(Kind["ManagedBroker"]):
     """Topics that have been declared: exchanges of the type topic."""
 
     name = "topic"
@@ -207,24 +142,24 @@ class TopicKind(Kind["Broker"]):
     operations = ("CREATE", "READ", "DELETE")
     attributes = ("name", "identity", "type", "temporary", "bindings", "received", "routed", "dropped")
 
-    def create(self, broker: Broker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if broker.router.exchanges.get(name) is not None:
-            raise Refused(CONFLICT, f"there is an exchange {name!r} already")
+            raise Refused(CONFLICT, f"the exchange {name!r} already exists")
         if attributes:
             raise Refused(BAD_REQUEST, f"a topic has no setting {next(iter(attributes))!r}")
         broker.declare_exchange(name, self.name)
         return self.read(broker, name)
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self._find(broker, name))
 
-    def delete(self, broker: Broker, name: str) -> None:
+    def delete(self, broker: ManagedBroker, name: str) -> None:
         broker.delete_exchange(self._find(broker, name).name)
 
-    def gated(self, broker: Broker, name: str) -> Exchange | None:
+    def gated(self, broker: ManagedBroker, name: str) -> Exchange | None:
         return self._find(broker, name)
 
-    def entities(self, broker: Broker) -> Iterable[Exchange]:
+    def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
         return (exchange for exchange in broker.router.exchanges if exchange.type == self.name)
 
     def describe(self, entity: Exchange) -> dict[str, Any]:
@@ -239,15 +174,15 @@ class TopicKind(Kind["Broker"]):
             "dropped": entity.dropped,
         }
 
-    def _find(self, broker: Broker, name: str) -> Exchange:
+    def _find(self, broker: ManagedBroker, name: str) -> Exchange:
         exchange = broker.router.exchanges.get(name)
         if exchange is None or exchange.type != self.name:
             raise Refused(NOT_FOUND, f"there is no topic {name!r}")
         return exchange
 
 
-class SubscriptionKind(Kind["Broker"]):
-    """Subscriptions to topics. Each is made by who subscribes; it is named here by its queue, as names may repeat."""
+class SubscriptionKind(Kind["ManagedBroker"]):
+    """Topic subscriptions. Their names are not unique, so they are identified by queue name."""
 
     name = "subscription"
     aliases = ()
@@ -257,21 +192,21 @@ class SubscriptionKind(Kind["Broker"]):
         "consumers",
     )  # fmt: skip
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self._find(broker, name))
 
-    def delete(self, broker: Broker, name: str) -> None:
+    def delete(self, broker: ManagedBroker, name: str) -> None:
         broker.delete_queue(self._find(broker, name).queue.name)
 
-    def entities(self, broker: Broker) -> Iterable[Subscription]:
+    def entities(self, broker: ManagedBroker) -> Iterable[Subscription]:
         return broker.router.subscriptions
 
     def describe(self, entity: Subscription) -> dict[str, Any]:
-        found = asdict(SubscriptionView(entity))
-        found["identity"] = found.pop("queue")
-        return {"type": self.name, **found}
+        attributes = asdict(SubscriptionView(entity))
+        attributes["identity"] = attributes.pop("queue")
+        return {"type": self.name, **attributes}
 
-    def _find(self, broker: Broker, name: str) -> Subscription:
+    def _find(self, broker: ManagedBroker, name: str) -> Subscription:
         queue = broker.router.queues.get(name)
         subscription = None if queue is None else broker.router.subscriptions.of(queue)
         if subscription is None:
@@ -279,8 +214,8 @@ class SubscriptionKind(Kind["Broker"]):
         return subscription
 
 
-class BrokerKind(Kind["Broker"]):
-    """The broker itself: there is one, by whatever name it is asked for, as any hostname reaches it."""
+class BrokerKind(Kind["ManagedBroker"]):
+    """The broker itself. The name in a request is ignored."""
 
     name = "broker"
     aliases = ("org.apache.qpid.Broker", "org.apache.qpid.VirtualHost")
@@ -288,13 +223,13 @@ class BrokerKind(Kind["Broker"]):
     operations = ("READ", "getStatistics")
     attributes = ("name", "identity", "type", "queues", "messages", "connections")
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(broker)
 
-    def entities(self, broker: Broker) -> Iterable[Broker]:
+    def entities(self, broker: ManagedBroker) -> Iterable[ManagedBroker]:
         return (broker,)
 
-    def describe(self, entity: Broker) -> dict[str, Any]:
+    def describe(self, entity: ManagedBroker) -> dict[str, Any]:
         broker, queues = entity, entity.router.queues.values()
         return {
             "name": broker.name,
@@ -302,20 +237,20 @@ class BrokerKind(Kind["Broker"]):
             "type": self.name,
             "queues": len(queues),
             "messages": sum(queue.depth for queue in queues),
-            "connections": len(broker.connections()),
+            "connections": len(broker.opened_connections()),
         }
 
-    def statistics(self, broker: Broker) -> dict[str, Any]:
-        found = self.read(broker, broker.name)
+    def statistics(self, broker: ManagedBroker) -> dict[str, Any]:
+        attributes = self.read(broker, broker.name)
         return {
-            "queueCount": found["queues"],
-            "totalDepthOfQueuesMessages": found["messages"],
-            "connectionCount": found["connections"],
+            "queueCount": attributes["queues"],
+            "totalDepthOfQueuesMessages": attributes["messages"],
+            "connectionCount": attributes["connections"],
         }
 
 
-class ConnectionKind(Kind["Broker"]):
-    """Connections that are open, each called by its number. To end one takes ``may_manage = true``."""
+class ConnectionKind(Kind["ManagedBroker"]):
+    """Open connections, identified by number. Closing one requires ``may_manage = true``."""
 
     name = "connection"
     aliases = ()
@@ -326,24 +261,27 @@ class ConnectionKind(Kind["Broker"]):
     )  # fmt: skip
     rights = {"DELETE": "may_administer"}
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self._find(broker, name))
 
-    def delete(self, broker: Broker, name: str) -> None:
+    def delete(self, broker: ManagedBroker, name: str) -> None:
         self._find(broker, name).close(AmqpError("amqp:connection:forced", "closed by management"))
 
-    def entities(self, broker: Broker) -> Iterable[ServerConnection]:
+    def entities(self, broker: ManagedBroker) -> Iterable[ManagedConnection]:
         return broker.opened_connections()
 
-    def describe(self, entity: ServerConnection) -> dict[str, Any]:
+    def describe(self, entity: ManagedConnection) -> dict[str, Any]:
         grant, name = entity.grant, str(entity.number)
-        found = asdict(ConnectionView(entity))
-        named = {"name": name, "identity": name, "type": self.name}
+        attributes = asdict(ConnectionView(entity))
+        identity = {"name": name, "identity": name, "type": self.name}
         policy = {"user": grant.user, "vhost": grant.vhost, "group": grant.group}
-        return {**{key: found[key] for key in self.attributes if key in found}, **policy, **named}
+        return {**{key: attributes[key] for key in self.attributes if key in attributes}, **policy, **identity}
 
-    def _find(self, broker: Broker, name: str) -> ServerConnection:
+    def _find(self, broker: ManagedBroker, name: str) -> ManagedConnection:
         for connection in broker.opened_connections():
             if str(connection.number) == name:
                 return connection
         raise Refused(NOT_FOUND, f"there is no connection {name!r}")
+
+
+__all__ = ["Kind", "NOT_FOUND", "Refused"]

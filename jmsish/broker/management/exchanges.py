@@ -1,6 +1,6 @@
-"""Exchanges and bindings as there is to manage them: their attributes, and how exchanges are made and changed.
+"""The management entity types for exchanges and bindings.
 
-What is done to bindings is in :mod:`jmsish.broker.management.bindings`, as it may have to wait.
+Operations that change bindings may have to wait for a freeze, and are in :mod:`.bindings`.
 """
 
 from __future__ import annotations
@@ -8,52 +8,54 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, Binding
 from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES
-from jmsish.broker.exchanges.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, Binding, Bound
-from jmsish.broker.exchanges.registry import DEFAULT_EXCHANGE_SETTINGS, Exchange
-from jmsish.broker.management.entities import BAD_REQUEST, CONFLICT, NOT_FOUND, Kind, Refused, plain
-from jmsish.broker.management.request import unpacked
+from jmsish.broker.exchanges.bindings import Bound
+from jmsish.broker.exchanges.exchange import Exchange
+from jmsish.broker.exchanges.registry import DEFAULT_EXCHANGE_SETTINGS
+from jmsish.broker.management.entities import plain
+from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, Kind, Refused, unpacked
 from jmsish.errors import InvalidDestinationError
 
 if TYPE_CHECKING:
-    from jmsish.broker.server.broker import Broker
+    from jmsish.broker.management.interfaces import ManagedBroker
 
 MARK: Final = "exchange://"
-"""Before the name of an exchange where that of a queue may stand, too."""
+"""Marks a binding target as an exchange rather than a queue."""
 
-_SLASHES: Final = 32
-"""So many are looked at, at most, in the name of a queue."""
+_MAX_SLASHES: Final = 32
+"""Limit on the slashes tried when splitting a binding identity into queue and key."""
 _TYPE: Final = "exchange_type"
 _CHANGEABLE: Final = ("alternate", "unroutable")
 _COUNTERS: Final = ("received", "routed", "dropped", "rejected", "released", "octets")
-_OF_BROKER_J: Final = {
+_BROKER_J_TYPES: Final = {
     "org.apache.qpid.DirectExchange": DIRECT, "org.apache.qpid.TopicExchange": TOPIC,
     "org.apache.qpid.FanoutExchange": FANOUT, "org.apache.qpid.HeadersExchange": HEADERS,
 }  # fmt: skip
 _LIFETIMES: Final = {"PERMANENT": False, "DELETE_ON_NO_LINKS": True, "DELETE_ON_NO_OUTBOUND_LINKS": True}
-_FOREIGN_SETTINGS: Final = ("alternateBinding", "unroutableMessageBehaviour", "lifetimePolicy")
+_BROKER_J_SETTINGS: Final = ("alternateBinding", "unroutableMessageBehaviour", "lifetimePolicy")
 
 
-class ExchangeKind(Kind["Broker"]):
-    """Exchanges of all types, topics among them."""
+class ExchangeKind(Kind["ManagedBroker"]):
+    """Exchanges of all types, including topics."""
 
     name = "exchange"
-    aliases = ("org.apache.qpid.Exchange", *_OF_BROKER_J)
-    implied = {alias: {_TYPE: type} for alias, type in _OF_BROKER_J.items()}
+    aliases = ("org.apache.qpid.Exchange", *_BROKER_J_TYPES)
+    implied = {alias: {_TYPE: type} for alias, type in _BROKER_J_TYPES.items()}
     named_by_key = False
     operations = (
         "CREATE", "READ", "UPDATE", "DELETE", "BIND", "UNBIND", "REBIND", "FREEZE", "THAW", "CANCEL", "bind", "unbind",
     )  # fmt: skip
     attributes = (
         "name", "identity", "type", _TYPE, "temporary", *EXCHANGE_SETTING_NAMES, "bindings", *_COUNTERS, "frozen",
-        "waiting",
+        "waiting", "bytes",
     )  # fmt: skip
-    settings = frozenset({"type", _TYPE, *EXCHANGE_SETTING_NAMES, *_FOREIGN_SETTINGS})
+    settings = frozenset({"type", _TYPE, *EXCHANGE_SETTING_NAMES, *_BROKER_J_SETTINGS})
 
-    def create(self, broker: Broker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if broker.router.exchanges.get(name) is not None:
-            raise Refused(CONFLICT, f"there is an exchange {name!r} already")
-        type, settings = self._understood(attributes)
+            raise Refused(CONFLICT, f"the exchange {name!r} already exists")
+        type, settings = self._parse_attributes(attributes)
         if type is None:
             raise Refused(BAD_REQUEST, f"{_TYPE} is missing: direct, topic, fanout or headers")
         try:
@@ -62,18 +64,18 @@ class ExchangeKind(Kind["Broker"]):
             raise Refused(BAD_REQUEST, f"alternate: {error}") from None
         return self.read(broker, name)
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self.find(broker, name))
 
-    def update(self, broker: Broker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         exchange = self.find(broker, name)
-        type, settings = self._understood(attributes)
+        type, settings = self._parse_attributes(attributes)
         if type is not None and type != exchange.type:
-            raise Refused(BAD_REQUEST, f"the exchange {name!r} is of the type {exchange.type!r}, and stays so")
+            raise Refused(BAD_REQUEST, f"cannot change the type of the exchange {name!r} from {exchange.type!r}")
         for key, value in settings.items():
             if key in EXCHANGE_SETTING_NAMES and key not in _CHANGEABLE and getattr(exchange.settings, key) != value:
                 changeable = " and ".join(_CHANGEABLE)
-                raise Refused(BAD_REQUEST, f"{key} stays as it was when the exchange was made; {changeable} can change")
+                raise Refused(BAD_REQUEST, f"{key} is fixed when the exchange is created; only {changeable} can change")
         try:
             broker.declare_exchange(name, exchange.type, **settings)
         except InvalidDestinationError as error:
@@ -81,64 +83,69 @@ class ExchangeKind(Kind["Broker"]):
         return self.read(broker, name)
 
     def leads(self, attributes: Mapping[str, Any]) -> list[str]:
-        alternate = self._understood(attributes)[1].get("alternate")
+        alternate = self._parse_attributes(attributes)[1].get("alternate")
         return [alternate] if isinstance(alternate, str) and alternate else []
 
-    def delete(self, broker: Broker, name: str) -> None:
+    def delete(self, broker: ManagedBroker, name: str) -> None:
         exchange = self.find(broker, name)
         if exchange.alternate_of:
-            users = ", ".join(repr(each.name) for each in exchange.alternate_of)
+            users = ", ".join(repr(other.name) for other in exchange.alternate_of)
             raise Refused(CONFLICT, f"the exchange {name!r} is in use: it is the alternate of {users}")
         broker.delete_exchange(name)
 
-    def gated(self, broker: Broker, name: str) -> Exchange | None:
+    def gated(self, broker: ManagedBroker, name: str) -> Exchange | None:
         return self.find(broker, name)
 
-    def entities(self, broker: Broker) -> Iterable[Exchange]:
+    def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
         return broker.router.exchanges
 
     def describe(self, entity: Exchange) -> dict[str, Any]:
-        found: dict[str, Any] = {"name": entity.name, "identity": entity.name, "type": self.name, _TYPE: entity.type}
-        found["temporary"] = entity.owner is not None
-        found.update((name, getattr(entity.settings, name)) for name in EXCHANGE_SETTING_NAMES)
-        found["unroutable"] = entity.unroutable
-        found["bindings"] = entity.table.size
-        found.update((name, getattr(entity, name)) for name in _COUNTERS)
-        return {**found, "frozen": entity.gate.hold is not None, "waiting": entity.gate.waiting}
+        attributes: dict[str, Any] = {
+            "name": entity.name,
+            "identity": entity.name,
+            "type": self.name,
+            _TYPE: entity.type,
+        }
+        attributes["temporary"] = entity.owner is not None
+        attributes.update((name, getattr(entity.settings, name)) for name in EXCHANGE_SETTING_NAMES)
+        attributes["unroutable"] = entity.unroutable
+        attributes["bindings"] = entity.table.size
+        attributes["bytes"] = entity.octets
+        attributes.update((name, getattr(entity, name)) for name in _COUNTERS)
+        return {**attributes, "frozen": entity.gate.hold is not None, "waiting": entity.gate.waiting}
 
-    def find(self, broker: Broker, name: str) -> Exchange:
-        """The exchange of a name."""
+    def find(self, broker: ManagedBroker, name: str) -> Exchange:
+        """Return an exchange, or fail with status 404."""
         exchange = broker.router.exchanges.get(name)
         if exchange is None:
             raise Refused(NOT_FOUND, f"there is no exchange {name!r}")
         return exchange
 
-    def _understood(self, attributes: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
-        """The type, if one is said, and the settings by our names."""
+    def _parse_attributes(self, attributes: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
+        """Return the exchange type, if given, and the settings in a request's attributes."""
         settings: dict[str, Any] = {}
         types: set[Any] = set()
         for key, value in attributes.items():
             if key in ("type", _TYPE):
                 if not (key == "type" and value in (self.name, *self.aliases)):
                     types.add(value if isinstance(value, str) else repr(value))
-            elif key in _FOREIGN_SETTINGS:
-                settings.update(_translated(key, value))
+            elif key in _BROKER_J_SETTINGS:
+                settings.update(_from_broker_j(key, value))
             elif value is None or (value == "" and key in _CHANGEABLE):
                 settings[key] = getattr(DEFAULT_EXCHANGE_SETTINGS, key, None)
             else:
-                settings[key] = plain(value, type_of(key))
+                settings[key] = plain(value, _setting_type(key))
         if len(types) > 1:
             raise Refused(BAD_REQUEST, f"the exchange can be of one type only, not {' and '.join(sorted(types))}")
         return (types.pop() if types else None), settings
 
 
-def type_of(setting: str) -> type:
-    """The type that a setting of an exchange has."""
+def _setting_type(setting: str) -> type:
     return type(getattr(DEFAULT_EXCHANGE_SETTINGS, setting, None))
 
 
-def _translated(key: str, value: Any) -> dict[str, Any]:
-    """A setting of an exchange as Broker-J calls it, and what it calls its values."""
+def _from_broker_j(key: str, value: Any) -> dict[str, Any]:
+    """Translate a Qpid Broker-J exchange setting."""
     if key == "lifetimePolicy":
         return {"auto_delete": _LIFETIMES[value]} if isinstance(value, str) and value in _LIFETIMES else {}
     if key == "unroutableMessageBehaviour":
@@ -149,8 +156,8 @@ def _translated(key: str, value: Any) -> dict[str, Any]:
     return {"alternate": None if target is None else target.get("destination")}
 
 
-class BindingKind(Kind["Broker"]):
-    """Bindings, those of subscriptions included. One is known as ``exchange/queue/key``, or ``exchange/queue``."""
+class BindingKind(Kind["ManagedBroker"]):
+    """Bindings, including those of subscriptions, identified as ``exchange/queue/key`` or ``exchange/queue``."""
 
     name = "binding"
     aliases = ("org.apache.qpid.Binding",)
@@ -159,23 +166,23 @@ class BindingKind(Kind["Broker"]):
     rights = dict.fromkeys(("CREATE", "UPDATE", "DELETE"), "may_bind")
     attributes = ("name", "identity", "type", "exchange", "queue", "key", "kind", "arguments", "durable", "matched")
 
-    def read(self, broker: Broker, name: str) -> dict[str, Any]:
+    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self.find(broker, name))
 
-    def entities(self, broker: Broker) -> Iterable[tuple[Exchange, Bound]]:
+    def entities(self, broker: ManagedBroker) -> Iterable[tuple[Exchange, Bound]]:
         for exchange in broker.router.exchanges:
             exchange.table.count()
-            for bound in exchange.table:
-                yield exchange, bound
+            for active in exchange.table:
+                yield exchange, active
 
     def describe(self, entity: tuple[Exchange, Bound]) -> dict[str, Any]:
-        exchange, bound = entity
-        found = self.said(bound.binding)
-        return {**found, "durable": exchange.is_durable(bound), "matched": bound.matched}
+        exchange, active = entity
+        attributes = self.said(active.binding)
+        return {**attributes, "durable": exchange.is_durable(active), "matched": active.matched}
 
     def said(self, binding: Binding) -> dict[str, Any]:
-        """What a binding says, whether it is in force or not."""
-        identity = identity_of(binding)
+        """Return the attributes that staged and committed bindings have in common."""
+        identity = binding_identity(binding)
         return {
             "name": identity,
             "identity": identity,
@@ -187,41 +194,41 @@ class BindingKind(Kind["Broker"]):
             "arguments": None if binding.arguments is None else dict(binding.arguments),
         }
 
-    def find(self, broker: Broker, name: str) -> tuple[Exchange, Bound]:
-        """The binding of an identity."""
-        exchange, places = places_of(broker, name)
-        found = [bound for target, key in places if (bound := exchange.table.find(target, key)) is not None]
-        if not found:
+    def find(self, broker: ManagedBroker, name: str) -> tuple[Exchange, Bound]:
+        """Return the binding with this identity; fail if there is none or several."""
+        exchange, candidates = places_of(broker, name)
+        matches = [active for target, key in candidates if (active := exchange.table.find(target, key)) is not None]
+        if not matches:
             raise Refused(NOT_FOUND, f"there is no binding {name!r}")
-        if len(found) > 1:
-            many = " and ".join(f"the {each.target!r} with the key {each.binding.key!r}" for each in found)
-            raise Refused(CONFLICT, f"{name!r} may be the binding of {many}: say exchange, queue, key and kind")
+        if len(matches) > 1:
+            listed = " and ".join(f"the {other.target!r} with the key {other.binding.key!r}" for other in matches)
+            raise Refused(CONFLICT, f"{name!r} may be the binding of {listed}: give exchange, queue, key and kind")
         exchange.table.count()
-        return exchange, found[0]
+        return exchange, matches[0]
 
 
-def identity_of(binding: Binding) -> str:
-    """How a binding is called."""
+def binding_identity(binding: Binding) -> str:
+    """Return a binding's management identity."""
     target = f"{MARK}{binding.queue}" if binding.kind == EXCHANGE else binding.queue
     return f"{binding.exchange}/{target}" + (f"/{binding.key}" if binding.key else "")
 
 
-def places_of(broker: Broker, name: str) -> tuple[Exchange, list[tuple[str, str]]]:
-    """The exchange of an identity, and what may be meant by the rest: targets by their identities, and keys.
+def places_of(broker: ManagedBroker, name: str) -> tuple[Exchange, list[tuple[str, str]]]:
+    """Return the exchange of a binding identity and every possible (target id, key) pair.
 
-    The names of queues, and keys, may have slashes, too.
+    Queue names and keys may contain slashes, so the split can be ambiguous.
     """
-    first, slash, rest = name.partition("/")
+    exchange_name, slash, rest = name.partition("/")
     if not slash or not rest:
-        raise Refused(BAD_REQUEST, f"a binding is called exchange/queue/key, or exchange/queue, not {name!r}")
-    exchange = broker.router.exchanges.get(first)
+        raise Refused(BAD_REQUEST, f"a binding name must be exchange/queue/key or exchange/queue, not {name!r}")
+    exchange = broker.router.exchanges.get(exchange_name)
     if exchange is None:
-        raise Refused(NOT_FOUND, f"there is no exchange {first!r}")
-    places = []
-    slashes = [index for index, letter in enumerate(rest) if letter == "/"][:_SLASHES]
-    for at in (*slashes, len(rest)):
-        queue, key = rest[:at], exchange.normal(rest[at + 1 :])
-        places.append((f"{QUEUE}:{queue}", key))
+        raise Refused(NOT_FOUND, f"there is no exchange {exchange_name!r}")
+    candidates = []
+    slashes = [index for index, char in enumerate(rest) if char == "/"][:_MAX_SLASHES]
+    for split in (*slashes, len(rest)):
+        queue, key = rest[:split], exchange.normal(rest[split + 1 :])
+        candidates.append((f"{QUEUE}:{queue}", key))
         if queue.startswith(MARK):
-            places.append((f"{EXCHANGE}:{queue[len(MARK) :]}", key))
-    return exchange, places
+            candidates.append((f"{EXCHANGE}:{queue[len(MARK) :]}", key))
+    return exchange, candidates

@@ -1,7 +1,7 @@
-"""Leases: freezes that are held by request, each by the connection that asked for it and no longer than that is there.
+"""Leases: freezes that a connection holds through the management node.
 
-FREEZE answers when the exchanges are held. What is staged meanwhile comes in force at THAW, and is forgotten at CANCEL,
-at the end of the connection and when the limit of the hold has passed; whoever comes too late hears why.
+FREEZE responds once the exchanges are held. THAW commits the staged changes. They are discarded on CANCEL, when the
+connection closes, or after ``max_hold`` seconds.
 """
 
 from __future__ import annotations
@@ -12,22 +12,32 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from jmsish.broker.exchanges.freeze import HOLDING, OVER
-from jmsish.broker.management.entities import BAD_REQUEST, CONFLICT, GONE, NOT_FOUND, Refused
-from jmsish.broker.management.request import NO_CONTENT, OK, Answer, Asked, unpacked
+from jmsish.broker.management.request import (
+    BAD_REQUEST,
+    CONFLICT,
+    GONE,
+    NO_CONTENT,
+    NOT_FOUND,
+    OK,
+    Answer,
+    Asked,
+    Refused,
+    unpacked,
+)
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.changeset import Changes
     from jmsish.broker.exchanges.freeze import Freeze
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.management.interfaces import ManagedConnection
 
 REMEMBERED: Final = 100
-"""So many leases of a connection that are over are kept in mind, to say so to who comes late."""
+"""Ended leases remembered per connection, so that a late request learns why its lease ended."""
 _T = TypeVar("_T")
 _U = TypeVar("_U")
 
 
 class Lease(NamedTuple):
-    """A freeze, and what its holder calls it."""
+    """A freeze and the id by which the client refers to it."""
 
     id: str
     freeze: Freeze
@@ -40,131 +50,127 @@ class Leases:
         self._leases: dict[str, Lease] = {}
 
     def add(self, lease: Lease) -> None:
-        """One that is wished for, held or not yet."""
-        over = [each.id for each in self._leases.values() if each.freeze.state == OVER]
-        for id in over[:-REMEMBERED]:
+        """Register a requested lease and prune old ones."""
+        ended = [other.id for other in self._leases.values() if other.freeze.state == OVER]
+        for id in ended[:-REMEMBERED]:
             del self._leases[id]
         self._leases[lease.id] = lease
 
     def forget(self, id: str) -> None:
-        """It was never held."""
+        """Remove a lease that was never granted."""
         self._leases.pop(id, None)
 
     def frozen(self, names: Sequence[str]) -> Lease | None:
-        """One that is not over and has one of these exchanges."""
+        """Return a waiting or holding lease on any of these exchanges, or None."""
         for lease in self._leases.values():
             if lease.freeze.state != OVER and not set(names).isdisjoint(lease.freeze.names):
                 return lease
         return None
 
     def held(self, id: str) -> Lease:
-        """One that is held; Refused says why it is not."""
+        """Return a lease that is held, or fail with the reason why it is not."""
         lease = self._leases.get(id)
         if lease is None:
-            raise Refused(NOT_FOUND, f"there is no lease {id!r} of this connection")
+            raise Refused(NOT_FOUND, f"there is no lease {id!r} on this connection")
         if lease.freeze.why:
             raise Refused(GONE, str(lease.freeze.lifted()))
         if lease.freeze.state != HOLDING:
-            raise Refused(GONE, f"the lease {id!r} is over: it was thawed or cancelled")
+            raise Refused(GONE, f"the lease {id!r} has ended: it was thawed or cancelled")
         return lease
 
 
-def after(done: Future[_T], then: Callable[[_T], _U]) -> Future[_U]:
-    """What becomes of a result when it is there; an error stays one."""
-    following: Future[_U] = Future()
+def _map_future(done: Future[_T], transform: Callable[[_T], _U]) -> Future[_U]:
+    """Return a future for the transformed result of another, propagating its exception."""
+    mapped: Future[_U] = Future()
 
-    def pass_on(done: Future[_T]) -> None:
+    def propagate(done: Future[_T]) -> None:
         error = done.exception()
         if error is not None:
-            following.set_exception(error)
+            mapped.set_exception(error)
         else:
-            following.set_result(then(done.result()))
+            mapped.set_result(transform(done.result()))
 
-    done.add_done_callback(pass_on)
-    return following
+    done.add_done_callback(propagate)
+    return mapped
 
 
-def freeze(asked: Asked) -> Future[Answer]:
-    """FREEZE: hold exchanges; the answer, when they are held, names the lease."""
-    asked.check("exchanges", "timeout", "max_hold")
-    connection, names = _connection(asked), _names(asked)
-    timeout, max_hold = asked.seconds("timeout"), asked.seconds("max_hold")
+def freeze(context: Asked) -> Future[Answer]:
+    """Handle FREEZE. The response carries the lease id."""
+    context.check("exchanges", "timeout", "max_hold")
+    connection, names = _require_connection(context), _exchange_names(context)
+    timeout, max_hold = context.seconds("timeout"), context.seconds("max_hold")
     if max_hold == 0:
         raise Refused(BAD_REQUEST, "max_hold must be a number of seconds, more than 0")
-    mine = connection.leases.frozen(names)
-    if mine is not None:
-        frozen = ", ".join(map(repr, mine.freeze.names))
-        raise Refused(CONFLICT, f"this connection has the lease {mine.id!r} of {frozen} already: thaw it first")
-    broker = asked.broker
+    existing = connection.leases.frozen(names)
+    if existing is not None:
+        frozen = ", ".join(map(repr, existing.freeze.names))
+        raise Refused(CONFLICT, f"this connection already has the lease {existing.id!r} on {frozen}: thaw it first")
+    broker = context.broker
     freeze = broker.freezes.acquire(names, connection, timeout=timeout, max_hold=max_hold)
     id = f"lease-{broker.next_number()}"
     connection.leases.add(Lease(id, freeze))
-    said = {"lease": id, "exchanges": list(freeze.names), "max_hold": float(freeze.max_hold)}
+    body = {"lease": id, "exchanges": list(freeze.names), "max_hold": float(freeze.max_hold)}
 
     def held(_: None) -> Answer:
-        return Answer(OK, "OK", said)
+        return Answer(OK, "OK", body)
 
-    # Who is told does not refer to the freeze, by which it is kept.
+    # The callbacks must not refer to the freeze, which would create a reference cycle.
     freeze.granted.add_done_callback(lambda done: connection.leases.forget(id) if done.exception() else None)
-    return after(freeze.granted, held)
+    return _map_future(freeze.granted, held)
 
 
-def _connection(asked: Asked) -> ServerConnection:
-    if asked.connection is None:
-        raise Refused(BAD_REQUEST, "a freeze belongs to a connection, and this request has none")
-    return asked.connection
+def _require_connection(context: Asked) -> ManagedConnection:
+    if context.connection is None:
+        raise Refused(BAD_REQUEST, "a lease requires a connection, but this request has none")
+    return context.connection
 
 
-def _names(asked: Asked) -> tuple[str, ...]:
-    named = unpacked(asked.argument("exchanges"), "exchanges")
-    if named is None:
-        named = [asked.name]
-    if not isinstance(named, (list, tuple)) or not named or not all(isinstance(each, str) for each in named):
-        raise Refused(BAD_REQUEST, f"exchanges must be a list of names, not {named!r}")
-    return tuple(named)
+def _exchange_names(context: Asked) -> tuple[str, ...]:
+    names = unpacked(context.argument("exchanges"), "exchanges")
+    if names is None:
+        names = [context.name]
+    if not isinstance(names, (list, tuple)) or not names or not all(isinstance(name, str) for name in names):
+        raise Refused(BAD_REQUEST, f"exchanges must be a list of names, not {names!r}")
+    return tuple(names)
 
 
-def lease_of(asked: Asked, id: str | None) -> Lease:
-    """The lease that a request names."""
+def _require_lease(context: Asked, id: str | None) -> Lease:
     if not id:
-        raise Refused(BAD_REQUEST, "the lease is missing: FREEZE has answered with it")
-    return _connection(asked).leases.held(id)
+        raise Refused(BAD_REQUEST, "the lease is missing: pass the id that FREEZE returned")
+    return _require_connection(context).leases.held(id)
 
 
 @contextmanager
-def staging_of(asked: Asked, id: str | None, names: Sequence[str] = ()) -> Iterator[list[Changes]]:
-    """What is collected in a lease, for some of its exchanges or for all; after an error it is as it was before."""
-    freeze = lease_of(asked, id).freeze
-    # An exchange that was deleted meanwhile is not among what is held any more.
+def staging_of(context: Asked, id: str | None, names: Sequence[str] = ()) -> Iterator[list[Changes]]:
+    """Yield a lease's change sets for the named exchanges (default: all), rolling back on error."""
+    freeze = _require_lease(context, id).freeze
+    # freeze.holds omits exchanges that have been deleted.
     holds = [freeze.hold_of(name) for name in names] if names else list(freeze.holds)
-    marks = [(hold, hold.changes.mark()) for hold in holds]
+    savepoints = [(hold, hold.changes.mark()) for hold in holds]
     try:
         yield [hold.changes for hold in holds]
     except BaseException:
-        for hold, mark in marks:
-            hold.back_to(mark)
+        for hold, savepoint in savepoints:
+            hold.back_to(savepoint)
         raise
 
 
-def cancel(asked: Asked) -> Answer:
-    """CANCEL: the hold is over, and nothing of what was staged comes to be."""
-    asked.check("lease")
-    asked.broker.freezes.cancel(lease_of(asked, asked.text("lease")).freeze)
+def cancel(context: Asked) -> Answer:
+    """Handle CANCEL by releasing the lease and discarding its changes."""
+    context.check("lease")
+    context.broker.freezes.cancel(_require_lease(context, context.text("lease")).freeze)
     return Answer(NO_CONTENT, "No Content", {})
 
 
-def thaw(asked: Asked, stage: Callable[[Sequence[Changes], Asked], Any]) -> Answer:
-    """THAW: what was staged, and what the request brings with it, is in force in one step, and the hold is over.
+def thaw(context: Asked, stage: Callable[[Sequence[Changes], Asked], Any]) -> Answer:
+    """Handle THAW by committing the staged changes together with those in the request.
 
-    Where something in the request is wrong the lease is held on as it was.
+    An invalid request leaves the lease held and unchanged.
     """
-    id = asked.text("lease")
-    lease = lease_of(asked, id)
-    with staging_of(asked, id) as changes:
-        stage(changes, asked)
-    bindings = {each.exchange.name: each.table.size for each in changes}
-    asked.broker.freezes.release(lease.freeze)
+    id = context.text("lease")
+    lease = _require_lease(context, id)
+    with staging_of(context, id) as changes:
+        stage(changes, context)
+    bindings = {staged.exchange.name: staged.table.size for staged in changes}
+    context.broker.freezes.release(lease.freeze)
     return Answer(OK, "OK", {"lease": lease.id, "bindings": bindings})
-
-
-__all__ = ["Lease", "Leases", "after", "cancel", "freeze", "staging_of", "thaw"]

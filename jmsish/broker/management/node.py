@@ -1,9 +1,7 @@
-"""The management node as links see it: requests come to `$management`, answers go where they say.
+"""The ``$management`` node: receives requests from links and routes the responses.
 
-Answers go to the link that receives from `$management` and whose target has the address of ``reply-to``, on the
-connection of the request; else to the queue of that name, as a temporary one. There is no queue behind the node: a
-request is done when it becomes visible, which in a transaction is at its commit. An answer that has to wait holds up
-no other.
+A response goes to the connection's link from ``$management`` whose target address equals ``reply-to``, or else to
+the queue of that name. Requests are not queued: they run on arrival, or on commit in a transaction.
 """
 
 from __future__ import annotations
@@ -17,85 +15,87 @@ from jmsish.broker.management.operations import answer
 from jmsish.broker.queues.queue import Arrival, Queue
 
 if TYPE_CHECKING:
-    from jmsish.broker.server.broker import Broker
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
     from jmsish.engine.native.link import Link
 
 _log = logging.getLogger("jmsish.broker")
 _PRIORITY = 4
 
 MOST_UNREAD: Final = 1 << 24
-"""With so many octets in the queue where answers go, there are no more of them: a request of a hundred octets may ask
-for a megabyte, and who asks on and on and reads nothing has no part of the memory that grows."""
+"""Responses are dropped once the reply queue holds this many bytes. A small request can produce a large response, so
+a client that never reads could otherwise exhaust memory.
+"""
 
 
 class ManagementNode:
-    """Where requests go and answers come from."""
+    """The request/response endpoint for management."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: ManagedBroker) -> None:
         self._broker = broker
 
-    def check(self, connection: ServerConnection, *, receives: bool) -> None:
-        """The peer may use the node: else `LinkDenied`."""
+    def check(self, connection: ManagedConnection, *, receives: bool) -> None:
+        """Raise LinkDenied unless the peer may use the node."""
         check_management(connection, receives=receives)
 
-    def requests(self, connection: ServerConnection) -> Requests:
-        """What takes the messages that a connection posts to the node."""
+    def requests(self, connection: ManagedConnection) -> Requests:
+        """Return the sink for a connection's requests."""
         return Requests(self, connection)
 
-    def receives(self, connection: ServerConnection, link: Link, queue: Queue) -> None:
-        """A link receives from the node; what is for its target's address is put into this queue, which is its own."""
-        connection.answers = {name: each for name, each in connection.answers.items() if not each.deleted}
+    def receives(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
+        """Register a reply link's private queue under the link's target address."""
+        connection.answers = {name: replies for name, replies in connection.answers.items() if not replies.deleted}
         address = getattr(link.remote_target, "address", None)
         if isinstance(address, str):
             connection.answers[address] = queue
 
-    def do(self, connection: ServerConnection, payload: bytes) -> None:
-        """Do what a message asks, and send the answer where it is wanted, when it is there."""
-        reply_to, octets = self.answer(connection, payload)
+    def do(self, connection: ManagedConnection, payload: bytes) -> None:
+        """Execute a request and send the response when it is ready."""
+        reply_to, response = self.answer(connection, payload)
         if reply_to is None:
             return
-        if isinstance(octets, bytes):
-            self._send(connection, reply_to, octets)
+        if isinstance(response, bytes):
+            self._send(connection, reply_to, response)
         else:
-            octets.add_done_callback(lambda done: self._send(connection, reply_to, done.result()))
+            response.add_done_callback(lambda done: self._send(connection, reply_to, done.result()))
 
-    def answer(self, connection: ServerConnection, payload: bytes) -> tuple[str | None, bytes | Future[bytes]]:
-        """To whom, and what, once it is there."""
+    def answer(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes | Future[bytes]]:
+        """Execute a request; return the reply address and the encoded response or its future."""
         return answer(self._broker, payload, connection)
 
-    def _send(self, connection: ServerConnection, reply_to: str, octets: bytes) -> None:
+    def _send(self, connection: ManagedConnection, reply_to: str, response: bytes) -> None:
         queue = connection.answers.get(reply_to)
         if (queue is None or queue.deleted) and may_send(connection, reply_to):
             queue = self._broker.router.queues.get(reply_to)
-        if queue is None or queue.octets > MOST_UNREAD or queue.refusal(1, len(octets)) is not None:
-            _log.info("an answer of the management node has no way to %r and is dropped", shortened(reply_to))
+        if queue is None or queue.octets > MOST_UNREAD or queue.refusal(1, len(response)) is not None:
+            _log.info(
+                "management response dropped: the reply address %r is missing, full or not allowed", shortened(reply_to)
+            )
             return
-        queue.append(octets, _PRIORITY)
+        queue.append(response, _PRIORITY)
 
 
 class Requests:
-    """The requests of one connection. They are taken as a queue takes messages, and done at once if they can be."""
+    """Executes one connection's requests, behind the enqueue interface of a queue."""
 
     __slots__ = ("_connection", "_node")
 
-    def __init__(self, node: ManagementNode, connection: ServerConnection) -> None:
+    def __init__(self, node: ManagementNode, connection: ManagedConnection) -> None:
         self._node = node
         self._connection = connection
 
     @property
     def present(self) -> tuple[Queue, ...]:
-        """No queues, so none that could be full."""
+        """Empty, because no queue backs the node."""
         return ()
 
     def append(self, payload: bytes, priority: int) -> None:
-        """A request."""
+        """Execute a request."""
         self._node.do(self._connection, payload)
 
     def add(self, arrival: Arrival) -> None:
-        """A request; what it says of its time does not count here."""
+        """Execute a request, ignoring its delivery time and expiry."""
         self._node.do(self._connection, arrival.payload)
 
-    def refusal(self, messages: int, octets: int) -> str | None:
-        """Requests are never too many: each is done as it comes."""
+    def refusal(self, messages: int, size: int) -> str | None:
+        """Return None: the node is never full."""
         return None

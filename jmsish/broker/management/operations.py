@@ -1,10 +1,8 @@
-"""The management node: what an AMQP Management request asks, done, and its answer (AMQP Management 1.0, WD 11).
+"""Decodes, authorises and dispatches management requests (AMQP Management 1.0, WD 11).
 
-A request is a message with the application properties ``operation``, ``type`` and, for one entity, ``name`` (or
-``identity``, which here is the same); attributes are the map in its body.  The answer carries ``statusCode`` and
-``statusDescription``, and the correlation-id of the request (its message-id where it has none).  Nothing here knows
-links: who brings requests and carries answers is `management_links`.  Most requests are done at once; one that changes
-a frozen exchange, or freezes one, is done when its turn comes, and others are done meanwhile.
+A request has the application properties ``operation``, ``type`` and, for a single entity, ``name`` or ``identity``.
+Its body is a map of attributes. The response has ``statusCode`` and ``statusDescription``, and echoes the request's
+correlation id, or else its message id. Operations that must wait return a future.
 """
 
 from __future__ import annotations
@@ -14,28 +12,30 @@ from concurrent.futures import Future
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from jmsish.broker.management import bindings as rebinding
-from jmsish.broker.management import leases
+from jmsish.broker.management import bindings, leases
 from jmsish.broker.management.authorization import check_led_to, check_pair
-from jmsish.broker.management.entities import (
-    BAD_REQUEST,
-    CONFLICT,
-    FORBIDDEN,
-    GONE,
-    NOT_FOUND,
-    TIMED_OUT,
-    BrokerKind,
-    ConnectionKind,
-    Kind,
-    QueueKind,
-    Refused,
-    SubscriptionKind,
-    TopicKind,
-)
+from jmsish.broker.management.entities import BrokerKind, ConnectionKind, QueueKind, SubscriptionKind, TopicKind
 from jmsish.broker.management.exchanges import BindingKind, ExchangeKind
 from jmsish.broker.management.policy import GroupKind, PolicyKind, VhostKind
 from jmsish.broker.management.query import Query
-from jmsish.broker.management.request import CREATED, FAULT, NO_CONTENT, NOT_IMPLEMENTED, OK, Answer, Asked, Request
+from jmsish.broker.management.request import (
+    BAD_REQUEST,
+    CONFLICT,
+    CREATED,
+    FAULT,
+    FORBIDDEN,
+    GONE,
+    NO_CONTENT,
+    NOT_FOUND,
+    NOT_IMPLEMENTED,
+    OK,
+    TIMED_OUT,
+    Answer,
+    Asked,
+    Kind,
+    Refused,
+    Request,
+)
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import (
     AMQP_VALUE,
@@ -66,11 +66,11 @@ OPERATIONS: Final = (
 )  # fmt: skip
 INQUIRIES: Final = ("GET-TYPES", "GET-ATTRIBUTES", "GET-OPERATIONS", "GET-MGMT-NODES", "GET-ANNOTATIONS")
 NODE_TYPES: Final = ("org.amqp.management", "self")
-"""Types that mean the node itself, which answers inquiries and queries over all types."""
+"""Type names for the management node itself, whose queries cover all entity types."""
 
 
-class Asker(Protocol):
-    """A connection whose request it is."""
+class Requester(Protocol):
+    """The connection that sent a request."""
 
     grant: Grant
 
@@ -81,57 +81,57 @@ KINDS: Final[tuple[Kind[Any], ...]] = (
 )  # fmt: skip
 
 
-Kinds = Sequence[Kind[Any]]
+EntityTypes = Sequence[Kind[Any]]
 
 
 MOST_COLUMNS: Final = 256
-"""Attributes that a QUERY may ask for, each of every entity; all kinds together have half as many."""
+"""Limit on the attributes in a QUERY; about twice the number that exist."""
 LARGEST_REQUEST: Final = 1 << 20
-"""Octets. A request is done in one piece, and this one takes most of a second: ten thousand bindings by a REBIND."""
+"""In bytes. A request blocks the broker, and a REBIND of this size (10,000 bindings) takes almost a second."""
 
 
 def answer(
-    home: Any, payload: bytes, connection: Asker | None = None, kinds: Kinds = KINDS
+    node: Any, payload: bytes, connection: Requester | None = None, entity_types: EntityTypes = KINDS
 ) -> tuple[str | None, bytes | Future[bytes]]:
-    """Do what a message asks: where its answer is to go (None for nowhere), and the answer in octets, now or later.
+    """Execute a request; return the reply address (or None) and the encoded response or its future.
 
-    ``home`` is what is managed, a broker or a router, and ``kinds`` are the types of entities that it has.
+    ``node`` is the broker or router being managed, and ``entity_types`` are the types it supports.
     """
     try:
         message = ReceivedMessage(payload)
         message.check()
         properties = message.properties()
     except DecodeError:
-        return None, b""  # nobody can be told: it cannot be read where the answer is to go
+        return None, b""  # the reply address is unreadable too
     reply_to = properties[REPLY_TO]
     address = reply_to if isinstance(reply_to, str) else None
-    said: Said
+    response: Said
     try:
         if len(payload) > LARGEST_REQUEST:
-            raise ValueError(f"a request of {len(payload)} octets, where {LARGEST_REQUEST} are the most")
-        said = _do(home, kinds, _request(message, kinds), connection)
+            raise ValueError(f"the request has {len(payload)} bytes; the limit is {LARGEST_REQUEST}")
+        response = _dispatch(node, entity_types, _parse_request(message, entity_types), connection)
     except Exception as error:
-        said = _sorry(error)
-    if isinstance(said, Answer):
-        return address, _octets(properties, said)
-    if said.done():
-        return address, _octets(properties, _outcome(said))
-    later: Future[bytes] = Future()
-    said.add_done_callback(lambda done: later.set_result(_octets(properties, _outcome(done))))
-    return address, later
+        response = _error_response(error)
+    if isinstance(response, Answer):
+        return address, _encode_response(properties, response)
+    if response.done():
+        return address, _encode_response(properties, _completed_response(response))
+    future: Future[bytes] = Future()
+    response.add_done_callback(lambda done: future.set_result(_encode_response(properties, _completed_response(done))))
+    return address, future
 
 
-def _outcome(done: Future[Answer]) -> Answer:
+def _completed_response(done: Future[Answer]) -> Answer:
     error = done.exception()
     if error is None:
         return done.result()
-    said = _sorry(error)
-    # It has been told. The frames it came through refer to who keeps it: a ring that only the collector would find.
-    told: BaseException | None = error
-    while told is not None:
-        told.__traceback__ = None
-        told = told.__context__
-    return said
+    response = _error_response(error)
+    # The traceback's frames refer to the future's owner. Clear them to avoid a reference cycle.
+    cause: BaseException | None = error
+    while cause is not None:
+        cause.__traceback__ = None
+        cause = cause.__context__
+    return response
 
 
 _STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
@@ -146,54 +146,57 @@ _STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
 )
 
 
-def _sorry(error: BaseException) -> Answer:
-    """What is said to a request that is not granted. What is a fault of ours goes on as one."""
+def _error_response(error: BaseException) -> Answer:
+    """Convert an expected error to a response; re-raise any other."""
     if isinstance(error, Refused):
         return Answer(error.status, str(error), None)
     if isinstance(error, DecodeError):
         return Answer(BAD_REQUEST, f"the request cannot be read: {error}", None)
-    for kind, status in _STATUSES:
-        if isinstance(error, kind):
+    for error_type, status in _STATUSES:
+        if isinstance(error, error_type):
             return Answer(status, str(error), None)
     raise error
 
 
-def _request(message: ReceivedMessage, kinds: Kinds) -> Request:
+def _parse_request(message: ReceivedMessage, entity_types: EntityTypes) -> Request:
     properties = message.application_properties()
     section, body = message.body()
-    operation, kind = properties.get("operation"), properties.get("type")
+    operation, entity_type = properties.get("operation"), properties.get("type")
     if not isinstance(operation, str) or not operation:
         known = ", ".join(OPERATIONS + INQUIRIES)
         raise Refused(BAD_REQUEST, f"the application property 'operation' is missing: {known}")
-    if kind is None and operation in INQUIRIES + ("QUERY",):
-        kind = NODE_TYPES[0]
-    if not isinstance(kind, str):
-        raise Refused(BAD_REQUEST, f"the application property 'type' is missing: {_known_types(kinds)}")
-    return Request(operation, kind, properties, body if section == AMQP_VALUE else None)
+    if entity_type is None and operation in INQUIRIES + ("QUERY",):
+        entity_type = NODE_TYPES[0]
+    if not isinstance(entity_type, str):
+        raise Refused(BAD_REQUEST, f"the application property 'type' is missing: {_known_types(entity_types)}")
+    return Request(operation, entity_type, properties, body if section == AMQP_VALUE else None)
 
 
-def _do(home: Any, kinds: Kinds, request: Request, connection: Any) -> Said:
+def _dispatch(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> Said:
     if request.operation in INQUIRIES:
-        return _inquire(kinds, request)
+        return _discover(entity_types, request)
     if request.operation == "QUERY":
-        return _query(home, kinds, request, connection)
-    kind = _kind(kinds, request.type)
-    operation = _ON_KIND.get((kind.name, request.operation)) or _ON_ENTITY.get(request.operation)
-    if operation is None or request.operation not in kind.operations:
-        known = ", ".join(kind.operations)
-        raise Refused(NOT_IMPLEMENTED, f"{request.operation} is not known for {request.type}: {known}")
-    _check_right(connection, kind, request.operation)
-    return operation(Asked(home, connection, kind, request))
+        return _query(node, entity_types, request, connection)
+    entity_type = _find_type(entity_types, request.type)
+    operation = _ON_KIND.get((entity_type.name, request.operation)) or _HANDLERS.get(request.operation)
+    if operation is None or request.operation not in entity_type.operations:
+        known = ", ".join(entity_type.operations)
+        raise Refused(NOT_IMPLEMENTED, f"{request.operation} is not supported for {request.type}; use one of: {known}")
+    _check_permission(connection, entity_type, request.operation)
+    return operation(Asked(node, connection, entity_type, request))
 
 
-def _check_right(connection: Asker | None, kind: Kind[Any], operation: str) -> None:
-    """Who asks may do it; who asks inside this process is not a connection, and may do all."""
+def _check_permission(connection: Requester | None, entity_type: Kind[Any], operation: str) -> None:
+    """Require the permission for an operation. Direct calls without a connection are unrestricted."""
     if connection is None:
         return
-    grant, right = connection.grant, kind.rights.get(operation) or RIGHTS.get(operation, "may_manage")
-    if not getattr(grant, right):
-        what = f"{operation} of a {kind.name}"
-        raise Refused(FORBIDDEN, f"{what} is not allowed to the user {grant.user!r} ({_TOLD_AS.get(right, right)})")
+    grant, permission = connection.grant, entity_type.rights.get(operation) or RIGHTS.get(operation, "may_manage")
+    if not getattr(grant, permission):
+        action = f"{operation} on {entity_type.name}"
+        raise Refused(
+            FORBIDDEN,
+            f"{action} is not allowed for the user {grant.user!r} (needs {_CONFIG_NAMES.get(permission, permission)})",
+        )
 
 
 RIGHTS: Final[dict[str, str]] = {
@@ -201,85 +204,85 @@ RIGHTS: Final[dict[str, str]] = {
     **dict.fromkeys(("REDIRECT", "BIND", "UNBIND", "REBIND", "bind", "unbind"), "may_bind"),
     **dict.fromkeys(("FREEZE", "THAW", "CANCEL"), "may_freeze"),
 }  # fmt: skip
-"""What one needs for an operation; for those that only look, to be let in to the node at all."""
-_TOLD_AS: Final = {"may_administer": "may_manage = true"}
+"""The permission required per operation. Read-only operations need only access to the node."""
+_CONFIG_NAMES: Final = {"may_administer": "may_manage = true"}
 
 
-def _kind(kinds: Kinds, name: str) -> Kind[Any]:
-    for kind in kinds:
-        if name == kind.name or name in kind.aliases:
-            return kind
-    raise Refused(NOT_IMPLEMENTED, f"the type {name!r} is not managed here: {_known_types(kinds)}")
+def _find_type(entity_types: EntityTypes, name: str) -> Kind[Any]:
+    for entity_type in entity_types:
+        if name == entity_type.name or name in entity_type.aliases:
+            return entity_type
+    raise Refused(NOT_IMPLEMENTED, f"unknown entity type {name!r}; use one of: {_known_types(entity_types)}")
 
 
-def _known_types(kinds: Kinds) -> str:
-    return ", ".join(kind.name for kind in kinds)
+def _known_types(entity_types: EntityTypes) -> str:
+    return ", ".join(entity_type.name for entity_type in entity_types)
 
 
 # --- operations on one entity
 
 
-def _create(asked: Asked) -> Answer:
-    check_led_to(asked.connection, asked.kind.leads(asked.attributes))
-    return Answer(CREATED, "Created", asked.kind.create(asked.broker, asked.name, asked.attributes))
+def _create(context: Asked) -> Answer:
+    check_led_to(context.connection, context.kind.leads(context.attributes))
+    return Answer(CREATED, "Created", context.kind.create(context.broker, context.name, context.attributes))
 
 
-def _read(asked: Asked) -> Answer:
-    return Answer(OK, "OK", asked.kind.read(asked.broker, asked.name))
+def _read(context: Asked) -> Answer:
+    return Answer(OK, "OK", context.kind.read(context.broker, context.name))
 
 
-def _update(asked: Asked) -> Answer:
-    check_led_to(asked.connection, asked.kind.leads(asked.attributes))
-    return Answer(OK, "OK", asked.kind.update(asked.broker, asked.name, asked.attributes))
+def _update(context: Asked) -> Answer:
+    check_led_to(context.connection, context.kind.leads(context.attributes))
+    return Answer(OK, "OK", context.kind.update(context.broker, context.name, context.attributes))
 
 
-def _delete(asked: Asked) -> Said:
-    """DELETE. That of a frozen exchange waits, unless its holder wants it."""
-    asked.check("timeout")
-    broker, kind, name = asked.broker, asked.kind, asked.name
+def _delete(context: Asked) -> Said:
+    """Handle DELETE. Deleting an exchange frozen by another owner waits for the thaw."""
+    context.check("timeout")
+    broker, entity_type, name = context.broker, context.kind, context.name
 
-    def act() -> Answer:
-        kind.delete(broker, name)
+    def delete() -> Answer:
+        entity_type.delete(broker, name)
         return Answer(NO_CONTENT, "No Content", {})
 
-    exchange = kind.gated(broker, name)
-    if exchange is None or asked.connection is not None and broker.freezes.is_held_by(exchange, asked.connection):
-        return act()
-    return broker.freezes.write(exchange, act, asked.connection, timeout=asked.seconds("timeout")).done
+    exchange = entity_type.gated(broker, name)
+    if exchange is None or context.connection is not None and broker.freezes.is_held_by(exchange, context.connection):
+        return delete()
+    return broker.freezes.write(exchange, delete, context.connection, timeout=context.seconds("timeout")).done
 
 
-def _purge(asked: Asked) -> Answer:
-    asked.check()
-    return Answer(OK, "OK", {"purged": asked.kind.purge(asked.broker, asked.name)})
+def _purge(context: Asked) -> Answer:
+    context.check()
+    return Answer(OK, "OK", {"purged": context.kind.purge(context.broker, context.name)})
 
 
-def _redirect(asked: Asked) -> Answer:
-    """REDIRECT: a queue is paired with the one that ``target`` names; without a target its pair ends."""
-    asked.check("target")
-    target = asked.text("target")
+def _redirect(context: Asked) -> Answer:
+    """Handle REDIRECT by pairing a queue with ``target``, or unpairing it if there is no target."""
+    context.check("target")
+    target = context.text("target")
     if target:
-        check_pair(asked.connection, asked.name, target)
-        asked.broker.redirect(asked.name, target)
+        check_pair(context.connection, context.name, target)
+        context.broker.redirect(context.name, target)
         return Answer(OK, "OK", {"redirected_to": target})
-    return Answer(OK, "OK", {"redirected_to": None, "moved": asked.broker.end_redirect(asked.name)})
+    return Answer(OK, "OK", {"redirected_to": None, "moved": context.broker.end_redirect(context.name)})
 
 
-def _reset(asked: Asked) -> Answer:
-    """RESET: the counters of refusals begin anew."""
-    asked.check()
-    asked.broker.denials.reset()
+def _reset(context: Asked) -> Answer:
+    """Handle RESET by zeroing the denial counters."""
+    context.check()
+    context.broker.denials.reset()
     return Answer(NO_CONTENT, "No Content", {})
 
 
-def _statistics(asked: Asked) -> Answer:
-    return Answer(OK, "OK", asked.kind.statistics(asked.broker))
+def _statistics(context: Asked) -> Answer:
+    return Answer(OK, "OK", context.kind.statistics(context.broker))
 
 
-def _thaw(asked: Asked) -> Answer:
-    return leases.thaw(asked, rebinding.thaw_stage)
+def _thaw(context: Asked) -> Answer:
+    return leases.thaw(context, bindings.thaw_stage)
 
 
-_ON_ENTITY: Final[dict[str, Callable[[Asked], Said]]] = {
+_HANDLERS: Final[dict[str, Callable[[Asked], Said]]] = {
     "CREATE": _create,
     "READ": _read,
     "UPDATE": _update,
@@ -288,97 +291,101 @@ _ON_ENTITY: Final[dict[str, Callable[[Asked], Said]]] = {
     "REDIRECT": _redirect,
     "getStatistics": _statistics,
     "RESET": _reset,
-    "BIND": rebinding.bind,
-    "UNBIND": rebinding.unbind,
-    "REBIND": rebinding.rebind,
+    "BIND": bindings.bind,
+    "UNBIND": bindings.unbind,
+    "REBIND": bindings.rebind,
     "FREEZE": leases.freeze,
     "THAW": _thaw,
     "CANCEL": leases.cancel,
-    "bind": rebinding.bind_as_broker_j,
-    "unbind": rebinding.unbind_as_broker_j,
+    "bind": bindings.bind_as_broker_j,
+    "unbind": bindings.unbind_as_broker_j,
 }
 _ON_KIND: Final[dict[tuple[str, str], Callable[[Asked], Said]]] = {
-    ("binding", "CREATE"): rebinding.create,
-    ("binding", "UPDATE"): rebinding.update,
-    ("binding", "DELETE"): rebinding.delete,
+    ("binding", "CREATE"): bindings.create,
+    ("binding", "UPDATE"): bindings.update,
+    ("binding", "DELETE"): bindings.delete,
 }
 
 
 # --- operations on the node
 
 
-def _query(home: Any, kinds: Kinds, request: Request, connection: Any) -> Said:
-    """QUERY (3.2.1): a table of the entities of one type, or of all; some of it by ``offset`` and ``count``."""
-    wanted = _wanted_attributes(request.body)
-    kinds = kinds if _entity_type(request) is None else (_kind(kinds, str(_entity_type(request))),)
-    columns = wanted or tuple(dict.fromkeys(name for kind in kinds for name in kind.attributes))
-    offset, count = _number(request, "offset", 0), _number(request, "count", maxsize)
-    query = Query(kinds, home, columns, min(offset, maxsize), min(offset + count, maxsize))
-    if home.queries is None:
+def _query(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> Said:
+    """Handle QUERY (section 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
+    requested = _requested_attributes(request.body)
+    entity_types = (
+        entity_types if _requested_type(request) is None else (_find_type(entity_types, str(_requested_type(request))),)
+    )
+    columns = requested or tuple(dict.fromkeys(name for entity_type in entity_types for name in entity_type.attributes))
+    offset, count = _read_count(request, "offset", 0), _read_count(request, "count", maxsize)
+    query = Query(entity_types, node, columns, min(offset, maxsize), min(offset + count, maxsize))
+    if node.queries is None:
         return query.run()
-    home.queries.add(query, connection)
+    node.queries.add(query, connection)
     return query.done
 
 
-def _entity_type(request: Request) -> str | None:
-    named = request.properties.get("entityType")
-    if named is None and request.type not in NODE_TYPES:
-        named = request.type
-    if named is not None and not isinstance(named, str):
-        raise Refused(BAD_REQUEST, f"entityType must be a text, not {named!r}")
-    return named
+def _requested_type(request: Request) -> str | None:
+    type_name = request.properties.get("entityType")
+    if type_name is None and request.type not in NODE_TYPES:
+        type_name = request.type
+    if type_name is not None and not isinstance(type_name, str):
+        raise Refused(BAD_REQUEST, f"entityType must be a string, not {type_name!r}")
+    return type_name
 
 
-def _wanted_attributes(body: Any) -> tuple[str, ...]:
-    wanted = body.get("attributeNames", ()) if isinstance(body, dict) else ()
-    if not isinstance(wanted, (list, tuple)) or not all(isinstance(name, str) for name in wanted):
-        raise Refused(BAD_REQUEST, f"attributeNames must be a list of names, not {wanted!r}")
-    if len(wanted) > MOST_COLUMNS:
-        raise Refused(BAD_REQUEST, f"attributeNames has {len(wanted)} names, where {MOST_COLUMNS} are the most")
-    return tuple(wanted)
+def _requested_attributes(body: Any) -> tuple[str, ...]:
+    requested = body.get("attributeNames", ()) if isinstance(body, dict) else ()
+    if not isinstance(requested, (list, tuple)) or not all(isinstance(name, str) for name in requested):
+        raise Refused(BAD_REQUEST, f"attributeNames must be a list of names, not {requested!r}")
+    if len(requested) > MOST_COLUMNS:
+        raise Refused(BAD_REQUEST, f"attributeNames has {len(requested)} names; the limit is {MOST_COLUMNS}")
+    return tuple(requested)
 
 
-def _number(request: Request, name: str, default: int) -> int:
+def _read_count(request: Request, name: str, default: int) -> int:
     value = request.properties.get(name, default)
     if isinstance(value, bool) or not isinstance(value, int) or value < 0:
         raise Refused(BAD_REQUEST, f"{name} must be a whole number, 0 or more, not {value!r}")
     return int(value)
 
 
-def _inquire(kinds: Kinds, request: Request) -> Answer:
-    """GET-TYPES and its kin (3.3): what there is to manage, by type."""
+def _discover(entity_types: EntityTypes, request: Request) -> Answer:
+    """Handle GET-TYPES and the other discovery operations (section 3.3)."""
     if request.operation == "GET-MGMT-NODES":
         return Answer(OK, "OK", [])
-    named = _entity_type(request)
-    kinds = kinds if named is None else (_kind(kinds, named),)
-    what: dict[str, Callable[[Kind[Any]], list[str]]] = {
-        "GET-TYPES": lambda kind: [],
-        "GET-ANNOTATIONS": lambda kind: [],
-        "GET-ATTRIBUTES": lambda kind: list(kind.attributes),
-        "GET-OPERATIONS": lambda kind: list(kind.operations),
+    type_name = _requested_type(request)
+    entity_types = entity_types if type_name is None else (_find_type(entity_types, type_name),)
+    getters: dict[str, Callable[[Kind[Any]], list[str]]] = {
+        "GET-TYPES": lambda entity_type: [],
+        "GET-ANNOTATIONS": lambda entity_type: [],
+        "GET-ATTRIBUTES": lambda entity_type: list(entity_type.attributes),
+        "GET-OPERATIONS": lambda entity_type: list(entity_type.operations),
     }
-    return Answer(OK, "OK", {kind.name: what[request.operation](kind) for kind in kinds})
+    return Answer(OK, "OK", {entity_type.name: getters[request.operation](entity_type) for entity_type in entity_types})
 
 
-# --- the answer
+# --- response encoding
 
 
-def _octets(properties: list[Any], said: Answer) -> bytes:
-    """``properties`` are those of the request."""
+def _encode_response(properties: list[Any], response: Answer) -> bytes:
+    """Encode the response to a request with the given properties section."""
     correlation = properties[CORRELATION_ID]
     if correlation is None:
         correlation = properties[MESSAGE_ID]
     try:
-        return _encoded(properties[REPLY_TO], correlation, said)
+        return _response_message(properties[REPLY_TO], correlation, response)
     except (TypeError, ValueError) as error:
-        # An argument of a binding may be any value of Python, if it was bound in this process.
-        return _encoded(properties[REPLY_TO], correlation, Answer(FAULT, f"the answer has no AMQP form: {error}", None))
+        # A binding created in-process can have any Python value as an argument.
+        return _response_message(
+            properties[REPLY_TO], correlation, Answer(FAULT, f"the response cannot be encoded in AMQP: {error}", None)
+        )
 
 
-def _encoded(reply_to: Any, correlation: Any, said: Answer) -> bytes:
+def _response_message(reply_to: Any, correlation: Any, response: Answer) -> bytes:
     return encode_message(
         header=Header(),
         properties=[None, None, reply_to, None, None, correlation],
-        application_properties={"statusCode": Int(said.status), "statusDescription": said.description},
-        body=(AMQP_VALUE, {} if said.body is None else said.body),
+        application_properties={"statusCode": Int(response.status), "statusDescription": response.description},
+        body=(AMQP_VALUE, {} if response.body is None else response.body),
     )

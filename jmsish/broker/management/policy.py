@@ -1,8 +1,7 @@
-"""The policy as there is to manage: what holds for the whole broker, its virtual hosts and their groups.
+"""The management entity types for the policy, virtual hosts and groups.
 
-Their attributes are the keys of the configuration, read by what reads that, and the counters. A change holds for the
-connections that are opened after it. To look at it needs what the node itself needs; to change it, that the group says
-``may_manage = true``, for who may change a group may do anything.
+Their attributes are the configuration keys plus counters. Changes affect connections opened afterwards. They require
+``may_manage = true``, because a user who can edit groups can obtain any permission.
 """
 
 from __future__ import annotations
@@ -12,41 +11,41 @@ from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.config import BrokerConfig
+from jmsish.broker.config.bindings import sayable
 from jmsish.broker.config.policy import GLOBAL_KEYS
-from jmsish.broker.config.settings import LARGEST_LONG, RIGHTS, GroupSettings, VhostSettings
+from jmsish.broker.config.settings import RIGHTS, GroupSettings, VhostSettings
 from jmsish.broker.config.vhosts import GROUP_KEYS, VHOST_KEYS
-from jmsish.broker.management.entities import BAD_REQUEST, CONFLICT, NOT_FOUND, Kind, Refused, plain
-from jmsish.broker.management.request import unpacked
+from jmsish.broker.management.entities import plain
+from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, Kind, Refused, unpacked
 from jmsish.broker.security.admission import Denials, VhostDenials
-from jmsish.types import ULong
 
 if TYPE_CHECKING:
     from jmsish.broker.security.admission import Admission
 
-_GLOBAL_COUNTERS: Final = tuple(each.name for each in fields(Denials) if each.name != "vhosts")
-_COUNTERS: Final = tuple(each.name for each in fields(VhostDenials))
-_ADMINISTERED: Final = dict.fromkeys(("CREATE", "UPDATE", "DELETE", "RESET"), "may_administer")
-_OF_PARTS: Final = frozenset({
+_GLOBAL_COUNTERS: Final = tuple(item.name for item in fields(Denials) if item.name != "vhosts")
+_COUNTERS: Final = tuple(item.name for item in fields(VhostDenials))
+_ADMIN_OPERATIONS: Final = dict.fromkeys(("CREATE", "UPDATE", "DELETE", "RESET"), "may_administer")
+_STRUCTURED: Final = frozenset({
     "aliases", "groups", "users", "remote_hosts", "sources", "targets", "source_pattern", "target_pattern",
 })  # fmt: skip
-"""Attributes that are lists or maps; who has flat bodies only sends them as texts in JSON."""
+"""List and map attributes, which clients limited to flat bodies send as JSON strings."""
 _PATTERNS: Final = ("source_pattern", "target_pattern")
-"""Of these a text that is no list is one by itself."""
-_WANTED: Final[dict[str, type]] = {
-    **dict.fromkeys((*VHOST_KEYS, *GROUP_KEYS), int),  # a limit that is unset has no value to be seen by
+"""These also accept a single pattern as a plain string."""
+_ATTRIBUTE_TYPES: Final[dict[str, type]] = {
+    **dict.fromkeys((*VHOST_KEYS, *GROUP_KEYS), int),  # for limits whose default is None
     **{
-        key: type(getattr(usual, key))
-        for usual in (BrokerConfig(), VhostSettings(), GroupSettings())
+        key: type(getattr(defaults, key))
+        for defaults in (BrokerConfig(), VhostSettings(), GroupSettings())
         for key in (*GLOBAL_KEYS, *VHOST_KEYS, *GROUP_KEYS)
-        if getattr(usual, key, None) is not None
+        if getattr(defaults, key, None) is not None
     },
     **dict.fromkeys(RIGHTS, bool),
 }
-"""Of each attribute the type that it has, where it is a text: some clients send all as texts."""
+"""The type of each attribute, used to convert values sent as strings."""
 
 
-class Policed(Protocol):
-    """A broker, or a router."""
+class PolicyOwner(Protocol):
+    """A broker or router whose policy can be managed."""
 
     name: str
     admission: Admission
@@ -56,8 +55,8 @@ class Policed(Protocol):
         """Change keys of ``[policy]``."""
 
 
-class PolicyKind(Kind["Policed"]):
-    """What holds for the whole broker: there is one, by whatever name, or none."""
+class PolicyKind(Kind[PolicyOwner]):
+    """The broker-wide policy. The name in a request is ignored."""
 
     name = "policy"
     aliases = ()
@@ -65,167 +64,163 @@ class PolicyKind(Kind["Policed"]):
     operations = ("READ", "UPDATE", "RESET")
     attributes = ("name", "identity", "type", *GLOBAL_KEYS, *_GLOBAL_COUNTERS)
     settings = frozenset(GLOBAL_KEYS)
-    rights = _ADMINISTERED
+    rights = _ADMIN_OPERATIONS
 
-    def read(self, broker: Policed, name: str) -> dict[str, Any]:
+    def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
         return self.describe(broker)
 
-    def update(self, broker: Policed, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        broker.change_policy(_plain(attributes))
+    def update(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        broker.change_policy(_to_config(attributes))
         return self.describe(broker)
 
-    def entities(self, broker: Policed) -> Iterable[Policed]:
+    def entities(self, broker: PolicyOwner) -> Iterable[PolicyOwner]:
         return (broker,)
 
-    def describe(self, entity: Policed) -> dict[str, Any]:
-        named = {"name": entity.name, "identity": entity.name, "type": self.name}
+    def describe(self, entity: PolicyOwner) -> dict[str, Any]:
+        identity = {"name": entity.name, "identity": entity.name, "type": self.name}
         counters = {name: getattr(entity.denials, name) for name in _GLOBAL_COUNTERS}
-        return {**named, **_told(entity.admission.described()), **counters}
+        return {**identity, **sayable(entity.admission.described()), **counters}
 
 
-class VhostKind(Kind["Policed"]):
-    """Virtual hosts, with who is connected to each."""
+class VhostKind(Kind[PolicyOwner]):
+    """Virtual hosts and their connection counts."""
 
     name = "vhost"
     aliases = ()
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
     attributes = ("name", "identity", "type", *VHOST_KEYS, *_COUNTERS, "per_user", "per_host")
     settings = frozenset(VHOST_KEYS)
-    rights = _ADMINISTERED
+    rights = _ADMIN_OPERATIONS
 
-    def create(self, broker: Policed, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        return self._put(broker, name, attributes, fresh=True)
+    def create(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        return self._put(broker, name, attributes, create=True)
 
-    def update(self, broker: Policed, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        return self._put(broker, name, attributes, fresh=False)
+    def update(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        return self._put(broker, name, attributes, create=False)
 
-    def _put(self, broker: Policed, name: str, attributes: Mapping[str, Any], *, fresh: bool) -> dict[str, Any]:
+    def _put(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any], *, create: bool) -> dict[str, Any]:
         try:
-            broker.admission.put_vhost(name, _plain(attributes), fresh=fresh)
+            broker.admission.put_vhost(name, _to_config(attributes), create=create)
         except LookupError as error:
-            raise _refused(error, fresh) from None
+            raise _request_error(error, create) from None
         return self.describe((broker, name))
 
-    def read(self, broker: Policed, name: str) -> dict[str, Any]:
+    def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
         if name not in broker.admission.vhosts:
             raise Refused(NOT_FOUND, f"there is no virtual host {name!r}")
         return self.describe((broker, name))
 
-    def delete(self, broker: Policed, name: str) -> None:
+    def delete(self, broker: PolicyOwner, name: str) -> None:
         try:
             broker.admission.delete_vhost(name)
         except LookupError as error:
-            raise _refused(error, False) from None
+            raise _request_error(error, False) from None
 
-    def entities(self, broker: Policed) -> Iterable[tuple[Policed, str]]:
+    def entities(self, broker: PolicyOwner) -> Iterable[tuple[PolicyOwner, str]]:
         return ((broker, name) for name in broker.admission.vhosts)
 
-    def describe(self, entity: tuple[Policed, str]) -> dict[str, Any]:
+    def describe(self, entity: tuple[PolicyOwner, str]) -> dict[str, Any]:
         broker, name = entity
-        vhost, present = broker.admission.vhosts[name], broker.admission.present(name)
+        vhost, counts = broker.admission.vhosts[name], broker.admission.present(name)
         return {
             "name": name,
             "identity": name,
             "type": self.name,
-            **_told(vhost.described()),
-            "groups": {key: _told(each.described()) for key, each in vhost.groups.items()},
+            **sayable(vhost.described()),
+            "groups": {key: sayable(item.described()) for key, item in vhost.groups.items()},
             **asdict(broker.denials.vhost(name)),
-            "per_user": dict(present.users),
-            "per_host": dict(present.hosts),
+            "per_user": dict(counts.users),
+            "per_host": dict(counts.hosts),
         }
 
 
-class GroupKind(Kind["Policed"]):
-    """The groups of the virtual hosts, each called ``vhost/group``."""
+class GroupKind(Kind[PolicyOwner]):
+    """User groups, identified as ``vhost/group``."""
 
     name = "group"
     aliases = ()
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
     attributes = ("name", "identity", "type", "vhost", *GROUP_KEYS)
     settings = frozenset(GROUP_KEYS)
-    rights = _ADMINISTERED
+    rights = _ADMIN_OPERATIONS
 
-    def create(self, broker: Policed, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        return self._put(broker, name, attributes, fresh=True)
+    def create(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        return self._put(broker, name, attributes, create=True)
 
-    def update(self, broker: Policed, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        return self._put(broker, name, attributes, fresh=False)
+    def update(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        return self._put(broker, name, attributes, create=False)
 
-    def _put(self, broker: Policed, name: str, attributes: Mapping[str, Any], *, fresh: bool) -> dict[str, Any]:
-        vhost, group = self._parts(broker, name)
+    def _put(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any], *, create: bool) -> dict[str, Any]:
+        vhost, group = self._split_name(broker, name)
         try:
-            broker.admission.put_group(vhost, group, _plain(attributes), fresh=fresh)
+            broker.admission.put_group(vhost, group, _to_config(attributes), create=create)
         except LookupError as error:
-            raise _refused(error, fresh) from None
+            raise _request_error(error, create) from None
         return self.describe((broker, vhost, group))
 
-    def read(self, broker: Policed, name: str) -> dict[str, Any]:
-        vhost, group = self._parts(broker, name)
+    def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
+        vhost, group = self._split_name(broker, name)
         if group not in broker.admission.vhosts[vhost].groups:
             raise Refused(NOT_FOUND, f"there is no group {group!r} in the virtual host {vhost!r}")
         return self.describe((broker, vhost, group))
 
-    def delete(self, broker: Policed, name: str) -> None:
-        vhost, group = self._parts(broker, name)
+    def delete(self, broker: PolicyOwner, name: str) -> None:
+        vhost, group = self._split_name(broker, name)
         try:
             broker.admission.delete_group(vhost, group)
         except LookupError as error:
-            raise _refused(error, False) from None
+            raise _request_error(error, False) from None
 
-    def entities(self, broker: Policed) -> Iterable[tuple[Policed, str, str]]:
+    def entities(self, broker: PolicyOwner) -> Iterable[tuple[PolicyOwner, str, str]]:
         vhosts = broker.admission.vhosts
         return ((broker, name, group) for name, vhost in vhosts.items() for group in vhost.groups)
 
-    def describe(self, entity: tuple[Policed, str, str]) -> dict[str, Any]:
+    def describe(self, entity: tuple[PolicyOwner, str, str]) -> dict[str, Any]:
         broker, vhost, group = entity
         name = f"{vhost}/{group}"
         settings = broker.admission.vhosts[vhost].groups[group]
-        return {"name": name, "identity": name, "type": self.name, "vhost": vhost, **_told(settings.described())}
+        return {"name": name, "identity": name, "type": self.name, "vhost": vhost, **sayable(settings.described())}
 
-    def _parts(self, broker: Policed, name: str) -> tuple[str, str]:
-        """The virtual host and the group; of several slashes, that behind the name of a virtual host divides: where
-        more than one does, the one behind which there is such a group, or else the last."""
+    def _split_name(self, broker: PolicyOwner, name: str) -> tuple[str, str]:
+        """Split ``vhost/group``, where either part may contain slashes.
+
+        Prefer a split that names an existing group, then the longest existing virtual host name.
+        """
         vhosts = broker.admission.vhosts
-        places = [at for at, char in enumerate(name) if char == "/" and name[:at] in vhosts]
-        there = [at for at in places if name[at + 1 :] in vhosts[name[:at]].groups]
-        if places:
-            at = (there or places)[-1]
-            return name[:at], name[at + 1 :]
+        splits = [index for index, char in enumerate(name) if char == "/" and name[:index] in vhosts]
+        existing = [index for index in splits if name[index + 1 :] in vhosts[name[:index]].groups]
+        if splits:
+            index = (existing or splits)[-1]
+            return name[:index], name[index + 1 :]
         if "/" not in name:
-            raise Refused(BAD_REQUEST, f"a group is called by its virtual host and its name, vhost/group, not {name!r}")
+            raise Refused(BAD_REQUEST, f"a group name must have the form vhost/group, not {name!r}")
         raise Refused(NOT_FOUND, f"there is no virtual host {name.partition('/')[0]!r}")
 
 
-def _refused(error: LookupError, fresh: bool) -> Refused:
-    return Refused(CONFLICT if fresh else NOT_FOUND, str(error.args[0]))
+def _request_error(error: LookupError, create: bool) -> Refused:
+    return Refused(CONFLICT if create else NOT_FOUND, str(error.args[0]))
 
 
-def _plain(attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """Attributes as a configuration has them: of the kinds of numbers and texts of AMQP only the plain ones."""
-    found = {key: unpacked(value, key) if _is_packed(key, value) else value for key, value in attributes.items()}
-    values = {str(key): _plain_value(value) for key, value in found.items()}
-    return {key: plain(value, _WANTED[key]) if key in _WANTED else value for key, value in values.items()}
+def _to_config(attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert AMQP attribute values to the plain Python types of a configuration."""
+    decoded = {key: unpacked(value, key) if _may_be_json(key, value) else value for key, value in attributes.items()}
+    values = {str(key): _plain_value(value) for key, value in decoded.items()}
+    return {
+        key: plain(value, _ATTRIBUTE_TYPES[key]) if key in _ATTRIBUTE_TYPES else value for key, value in values.items()
+    }
 
 
-def _is_packed(key: str, value: Any) -> bool:
+def _may_be_json(key: str, value: Any) -> bool:
     if key in _PATTERNS and isinstance(value, str):
         return value.lstrip().startswith("[")
-    return key in _OF_PARTS
-
-
-def _told(settings: dict[str, Any]) -> dict[str, Any]:
-    """Settings as they are told: a size may be larger than a long."""
-    return {
-        key: ULong(value) if isinstance(value, int) and value > LARGEST_LONG else value
-        for key, value in settings.items()
-    }
+    return key in _STRUCTURED
 
 
 def _plain_value(value: Any) -> Any:
     if isinstance(value, Mapping):
-        return {key if not isinstance(key, str) else str(key): _plain_value(each) for key, each in value.items()}
+        return {key if not isinstance(key, str) else str(key): _plain_value(item) for key, item in value.items()}
     if isinstance(value, str):
         return str(value)
     if isinstance(value, (list, tuple)):
-        return [_plain_value(each) for each in value]
+        return [_plain_value(item) for item in value]
     return int(value) if isinstance(value, int) and not isinstance(value, bool) else value

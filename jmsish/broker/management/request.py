@@ -1,25 +1,98 @@
-"""What a request to the management node asks, read part by part, and what is answered to it."""
+"""Management requests and responses, and the interface of the entity types that they address."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Container, Iterable, Mapping
 from math import isfinite
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 from jmsish.broker.config.settings import near_miss
-from jmsish.broker.management.entities import BAD_REQUEST, Kind, Refused
+from jmsish.broker.exchanges.exchange import Exchange
 
 if TYPE_CHECKING:
-    from jmsish.broker.server.broker import Broker
-    from jmsish.broker.server.connection import ServerConnection
+    from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
 
 OK, CREATED, STAGED, NO_CONTENT, FAULT, NOT_IMPLEMENTED = 200, 201, 202, 204, 500, 501
 
-_NAMES: Final = ("name", "identity", "object-path")
+BAD_REQUEST, FORBIDDEN, NOT_FOUND, TIMED_OUT, CONFLICT, GONE = 400, 403, 404, 408, 409, 410
+
+_NAME_KEYS: Final = ("name", "identity", "object-path")
+
+
+NodeT = TypeVar("NodeT")
+
+
+class Refused(Exception):
+    """A failed management request, with its HTTP-style status code."""
+
+    def __init__(self, status: int, description: str) -> None:
+        super().__init__(description)
+        self.status = status
+
+
+class Kind(Generic[NodeT]):
+    """A type of manageable entity. Subclasses implement the methods for the operations they list."""
+
+    name: ClassVar[str]
+    aliases: ClassVar[tuple[str, ...]]
+    """Other brokers' names for the type. Requests that use them may carry attributes that are ignored."""
+    operations: ClassVar[tuple[str, ...]]
+    attributes: ClassVar[tuple[str, ...]]
+    settings: ClassVar[Container[str]] = ()
+    """The writable attributes, including other brokers' names for them."""
+    implied: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
+    """The attribute values implied by each alias."""
+    rights: ClassVar[Mapping[str, str]] = {}
+    """The permission required per operation, where it differs from the default."""
+    named_by_key: ClassVar[bool] = True
+    """Whether the ``key`` application property can identify the entity."""
+    is_single: ClassVar[bool] = False
+    """Whether there is exactly one entity, so that requests need no name."""
+
+    def create(self, broker: NodeT, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        """Create an entity and return its attributes. Fail if the name is taken."""
+        raise NotImplementedError
+
+    def read(self, broker: NodeT, name: str) -> dict[str, Any]:
+        """Return an entity's attributes. Fail if it does not exist."""
+        raise NotImplementedError
+
+    def update(self, broker: NodeT, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
+        """Change the given attributes and return all of them."""
+        raise NotImplementedError
+
+    def leads(self, attributes: Mapping[str, Any]) -> Iterable[str]:
+        """Return the addresses to which these attributes would route messages."""
+        return ()
+
+    def delete(self, broker: NodeT, name: str) -> None:
+        """Delete an entity and its contents."""
+        raise NotImplementedError
+
+    def gated(self, broker: NodeT, name: str) -> Exchange | None:
+        """Return the exchange whose freeze would delay deleting the entity, if any."""
+        return None
+
+    def purge(self, broker: NodeT, name: str) -> int:
+        """Remove the available messages and return their number."""
+        raise NotImplementedError
+
+    def statistics(self, broker: NodeT) -> dict[str, Any]:
+        """Return statistics under Qpid Broker-J's names."""
+        raise NotImplementedError
+
+    def entities(self, broker: NodeT) -> Iterable[Any]:
+        """Return all entities in creation order."""
+        raise NotImplementedError
+
+    def describe(self, entity: Any) -> dict[str, Any]:
+        """Return the attributes of an item from :meth:`entities`."""
+        raise NotImplementedError
 
 
 class Request(NamedTuple):
-    """What was asked."""
+    """A decoded management request."""
 
     operation: str
     type: str
@@ -28,7 +101,7 @@ class Request(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """What is said to it."""
+    """A management response before encoding."""
 
     status: int
     description: str
@@ -36,16 +109,16 @@ class Answer(NamedTuple):
 
 
 class Asked(NamedTuple):
-    """An operation on entities of one type, and who asks for it."""
+    """A request together with its broker, connection and entity type."""
 
-    broker: Broker
-    connection: ServerConnection | None
+    broker: ManagedBroker
+    connection: ManagedConnection | None
     kind: Kind[Any]
     request: Request
 
     @property
     def body(self) -> dict[str, Any]:
-        """The map in the body, empty where there is none."""
+        """The request body, or an empty map if there is none."""
         body = self.request.body
         if body is None:
             return {}
@@ -55,73 +128,75 @@ class Asked(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The entity: by ``name``, or ``identity``, of the properties; some clients put the name into the body only.
+        """The entity name, from the application properties or, for some clients, the body.
 
-        Broker-J's way is a ``key`` beside an ``index`` that says what the key is.
+        Qpid Broker-J clients send it as ``key``, together with ``index``.
         """
         name = self.name_if_any
         if name is None and self.kind.is_single:
             return ""
         if name is None:
-            raise Refused(BAD_REQUEST, "the application property 'name' is missing: which one is meant?")
+            raise Refused(BAD_REQUEST, "the application property 'name' is missing: set it to the entity's name")
         return name
 
     @property
     def name_if_any(self) -> str | None:
-        """The same, where it need not be said."""
+        """The entity name, or None if the request has none."""
         properties, body = self.request.properties, self.request.body
-        places: list[tuple[Mapping[str, Any], tuple[str, ...]]] = [
-            (properties, (*_NAMES, "key") if "index" in properties or self.kind.named_by_key else _NAMES)
+        sources: list[tuple[Mapping[str, Any], tuple[str, ...]]] = [
+            (properties, (*_NAME_KEYS, "key") if "index" in properties or self.kind.named_by_key else _NAME_KEYS)
         ]
         if isinstance(body, dict):
-            places.append((body, _NAMES))
-        for place, keys in places:
+            sources.append((body, _NAME_KEYS))
+        for source, keys in sources:
             for key in keys:
-                name = place.get(key)
+                name = source.get(key)
                 if isinstance(name, str) and name:
                     return name
         return None
 
     @property
     def attributes(self) -> dict[str, Any]:
-        """Those in the body. Of another broker's types those in camelCase that mean nothing here are left out."""
-        kind, type = self.kind, self.request.type
-        foreign = type != kind.name
-        found = {
+        """The attributes in the body. With another broker's type name, unknown camelCase keys are ignored."""
+        entity_type, type = self.kind, self.request.type
+        foreign = type != entity_type.name
+        attributes = {
             key: value
             for key, value in self.body.items()
-            if key in kind.settings or (key not in (*_NAMES, "type") and (key.islower() or not foreign))
+            if key in entity_type.settings or (key not in (*_NAME_KEYS, "type") and (key.islower() or not foreign))
         }
-        return {**kind.implied.get(type, {}), **found}
+        return {**entity_type.implied.get(type, {}), **attributes}
 
     def check(self, *known: str) -> None:
-        """Refuse what the body says beside these; to our own types only, as others' clients say more."""
+        """Reject unknown body keys, unless the request uses another broker's type name."""
         if self.request.type != self.kind.name:
             return
         for key in self.body:
-            if key not in known and key not in (*_NAMES, "type"):
-                raise Refused(BAD_REQUEST, f"{self.request.operation} knows no {key!r}: {near_miss(key, known)}")
+            if key not in known and key not in (*_NAME_KEYS, "type"):
+                raise Refused(
+                    BAD_REQUEST, f"unknown argument {key!r} for {self.request.operation}: {near_miss(key, known)}"
+                )
 
     def argument(self, *names: str) -> Any:
-        """An argument of an operation, by one of its names, in the body or in the application properties."""
+        """Return an argument by any of its names, from the body or else the application properties."""
         properties = self.request.properties
-        for place in (self.body, properties):
+        for source in (self.body, properties):
             for name in names:
-                if name == "key" and place is properties and "index" in place:
+                if name == "key" and source is properties and "index" in source:
                     continue  # Broker-J's way to name the entity
-                if place.get(name) is not None:
-                    return place[name]
+                if source.get(name) is not None:
+                    return source[name]
         return None
 
     def text(self, *names: str) -> str | None:
-        """An argument that is a text."""
+        """Return an optional string argument."""
         value = self.argument(*names)
         if value is not None and not isinstance(value, str):
-            raise Refused(BAD_REQUEST, f"{names[0]} must be a text, not {value!r}")
+            raise Refused(BAD_REQUEST, f"{names[0]} must be a string, not {value!r}")
         return value
 
     def seconds(self, name: str) -> float | None:
-        """An argument that is a number of seconds."""
+        """Return an optional duration argument, in seconds."""
         value = self.argument(name)
         if value is None:
             return None
@@ -134,13 +209,11 @@ class Asked(NamedTuple):
         return number
 
 
-def unpacked(value: Any, what: str) -> Any:
-    """A list or a map, which clients that have flat bodies only may send as a text in JSON."""
+def unpacked(value: Any, label: str) -> Any:
+    """Parse a string as JSON, which is how clients limited to flat bodies send lists and maps."""
     if not isinstance(value, str):
         return value
     try:
-        import json  # only who has flat bodies needs it
-
         return json.loads(value)
     except (ValueError, RecursionError) as error:
-        raise Refused(BAD_REQUEST, f"{what} cannot be read as JSON: {error}") from None
+        raise Refused(BAD_REQUEST, f"{label} cannot be read as JSON: {error}") from None

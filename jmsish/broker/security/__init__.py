@@ -1,0 +1,1 @@
+"""Authentication, login throttling, connection admission and permissions."""

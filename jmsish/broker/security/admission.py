@@ -1,15 +1,11 @@
-"""Who is let in, and what a connection may do: the policy of a broker.
+"""Connection admission: applies the virtual host policy when a connection opens.
 
-Theory of operation.  The virtual hosts are one immutable set of settings, replaced as a whole. When a connection opens,
-one function looks for its virtual host, its group, and whether there is room, in this order (section 4 of the facts):
+The checks run in this order, and each can deny the connection::
 
-    open.hostname ─► virtual host ─► group of the user ─► remote host ─► connections of vhost, user, host ─► Grant
+    open.hostname -> virtual host -> user's group -> remote host -> connection limits (vhost, user, host)
 
-Each step may deny. What was granted is fixed for the life of the connection: a change of the policy is for those who
-come after it. What is counted here (who is connected where) belongs to the name of the virtual host, not to its
-settings, so a change forgets nothing.
-
-What was counted of connections and of refusals: for the whole broker, and for each virtual host.
+A connection keeps its permissions for life, so policy changes affect only later connections. Settings are replaced
+as a whole; connection counts are kept by virtual host name and survive that.
 """
 
 from __future__ import annotations
@@ -18,12 +14,12 @@ import logging
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED
 from jmsish.broker.common.names import check_text
 from jmsish.broker.config import BrokerConfig, Faults, Table
-from jmsish.broker.config.acl import Hostnames
+from jmsish.broker.config.hostnames import Hostnames
 from jmsish.broker.config.policy import GLOBAL_KEYS, read_global
 from jmsish.broker.config.settings import (
     DEFAULT,
@@ -36,17 +32,39 @@ from jmsish.broker.config.settings import (
 )
 from jmsish.broker.config.vhosts import read_group, read_vhost
 from jmsish.broker.links.authorization import shortened
+from jmsish.broker.security.interfaces import SecurityContext
 from jmsish.broker.security.permissions import Grant
 from jmsish.codec.transactions import AmqpError
 
-if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
-    from jmsish.broker.server.connection import ServerConnection
+
+class Peer(Protocol):
+    """A broker or router connection, as admission sees it."""
+
+    admitted: bool
+    grant: Grant
+    identity: str | None
+    peer: str
+
+    @property
+    def host(self) -> str: ...
+
+    @property
+    def broker(self) -> SecurityContext: ...
 
 
 @dataclass(slots=True)
 class VhostDenials:
-    """The counters of one virtual host. They belong to it, not to its connections, so no update is ever lost."""
+    """The policy counters of one virtual host.
+
+    Attributes:
+        connections_approved: Connections admitted.
+        connections_denied: Connections denied.
+        connections_current: Connections open now.
+        sessions_denied: Sessions denied.
+        senders_denied: Producer links denied.
+        receivers_denied: Consumer links denied.
+        max_message_size_denied: Oversized messages.
+    """
 
     connections_approved: int = 0
     connections_denied: int = 0
@@ -59,7 +77,17 @@ class VhostDenials:
 
 @dataclass(slots=True)
 class Denials:
-    """The counters of the broker, and in ``vhosts`` those of each virtual host by its name."""
+    """The policy counters of a broker.
+
+    Attributes:
+        connections_processed: Connection attempts.
+        connections_denied: Connections denied.
+        connections_current: Connections that exist now.
+        links_denied: Links denied.
+        max_message_size_denied: Oversized messages.
+        total_denials: Denied connections, sessions, links and messages together.
+        vhosts: The counters of each virtual host, by name.
+    """
 
     connections_processed: int = 0
     connections_denied: int = 0
@@ -70,28 +98,26 @@ class Denials:
     vhosts: dict[str, VhostDenials] = field(default_factory=dict)
 
     def vhost(self, name: str) -> VhostDenials:
-        """The counters of the virtual host of that name."""
+        """Return the counters of a virtual host, creating them if necessary."""
         counters = self.vhosts.get(name)
         if counters is None:
             counters = self.vhosts[name] = VhostDenials()
         return counters
 
-    # --- counted
-
     def connection_denied(self, vhost: str | None) -> None:
-        """A connection was turned away; by this virtual host, if it had come so far."""
+        """Count a denied connection. ``vhost`` is None if no virtual host had been selected."""
         self.connections_denied += 1
         self.total_denials += 1
         if vhost is not None:
             self.vhost(vhost).connections_denied += 1
 
     def session_denied(self, vhost: str) -> None:
-        """A session was one too many."""
+        """Count a denied session."""
         self.total_denials += 1
         self.vhost(vhost).sessions_denied += 1
 
     def link_denied(self, vhost: str, *, sender: bool) -> None:
-        """A link was refused; ``sender`` where the peer would have sent on it."""
+        """Count a denied link. ``sender`` is true if the peer was the sender."""
         self.links_denied += 1
         self.total_denials += 1
         counters = self.vhost(vhost)
@@ -101,22 +127,22 @@ class Denials:
             counters.receivers_denied += 1
 
     def message_size_denied(self, vhost: str) -> None:
-        """A message was larger than allowed."""
+        """Count an oversized message."""
         self.max_message_size_denied += 1
         self.total_denials += 1
         self.vhost(vhost).max_message_size_denied += 1
 
     def snapshot(self) -> Denials:
-        """A copy, which stays as it is."""
-        return replace(self, vhosts={name: replace(each) for name, each in self.vhosts.items()})
+        """Return an independent copy."""
+        return replace(self, vhosts={name: replace(counters) for name, counters in self.vhosts.items()})
 
     def reset(self) -> None:
-        """All counters go to zero, but those of what is there now."""
-        every: list[Denials | VhostDenials] = [self, *self.vhosts.values()]
-        for counters in every:
-            for each in fields(counters):
-                if each.name not in ("connections_current", "vhosts"):
-                    setattr(counters, each.name, 0)
+        """Zero all counters except ``connections_current``."""
+        all_counters: list[Denials | VhostDenials] = [self, *self.vhosts.values()]
+        for counters in all_counters:
+            for counter in fields(counters):
+                if counter.name not in ("connections_current", "vhosts"):
+                    setattr(counters, counter.name, 0)
 
 
 CONNECTION_DISALLOWED: Final = "connection disallowed by local policy"
@@ -124,18 +150,18 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class Denied(Exception):
-    """A connection that is not let in; the text says why, to the log and to who asks in this process."""
+    """The policy denies a connection. The reason is only for the log and in-process callers."""
 
     def __init__(self, reason: str, vhost: str | None = None) -> None:
         super().__init__(reason)
         self.vhost = vhost
-        """The virtual host that denies it; None where there was none."""
+        """None if no virtual host matched."""
         self.error = AmqpError(RESOURCE_LIMIT_EXCEEDED, CONNECTION_DISALLOWED)
-        """What the peer is told: no more than that."""
+        """The error sent to the peer, which deliberately omits the reason."""
 
 
 class Present:
-    """Who is connected to one virtual host now."""
+    """The open connections of one virtual host, counted by user and by host."""
 
     __slots__ = ("hosts", "users")
 
@@ -145,202 +171,202 @@ class Present:
 
     @property
     def total(self) -> int:
-        """All connections."""
         return self.users.total()
 
 
 class Admission:
-    """The policy in force, and who is connected under it."""
+    """Holds the current policy, admits connections and counts them."""
 
     def __init__(self, config: BrokerConfig, denials: Denials) -> None:
         self.config = config
-        """As it was told, and changed since, in the keys of the whole broker; not in what a broker is made of."""
+        """Replaced when ``[policy]`` changes. Its other sections keep their startup values."""
         self.denials = denials
         self.vhosts: Mapping[str, VhostSettings] = {}
         self._hostnames = Hostnames({})
-        self._present: dict[str, Present] = {}
-        self._replace(config.vhosts or {config.default_vhost: OPEN_VHOST})
+        self._counts: dict[str, Present] = {}
+        self._set_vhosts(config.vhosts or {config.default_vhost: OPEN_VHOST})
 
     def present(self, vhost: str) -> Present:
-        """Who is connected to a virtual host."""
-        return self._present.get(vhost) or Present()
+        """Return the connection counts of a virtual host."""
+        return self._counts.get(vhost) or Present()
 
     @property
     def default_vhost(self) -> str | None:
-        """The virtual host of who names none that there is, which may be told by an alias; None: they are denied."""
+        """The fallback virtual host, with aliases resolved. If None, unknown hostnames are denied."""
         return self._hostnames.find(self.config.default_vhost)
 
-    # --- decided
+    # --- policy evaluation
 
     def decide(self, user: str, host: str, hostname: str | None) -> Grant:
-        """What a connection of this user, from this host, may do where it asks for this hostname; or Denied."""
+        """Return the permissions that a connection would get, or raise ConnectionDenied."""
         vhost = self._hostnames.find(hostname) or self.default_vhost
         if vhost is None:
             raise Denied(f"there is no virtual host {hostname!r}, and no default one")
         settings = self.vhosts[vhost]
         name = settings.group_of(user)
         if name is None:
-            raise Denied(f"the user {user!r} is in no group of the virtual host {vhost!r}", vhost)
+            raise Denied(f"the user {user!r} is not in any group of the virtual host {vhost!r}", vhost)
         group = settings.groups[name]
         if host not in group.remote_hosts:
-            raise Denied(f"the group {name!r} of {vhost!r} has no remote host {host!r}", vhost)
-        self._check_room(vhost, settings, group, user, host)
+            raise Denied(f"the group {name!r} of {vhost!r} does not allow the remote host {host!r}", vhost)
+        self._check_limits(vhost, settings, group, user, host)
         return granted(self.config, vhost, settings, name, user)
 
-    def _check_room(self, vhost: str, settings: VhostSettings, group: GroupSettings, user: str, host: str) -> None:
-        present = self.present(vhost)
+    def _check_limits(self, vhost: str, settings: VhostSettings, group: GroupSettings, user: str, host: str) -> None:
+        counts = self.present(vhost)
         per_user, per_host = group.max_connections_per_user, group.max_connections_per_host
-        for what, there, most in (
-            ("connections", present.total, settings.max_connections),
+        for label, count, limit in (
+            ("connections", counts.total, settings.max_connections),
             (
                 f"connections of the user {user!r}",
-                present.users[user],
+                counts.users[user],
                 settings.max_connections_per_user if per_user is None else per_user,
             ),
             (
                 f"connections from the host {host!r}",
-                present.hosts[host],
+                counts.hosts[host],
                 settings.max_connections_per_host if per_host is None else per_host,
             ),
         ):
-            if there >= most:
-                raise Denied(f"the virtual host {vhost!r} has {there} {what}, and at most {most}", vhost)
+            if count >= limit:
+                raise Denied(f"the virtual host {vhost!r} has {count} {label}; the limit is {limit}", vhost)
 
-    # --- those who come and go
+    # --- connection tracking
 
-    def enter(self, connection: ServerConnection | RouterConnection, hostname: str | None) -> AmqpError | None:
-        """Decide about a connection that opens: it has its grant, or there is what to tell it."""
+    def enter(self, connection: Peer, hostname: str | None) -> AmqpError | None:
+        """Admit a connection and set its permissions, or return the error to close it with."""
         denials = self.denials
         user, host = connection.identity or "anonymous", connection.host
         try:
             grant = self.decide(user, host, hostname)
         except Denied as denied:
-            more = connection.broker.told.more("connection", connection.broker.now())
-            if more is not None:
-                _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), more)
+            suffix = connection.broker.told.more("connection", connection.broker.now())
+            if suffix is not None:
+                _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), suffix)
             denials.connection_denied(denied.vhost)
             return denied.error
         connection.grant = grant
         connection.admitted = True
-        present = self._present.setdefault(grant.vhost, Present())
-        present.users[user] += 1
-        present.hosts[host] += 1
+        counts = self._counts.setdefault(grant.vhost, Present())
+        counts.users[user] += 1
+        counts.hosts[host] += 1
         counters = denials.vhost(grant.vhost)
         counters.connections_approved += 1
         counters.connections_current += 1
         return None
 
-    def leave(self, connection: ServerConnection | RouterConnection) -> None:
-        """A connection is over."""
+    def leave(self, connection: Peer) -> None:
+        """Stop counting a connection that has closed."""
         if not connection.admitted:
             return
         connection.admitted = False
         grant, host = connection.grant, connection.host
-        present = self._present[grant.vhost]
-        for counter, key in ((present.users, grant.user), (present.hosts, host)):
+        counts = self._counts[grant.vhost]
+        for counter, key in ((counts.users, grant.user), (counts.hosts, host)):
             counter[key] -= 1
             if not counter[key]:
                 del counter[key]
         self.denials.vhost(grant.vhost).connections_current -= 1
-        if not present.total:
-            del self._present[grant.vhost]
+        if not counts.total:
+            del self._counts[grant.vhost]
             if grant.vhost not in self.vhosts:
                 self.denials.vhosts.pop(grant.vhost, None)
 
-    # --- changed
+    # --- policy changes
 
-    def put_vhost(self, name: str, settings: Mapping[str, Any], *, fresh: bool | None = None) -> None:
-        """Make a virtual host, or give one that is there these settings beside its own (``groups`` as a whole).
+    def put_vhost(self, name: str, settings: Mapping[str, Any], *, create: bool | None = None) -> None:
+        """Create a virtual host or merge settings into it. ``groups`` replaces all its groups.
 
-        ``fresh`` says whether it has to be new. ``ValueError`` (:class:`ConfigurationError`) for what is wrong,
-        ``LookupError`` where it is there already, or is not.
+        ``create=True`` requires a new name and ``create=False`` an existing one; otherwise LookupError is raised.
+        Invalid settings raise ConfigurationError.
         """
-        faults = Faults()
-        with faults.caught():
+        errors = Faults()
+        with errors.caught():
             check_text(name, "a virtual host")
-        faults.check()
-        before = self._known(name, fresh)
-        written = {} if before is None else {**before.described(), "groups": _written(before)}
-        read = read_vhost(Table(_changed(written, settings), f"[vhosts.{name}]", faults))
-        faults.found += Hostnames.faults({**self._names(), name: read.aliases})
-        faults.check()
-        self._replace({**self.vhosts, name: read})
+        errors.check()
+        previous = self._find_vhost(name, create)
+        current = {} if previous is None else {**previous.described(), "groups": _explicit_groups(previous)}
+        parsed = read_vhost(Table(_merge(current, settings), f"[vhosts.{name}]", errors))
+        errors.found += Hostnames.faults({**self._aliases(), name: parsed.aliases})
+        errors.check()
+        self._set_vhosts({**self.vhosts, name: parsed})
 
     def delete_vhost(self, name: str) -> None:
-        """Take a virtual host away; who is connected to it stays. ``LookupError`` where there is none."""
-        self._known(name, False)
-        self._replace({key: each for key, each in self.vhosts.items() if key != name})
-        if name not in self._present:
+        """Delete a virtual host, leaving its connections open. Raise LookupError if it does not exist."""
+        self._find_vhost(name, False)
+        self._set_vhosts({key: vhost for key, vhost in self.vhosts.items() if key != name})
+        if name not in self._counts:
             self.denials.vhosts.pop(name, None)
 
-    def put_group(self, vhost: str, name: str, settings: Mapping[str, Any], *, fresh: bool | None = None) -> None:
-        """Make a group of a virtual host, or give one that is there these settings beside its own."""
+    def put_group(self, vhost: str, name: str, settings: Mapping[str, Any], *, create: bool | None = None) -> None:
+        """Create a group or merge settings into it, in the same way as :meth:`put_vhost`."""
         groups = self.groups_of(vhost)
-        if fresh is not None and fresh == (name in groups):
-            raise LookupError(_there("group", name, fresh))
-        written = {} if name not in groups else groups[name].described()
-        for listed, pattern in (("sources", "source_pattern"), ("targets", "target_pattern")):
-            for said, other in ((listed, pattern), (pattern, listed)):
-                if settings.get(said) is not None and other not in settings:
-                    written.pop(other, None)  # the other form of the same gives way
-        faults = Faults()
-        changed = _changed(written, settings)
-        read_group(Table(changed, f"[vhosts.{vhost}.groups.{name}]", faults))
-        faults.check()
-        self.put_vhost(vhost, {"groups": {**_written(self.vhosts[vhost]), name: changed}})
+        if create is not None and create == (name in groups):
+            raise LookupError(_existence_message("group", name, create))
+        current = {} if name not in groups else groups[name].described()
+        for list_key, pattern_key in (("sources", "source_pattern"), ("targets", "target_pattern")):
+            for key, other in ((list_key, pattern_key), (pattern_key, list_key)):
+                if settings.get(key) is not None and other not in settings:
+                    current.pop(other, None)  # a list replaces a pattern, and vice versa
+        errors = Faults()
+        changed = _merge(current, settings)
+        read_group(Table(changed, f"[vhosts.{vhost}.groups.{name}]", errors))
+        errors.check()
+        self.put_vhost(vhost, {"groups": {**_explicit_groups(self.vhosts[vhost]), name: changed}})
 
     def delete_group(self, vhost: str, name: str) -> None:
-        """Take a group away. ``LookupError`` where there is none.
+        """Delete a group. Raise LookupError if it does not exist.
 
-        ``ValueError`` for that of unknown users where they are allowed: without it they would be in one that is
-        implied, and may do more.
+        Raise ValueError for ``$default`` while unknown users are allowed, as they would gain permissions.
         """
         if name not in self.groups_of(vhost):
-            raise LookupError(_there("group", name, False))
+            raise LookupError(_existence_message("group", name, False))
         if name == DEFAULT and self.vhosts[vhost].allow_unknown_user:
-            text = f"unknown users are allowed in the virtual host {vhost!r} (allow_unknown_user), and are in the group"
-            raise ValueError(f"{text} {DEFAULT!r}: without it they could do all but change the policy")
-        groups = {key: each for key, each in _written(self.vhosts[vhost]).items() if key != name}
+            raise ValueError(
+                f"cannot delete the group {DEFAULT!r} of the virtual host {vhost!r}: unknown users would become "
+                "unrestricted; turn off allow_unknown_user first"
+            )
+        groups = {key: group for key, group in _explicit_groups(self.vhosts[vhost]).items() if key != name}
         self.put_vhost(vhost, {"groups": groups})
 
     def groups_of(self, vhost: str) -> Mapping[str, GroupSettings]:
-        """The groups of a virtual host. ``LookupError`` where there is none."""
-        known = self._known(vhost, False)
-        assert known is not None
-        return known.groups
+        """Return the groups of a virtual host. Raise LookupError if it does not exist."""
+        settings = self._find_vhost(vhost, False)
+        assert settings is not None
+        return settings.groups
 
     def change(self, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Change what holds for the whole broker; what was changed, by the fields of the configuration."""
-        faults = Faults()
-        table = Table(_changed(self.described(), settings), "[policy]", faults)
+        """Validate changes to ``[policy]`` and return the resulting BrokerConfig fields, without applying them."""
+        errors = Faults()
+        table = Table(_merge(self.described(), settings), "[policy]", errors)
         table.check_keys(GLOBAL_KEYS)
-        read = read_global(table)
-        faults.check()
-        return read
+        parsed = read_global(table)
+        errors.check()
+        return parsed
 
     def described(self) -> dict[str, Any]:
-        """What holds for the whole broker and can be changed, as in the configuration."""
+        """Return the current ``[policy]`` section."""
         return {name: getattr(self.config, name) for name in GLOBAL_KEYS}
 
-    def _known(self, name: str, fresh: bool | None) -> VhostSettings | None:
-        known = self.vhosts.get(name)
-        if fresh is not None and fresh == (known is not None):
-            hint = "" if fresh else f"; {near_miss(name, tuple(self.vhosts))}"
-            raise LookupError(f"{_there('virtual host', name, fresh)}{hint}")
-        return known
+    def _find_vhost(self, name: str, create: bool | None) -> VhostSettings | None:
+        settings = self.vhosts.get(name)
+        if create is not None and create == (settings is not None):
+            hint = "" if create else f"; {near_miss(name, tuple(self.vhosts))}"
+            raise LookupError(f"{_existence_message('virtual host', name, create)}{hint}")
+        return settings
 
-    def _names(self) -> dict[str, tuple[str, ...]]:
-        return {name: each.aliases for name, each in self.vhosts.items()}
+    def _aliases(self) -> dict[str, tuple[str, ...]]:
+        return {name: vhost.aliases for name, vhost in self.vhosts.items()}
 
-    def _replace(self, vhosts: Mapping[str, VhostSettings]) -> None:
-        self._hostnames = Hostnames({name: each.aliases for name, each in vhosts.items()})
+    def _set_vhosts(self, vhosts: Mapping[str, VhostSettings]) -> None:
+        self._hostnames = Hostnames({name: vhost.aliases for name, vhost in vhosts.items()})
         self.vhosts = dict(vhosts)
         for name in vhosts:
             self.denials.vhost(name)
 
 
 def granted(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str, user: str) -> Grant:
-    """What a user of a group may do. Of a limit that is unset, the next wider holds; zero lifts it."""
+    """Build a user's permissions. An unset size limit is inherited from the enclosing level; 0 removes it."""
     group = settings.groups[name]
     sizes = (group.max_message_size, settings.max_message_size, config.max_message_size)
     return Grant(
@@ -369,15 +395,15 @@ def granted(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str
     )
 
 
-def _changed(before: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Settings and what is changed of them; None takes one back to what holds where nothing is said."""
-    return {name: value for name, value in {**before, **settings}.items() if value is not None}
+def _merge(previous: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge changes into settings. None resets a setting to its default."""
+    return {name: value for name, value in {**previous, **settings}.items() if value is not None}
 
 
-def _written(settings: VhostSettings) -> dict[str, dict[str, Any]]:
-    """The groups as in the configuration, but for one that is only implied."""
-    return {name: each.described() for name, each in settings.groups.items() if each is not IMPLIED_GROUP}
+def _explicit_groups(settings: VhostSettings) -> dict[str, dict[str, Any]]:
+    """Return the groups in configuration format, omitting the implicit default group."""
+    return {name: group.described() for name, group in settings.groups.items() if group is not IMPLIED_GROUP}
 
 
-def _there(what: str, name: str, is_there: bool) -> str:
-    return f"there is a {what} {name!r} already" if is_there else f"there is no {what} {name!r}"
+def _existence_message(label: str, name: str, exists: bool) -> str:
+    return f"the {label} {name!r} already exists" if exists else f"there is no {label} {name!r}"

@@ -1,4 +1,4 @@
-"""What one connection may do: decided once, when it opens, and fixed for its life."""
+"""The permissions of a connection, which are fixed when it opens."""
 
 from __future__ import annotations
 
@@ -10,27 +10,26 @@ from jmsish.broker.common.names import MANAGEMENT
 
 
 def anything(address: str) -> bool:
-    """Every address is allowed."""
     return True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grant:
-    """What a connection may do. The defaults allow everything, as where no policy is configured."""
+    """The permissions and limits of a connection, also exported as ``Permissions``. The defaults allow everything."""
 
     user: str = "anonymous"
     vhost: str = ""
     group: str = ""
     max_message_size: int = 0
-    """Octets of a message; 0 for no limit."""
+    """Largest message, in bytes; 0 for no limit."""
     on_oversize: str = "connection"
-    """What a larger message closes: ``"connection"`` or ``"link"``."""
+    """What an oversized message closes: ``"connection"`` or ``"link"``."""
     max_frame_size: int = 0
-    """Octets of a frame that the peer may send; 0 for the listener's own."""
+    """Largest incoming frame, in bytes; 0 for the broker's default."""
     max_sessions: int = 0
-    """Sessions at a time; 0 for the listener's own."""
+    """Concurrent sessions; 0 for the broker's default."""
     max_session_window: int = 0
-    """Octets that a session may have in flight to the broker; 0 for the listener's own."""
+    """Bytes that a session may have in flight to the broker; 0 for the broker's default."""
     max_senders: int | None = None
     """Links on which the peer sends; None for no limit, and 0 forbids them."""
     max_receivers: int | None = None
@@ -45,24 +44,24 @@ class Grant:
     may_purge: bool = True
     may_manage: bool = True
     may_administer: bool = True
-    """The policy itself may be changed, and the management node used whatever the lists of addresses say."""
+    """Whether the user may change the policy, and use management regardless of the address lists."""
     sources: Callable[[str], bool] = anything
-    """The decision about an address that the peer wants to receive from."""
+    """Tests whether the peer may receive from an address."""
     targets: Callable[[str], bool] = anything
-    """The decision about an address that the peer wants to send to."""
+    """Tests whether the peer may send to an address."""
 
     def may_send_to(self, address: str) -> bool:
-        """Whether messages may be sent to this address."""
+        """Return whether the peer may send to the address."""
         return self.targets(address)
 
     def may_receive_from(self, address: str) -> bool:
-        """Whether messages may be received from this address."""
+        """Return whether the peer may receive from the address."""
         return self.sources(address)
 
-    def may_ask_management(self, decision: Callable[[str], bool]) -> bool:
-        """Whether the management node may be used; ``decision`` is that for sources or that for targets."""
-        return self.may_administer or (self.may_manage and decision(MANAGEMENT))
+    def may_ask_management(self, is_allowed: Callable[[str], bool]) -> bool:
+        """Return whether the peer may use the management node. Pass ``sources`` or ``targets``."""
+        return self.may_administer or (self.may_manage and is_allowed(MANAGEMENT))
 
 
 PERMISSIVE: Final = Grant()
-"""What holds before a connection is open, and where there is no policy."""
+"""Applies until a connection opens, and if there is no policy."""

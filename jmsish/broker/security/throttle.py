@@ -1,12 +1,11 @@
-"""Failed attempts to log in make their host wait: longer from failure to failure, never longer than a few seconds.
+"""Throttles logins per host with an exponentially growing delay.
 
-Theory of operation.  The first failures of a host cost nothing, for people mistype. From then on each answer to an
-attempt from that host is held back, a yes like a no: were only a no slow, who hears nothing at once could hang up and
-try the next. So many answers may be held back at a time; further attempts are sent away undecided, or a hundred
-connections at once would be a hundred times as fast. A success wipes the slate of its host clean, and so does time.
+The first failures are free, because people mistype. After that, successes are delayed as well as failures; otherwise
+an attacker could treat any delay as a failure and hang up. The number of delayed responses per host is limited, so
+parallel connections do not speed up guessing. A success, or enough time, resets the count.
 
-Nobody waits here: the time of the answer is a result. Hosts are forgotten oldest first where there are too many, which
-an attacker who owns so many can bring about, but such a one had as many first failures anyway.
+When the table is full, the oldest host is evicted. An attacker with enough hosts to force that already has as many
+free attempts. This module only computes times and never sleeps.
 """
 
 from __future__ import annotations
@@ -16,20 +15,18 @@ from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 FREE: Final = 3
-"""So many failures cost nothing."""
 FIRST_DELAY: Final = 0.25
 LONGEST_DELAY: Final = 4.0
-"""Well within the time that a peer has to open."""
+"""Seconds; well below the default opening timeout."""
 MEMORY: Final = 600.0
-"""Seconds after its last failure in which a host is remembered."""
+"""How long a host is remembered after its last failure."""
 MOST_HOSTS: Final = 10_000
 MOST_HELD: Final = 16
-"""Answers to one host that are held back at a time."""
+"""Limit on delayed responses per host."""
 
 
 def crowd_of(peer: str) -> str:
-    """The host of a peer's address (``1.2.3.4:5``, ``[::1]:5``). Of IPv6 it is the network of 64 bits: whoever has one
-    address there has them all."""
+    """Return the host of ``host:port``. For IPv6, return the /64 network, which one party usually controls."""
     text = peer.rpartition(":")[0].strip("[]").partition("%")[0] or peer
     try:
         address = ip_address(text)
@@ -43,19 +40,19 @@ def crowd_of(peer: str) -> str:
 
 
 class _Record:
-    """What is remembered of one host."""
+    """The recent login failures of one host."""
 
-    __slots__ = ("failures", "held", "last")
+    __slots__ = ("failures", "last_failure", "pending")
 
     def __init__(self) -> None:
         self.failures = 0
-        self.held: list[float] = []
-        """When the answers that are held back go out."""
-        self.last = 0.0
+        self.pending: list[float] = []
+        """The times at which delayed responses are due."""
+        self.last_failure = 0.0
 
 
 class Slowing:
-    """The failures of all hosts."""
+    """Tracks login failures by host."""
 
     def __init__(self) -> None:
         self._records: OrderedDict[str, _Record] = OrderedDict()
@@ -64,45 +61,45 @@ class Slowing:
         return len(self._records)
 
     def is_crowded(self, host: str, now: float) -> bool:
-        """Whether so many answers to this host are held back that no further attempt is looked at."""
+        """Return whether the host has too many delayed responses to make another attempt."""
         record = self._records.get(host)
         if record is None:
             return False
-        record.held = [due for due in record.held if due > now]
-        return len(record.held) >= MOST_HELD
+        record.pending = [due for due in record.pending if due > now]
+        return len(record.pending) >= MOST_HELD
 
-    def judged(self, host: str, passed: bool, now: float) -> float:
-        """An attempt has passed, or failed; the time at which to say so, ``now`` or later."""
+    def judged(self, host: str, succeeded: bool, now: float) -> float:
+        """Record an attempt and return the time at which to send its outcome."""
         record = self._records.get(host)
-        if record is not None and record.last + MEMORY < now and not self._holds(record, now):
+        if record is not None and record.last_failure + MEMORY < now and not self._has_pending(record, now):
             del self._records[host]
             record = None
         if record is None:
-            if passed:
+            if succeeded:
                 return now
             record = self._records[host] = _Record()
             while len(self._records) > MOST_HOSTS:
                 self._records.popitem(last=False)
         due = now + _delay(record.failures)
         if due > now:
-            record.held.append(due)
-        if passed:
+            record.pending.append(due)
+        if succeeded:
             record.failures = 0
         else:
             record.failures += 1
-            record.last = now
+            record.last_failure = now
             self._records.move_to_end(host)
-        if not record.failures and not self._holds(record, now):
+        if not record.failures and not self._has_pending(record, now):
             del self._records[host]
         return due
 
     @staticmethod
-    def _holds(record: _Record, now: float) -> bool:
-        return any(due > now for due in record.held)
+    def _has_pending(record: _Record, now: float) -> bool:
+        return any(due > now for due in record.pending)
 
 
 def _delay(failures: int) -> float:
-    """Seconds before the next answer to a host that has failed so often."""
+    """Return the response delay, in seconds."""
     if failures < FREE:
         return 0.0
     return min(FIRST_DELAY * 2.0 ** min(failures - FREE, 30), LONGEST_DELAY)

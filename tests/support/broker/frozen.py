@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.freeze import Freeze
 from jmsish.broker.exchanges.gates import Gate
-from jmsish.broker.exchanges.registry import Exchange
 from jmsish.codec import encode_string
 from jmsish.codec.transactions import ACCEPTED, Target
 from tests.support.broker.world import Peer, Sender, World, body_of, message, properties

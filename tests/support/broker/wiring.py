@@ -7,7 +7,8 @@ from typing import Any
 
 from jmsish.broker.common.scheduler import Job
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
-from jmsish.broker.exchanges.registry import Exchange, Exchanges
+from jmsish.broker.exchanges.exchange import Exchange
+from jmsish.broker.exchanges.registry import Exchanges
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec import encode, encode_described, encode_map, encode_string
 

@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from jmsish.broker import BrokerConfig, ConfigurationError, scram_key
+from jmsish.broker.config.authentication import AuthenticationConfig
 from jmsish.broker.config.credentials import User, Users
 from jmsish.broker.config.users_file import make_user
-from jmsish.broker.security.authentication import Authentication, AuthenticationConfig, identity_of, subject_text
+from jmsish.broker.security.authentication import Authentication
+from jmsish.broker.security.certificates import identity_of, subject_text
 from jmsish.broker.security.throttle import FREE, LONGEST_DELAY, MOST_HELD
 from jmsish.errors import JMSSecurityError  # noqa: F401 - the name that a client meets, for who searches
 from jmsish.sasl.negotiation import SaslClient

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from jmsish.broker import Binding
 from jmsish.broker.common.topic_trie import matches, normalised
 from jmsish.broker.exchanges.bindings import identity
-from jmsish.broker.exchanges.registry import Exchange
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.tables import REMEMBERED_AT_MOST, Table
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
 from tests.support.broker.wiring import Wiring, bearing, names, put

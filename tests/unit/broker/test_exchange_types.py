@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jmsish.broker import Broker
-from jmsish.broker.exchanges.registry import PREDECLARED
+from jmsish.broker.config.exchanges import PREDECLARED
 from jmsish.codec import encode, encode_described, encode_map, encode_string
 from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.transactions import ACCEPTED, RELEASED, Rejected, Released, Source, Target, TransactionalState

@@ -11,8 +11,10 @@ from hypothesis import strategies as st
 
 from jmsish.broker.common.scheduler import Job
 from jmsish.broker.common.topic_trie import Node, PersistentMap, added, found, matches, normalised, removed, removed_all
+from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
-from jmsish.broker.exchanges.registry import Binding, Exchange, Exchanges
+from jmsish.broker.exchanges.exchange import Exchange
+from jmsish.broker.exchanges.registry import Exchanges
 from jmsish.broker.queues.entries import History
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.errors import InvalidDestinationError

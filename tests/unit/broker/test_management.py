@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.management.entities import Kind, QueueKind
+from jmsish.broker.management.entities import QueueKind
 from jmsish.broker.management.operations import _ON_KIND, answer
+from jmsish.broker.management.request import Kind
 from jmsish.broker.router import entities as router_kinds
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, DATA, ReceivedMessage, encode_message
 from jmsish.codec.transactions import ACCEPTED, Target

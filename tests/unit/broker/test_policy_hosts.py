@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.broker.config.acl import Hostnames, RemoteHosts, host_of, host_said
+from jmsish.broker.config.hostnames import Hostnames
+from jmsish.broker.config.remote_hosts import RemoteHosts, host_of, host_said
 
 NAMES = {
     "main": ["main.example.com", "alias"],

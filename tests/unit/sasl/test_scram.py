@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import scramp
 
+from jmsish.broker.config.authentication import AuthenticationConfig
 from jmsish.broker.config.credentials import User, Users, scram_key
-from jmsish.broker.security.authentication import Authentication, AuthenticationConfig
+from jmsish.broker.security.authentication import Authentication
 from jmsish.codec.conditions import Fault
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine

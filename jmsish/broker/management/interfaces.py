@@ -1,0 +1,50 @@
+"""The parts of a broker and its connections that management uses. The ``server`` package implements them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+from jmsish.broker.exchanges.freeze import Freezes
+from jmsish.broker.links.interfaces import AddressSubject
+from jmsish.broker.management.views import ExchangeView, QueueView, ViewableConnection
+from jmsish.broker.nodes.registry import Router
+from jmsish.broker.queues.queue import Queue
+from jmsish.broker.security.admission import Denials
+from jmsish.codec.transactions import AmqpError
+
+if TYPE_CHECKING:
+    from jmsish.broker.management.leases import Leases
+
+
+class ManagedConnection(AddressSubject, ViewableConnection, Protocol):
+    """A connection that sends management requests or is the subject of one."""
+
+    answers: dict[str, Queue]
+    ended: bool
+    leases: Leases
+    number: int
+
+    def begin_waiting(self) -> None: ...
+    def end_waiting(self) -> None: ...
+    def close(self, error: AmqpError | None) -> None: ...
+
+
+class ManagedBroker(Protocol):
+    """A broker whose queues, exchanges and connections can be managed."""
+
+    name: str
+    denials: Denials
+    freezes: Freezes
+    router: Router
+
+    def next_number(self) -> int: ...
+    def opened_connections(self) -> Sequence[ManagedConnection]: ...
+    def queue(self, name: str) -> QueueView: ...
+    def queues(self) -> list[QueueView]: ...
+    def declare_queue(self, name: str, **settings: Any) -> QueueView: ...
+    def delete_queue(self, name: str) -> None: ...
+    def declare_exchange(self, name: str, type: str, **settings: Any) -> ExchangeView: ...
+    def delete_exchange(self, name: str) -> None: ...
+    def redirect(self, source: str, target: str) -> None: ...
+    def end_redirect(self, source: str) -> int: ...

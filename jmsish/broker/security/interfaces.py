@@ -1,0 +1,22 @@
+"""The services that admission and login need from a broker or router."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from jmsish.broker.common.log_limiter import Told
+from jmsish.broker.common.scheduler import Timed
+from jmsish.broker.security.throttle import Slowing
+from jmsish.sasl.mechanisms import Question
+
+
+class SecurityContext(Protocol):
+    """The clock, timers and rate limiters of a broker or router."""
+
+    questions: list[tuple[Any, Question]]
+    """Slow credential checks for the driver to run, each with its connection."""
+    slowing: Slowing
+    told: Told
+
+    def now(self) -> float: ...
+    def remind(self, due: float, timer: Timed, /) -> None: ...

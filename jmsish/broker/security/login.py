@@ -1,0 +1,105 @@
+"""Completes a SASL exchange: defers slow checks, throttles failures and sends the outcome."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, Protocol
+
+from jmsish.broker.security.interfaces import SecurityContext
+from jmsish.broker.security.throttle import crowd_of
+from jmsish.engine.native.connection import Engine
+from jmsish.sasl.mechanisms import REFUSED, TRY_LATER, Question, Verdict
+
+_log = logging.getLogger("jmsish.broker")
+
+THROTTLED: Final = Verdict(None, code=TRY_LATER, reason="too many attempts from this host are pending")
+
+
+class LoginConnection(Protocol):
+    """A connection that is authenticating."""
+
+    engine: Engine
+    is_trusted: bool
+    peer: str
+
+    @property
+    def broker(self) -> SecurityContext: ...
+
+    @property
+    def closed(self) -> bool:
+        """Whether the connection has closed."""
+
+    def work(self) -> None:
+        """Process pending engine events."""
+
+
+class Login:
+    """Drives the SASL outcome of one connection. It is stateless and created on demand."""
+
+    __slots__ = ("_connection",)
+
+    def __init__(self, connection: LoginConnection) -> None:
+        self._connection = connection
+
+    @property
+    def crowd(self) -> str:
+        """The host that attempts are counted against; empty for in-process connections."""
+        connection = self._connection
+        return "" if connection.is_trusted else crowd_of(connection.peer)
+
+    def asked(self, check: Question) -> None:
+        """Queue a slow check, such as key derivation, for the driver to run outside the broker lock."""
+        if self._is_blocked():
+            self.judged(THROTTLED)
+        else:
+            self._connection.broker.questions.append((self._connection, check))
+
+    def answered(self, result: bytes | Verdict) -> None:
+        """Continue with the result of a slow check: a challenge or a verdict."""
+        if isinstance(result, Verdict):
+            self.judged(result)
+        else:
+            self._send(result)
+
+    def judged(self, verdict: Verdict) -> None:
+        """Send the verdict, after a delay if the peer's host has failed repeatedly."""
+        connection = self._connection
+        if connection.closed:
+            return
+        broker = connection.broker
+        due = now = broker.now()
+        if self._is_blocked():
+            verdict = THROTTLED
+        elif not connection.is_trusted and verdict.code == REFUSED:
+            due = broker.slowing.judged(self.crowd, verdict.identity is not None, now)
+        if verdict.identity is None:
+            # Do not log the user name: people type passwords there by mistake.
+            suffix = broker.told.more("login", now)
+            if suffix is not None:
+                _log.warning("a login from %s is refused: %s%s", connection.peer, verdict.reason, suffix)
+        if due > now:
+            broker.remind(due, _DelayedVerdict(self, verdict))
+        else:
+            self._send(verdict)
+
+    def _is_blocked(self) -> bool:
+        connection = self._connection
+        broker = connection.broker
+        return not connection.is_trusted and broker.slowing.is_crowded(self.crowd, broker.now())
+
+    def _send(self, result: bytes | Verdict) -> None:
+        self._connection.engine.decide(result)
+        self._connection.work()
+
+
+class _DelayedVerdict:
+    """A timer that sends a throttled verdict."""
+
+    __slots__ = ("_login", "_verdict")
+
+    def __init__(self, login: Login, verdict: Verdict) -> None:
+        self._login = login
+        self._verdict = verdict
+
+    def on_time(self, now: float) -> None:
+        self._login._send(self._verdict)
