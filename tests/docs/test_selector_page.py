@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from jmsish.broker.common.selectors import MOST_STRUCTURE
+from jmsish.broker.common.selectors import MAX_SELECTOR_SIZE
 from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
 from jmsish.selector.lexer import DEPTH_LIMIT, LENGTH_LIMIT
@@ -33,7 +33,7 @@ def test_the_limits_are_those() -> None:
         int(number.replace(",", ""))
         for number in re.findall(r"^\| ([0-9,]+) (?:characters|levels)", TEXT, re.MULTILINE)
     ]
-    assert found == [LENGTH_LIMIT, DEPTH_LIMIT, MOST_STRUCTURE, PATTERN_LIMIT]
+    assert found == [LENGTH_LIMIT, DEPTH_LIMIT, MAX_SELECTOR_SIZE, PATTERN_LIMIT]
 
 
 def test_the_error_is_that() -> None:

@@ -133,6 +133,6 @@ def check_restored(arena: Arena) -> None:
     must(not list(router.subscriptions), "subscriptions left")
     must(not router.lifetimes._by_queue and not router.lifetimes._exchanges, "lifetimes of nodes left")
     must(not broker._unfinished and not broker._dirty, "queues left to be served")
-    must(not broker._timers._waiting, f"timers left: {[type(each) for each in broker._timers._waiting.values()]}")
-    must(not broker._timers._asked, "timers left by what asked for them")
+    must(not broker._timers._targets, f"timers left: {[type(each) for each in broker._timers._waiting.values()]}")
+    must(not broker._timers._by_target, "timers left by what asked for them")
     must(set(router.queues) == set(QUEUES), "other queues than in the beginning")

@@ -67,7 +67,7 @@ class Taking(RuleBasedStateMachine):
     )
     def begin(self, window: int, delay: float, patience: int, sticky: bool) -> None:
         self.window, self.delay, self.sticky = window, delay, sticky
-        self.slices = mock.patch.object(consumers, "SLICE", patience)
+        self.slices = mock.patch.object(consumers, "SCAN_BUDGET", patience)
         self.slices.start()
         self.place = OneQueue(group_window=window, redelivery_delay=delay, sticky_groups=sticky)
         self.letters: dict[str, Letter] = {}
@@ -256,7 +256,7 @@ class Taking(RuleBasedStateMachine):
 
     @invariant()
     def everything_is_in_one_place(self) -> None:
-        if not hasattr(self, "place"):
+        if not hasattr(self, "position"):
             return
         queue = self.place.queue
         ready = sorted((each for each in self.letters.values() if each.state == READY), key=lambda each: each.key)
@@ -267,8 +267,8 @@ class Taking(RuleBasedStateMachine):
         assert (queue.available, queue.acquired) == (len(ready), len(held))
         assert queue.depth == len(ready) + len(held) + waiting
         special = sum(bool(each.group or each.barred) for each in ready)
-        assert queue.special == special + sum(taker.search is not None for taker in self.takers)
-        assert queue.wanting == sum(taker.in_turn for taker in self.takers)
+        assert queue.restrictions == special + sum(taker.search is not None for taker in self.takers)
+        assert queue.waiting_consumers == sum(taker.in_rotation for taker in self.takers)
 
     @invariant()
     def nobody_waits_for_what_is_there(self) -> None:

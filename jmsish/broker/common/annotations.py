@@ -15,25 +15,25 @@ from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, 
 from jmsish.codec.message import encode_header, split_header, with_annotations, with_header
 from jmsish.codec.transactions import AmqpError, DeliveryState, Modified, TransactionalState
 
-MOST_ADDED: Final = 1 << 20
+MAX_ADDED_BYTES: Final = 1 << 20
 """Total that one disposition may add to messages."""
-LEAST_WEIGHT: Final = 512
+MIN_COST_BYTES: Final = 512
 """Minimum charge per message, for the work of re-encoding it."""
-MOST_DEFAULT_NOTES: Final = 256
+MAX_DEFAULT_ANNOTATION_BYTES: Final = 256
 """Limit on the annotations in a default outcome."""
-MOST_WITH_DEFAULT_NOTES: Final = 2000
+MAX_UNSETTLED_WITH_ANNOTATIONS: Final = 2000
 """Unsettled messages allowed on a link whose default outcome adds annotations."""
 
 
-def notes_size(outcome: DeliveryState | None) -> int:
+def annotations_size(outcome: DeliveryState | None) -> int:
     """Return roughly how many bytes of annotations an outcome adds."""
     return len(outcome.encoded) if isinstance(outcome, Modified) and outcome.message_annotations else 0
 
 
-def too_many_notes(state: DeliveryState | None, messages: int) -> AmqpError | None:
+def annotation_limit_error(state: DeliveryState | None, messages: int) -> AmqpError | None:
     """Return an error if applying ``state`` to this many messages would add too much, else None."""
-    size = notes_size(state.outcome if isinstance(state, TransactionalState) else state)
-    if not size or messages * max(size, LEAST_WEIGHT) <= MOST_ADDED or messages == 1:
+    size = annotations_size(state.outcome if isinstance(state, TransactionalState) else state)
+    if not size or messages * max(size, MIN_COST_BYTES) <= MAX_ADDED_BYTES or messages == 1:
         return None
     text = (
         f"a disposition adds {size} bytes of message-annotations to each of {messages} messages, "
@@ -42,17 +42,17 @@ def too_many_notes(state: DeliveryState | None, messages: int) -> AmqpError | No
     return AmqpError(RESOURCE_LIMIT_EXCEEDED, text)
 
 
-def check_default_notes(outcome: DeliveryState | None) -> None:
+def check_default_annotations(outcome: DeliveryState | None) -> None:
     """Reject a default outcome whose annotations exceed the limit."""
-    size = notes_size(outcome)
-    if size > MOST_DEFAULT_NOTES:
-        text = f"default-outcome has {size} bytes of message-annotations; the limit is {MOST_DEFAULT_NOTES}"
+    size = annotations_size(outcome)
+    if size > MAX_DEFAULT_ANNOTATION_BYTES:
+        text = f"default-outcome has {size} bytes of message-annotations; the limit is {MAX_DEFAULT_ANNOTATION_BYTES}"
         raise Refusal(INVALID_FIELD, text, {"field": "default-outcome"})
 
 
-def most_unsettled(default: DeliveryState | None, limit: int) -> int:
+def unsettled_limit(default: DeliveryState | None, limit: int) -> int:
     """Return how many messages a link may leave unsettled, given the configured ``limit`` (0 for none)."""
-    return min(limit or maxsize, MOST_WITH_DEFAULT_NOTES if notes_size(default) else maxsize)
+    return min(limit or maxsize, MAX_UNSETTLED_WITH_ANNOTATIONS if annotations_size(default) else maxsize)
 
 
 def for_delivery(payload: bytes, count: int, expires: float, now: float) -> bytes:
@@ -76,7 +76,7 @@ def head_for_delivery(payload: bytes, count: int, expires: float, now: float) ->
     return with_header(payload[:rest], header, rest, count), rest
 
 
-def for_another_life(payload: bytes) -> bytes:
+def reset_header(payload: bytes) -> bytes:
     """Clear the time to live and delivery count of a message that moves to another queue."""
     header, rest = split_header(payload)
     if header is None or (header.ttl is None and not header.delivery_count):

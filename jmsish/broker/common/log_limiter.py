@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-MOST: Final = 100
+MAX_RECORDS: Final = 100
 """Records of one category per window."""
-WHILE: Final = 60.0
+WINDOW_SECONDS: Final = 60.0
 MAX_LOGGED_CHARS: Final = 300
 
 
@@ -38,9 +38,9 @@ class Told:
         window = self._windows.get(category)
         if window is None:
             window = self._windows[category] = _Window(now)
-        if not 0 <= now - window.start < WHILE:
+        if not 0 <= now - window.start < WINDOW_SECONDS:
             window.start, window.logged = now, 0
-        if window.logged >= MOST:
+        if window.logged >= MAX_RECORDS:
             window.suppressed += 1
             return None
         window.logged += 1

@@ -12,13 +12,13 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Final, Protocol
 
-PORTION: Final = 1000
+BATCH_SIZE: Final = 1000
 """Work per step over all jobs, in messages. One message takes one to four microseconds."""
 
-LEAST: Final = 50
+MIN_BATCH: Final = 50
 """Smallest share that a job gets when several are running."""
 
-BURIAL: Final = 10
+DEAD_LETTER_COST: Final = 10
 """Cost of dead-lettering one message, which involves re-encoding it."""
 
 
@@ -34,7 +34,7 @@ class Portions:
 
     __slots__ = ("_budget", "_jobs", "size")
 
-    def __init__(self, size: int = PORTION) -> None:
+    def __init__(self, size: int = BATCH_SIZE) -> None:
         self._jobs: deque[Job] = deque()
         self._budget = self.size = size
 
@@ -56,7 +56,7 @@ class Portions:
         self._budget = self.size
         while self._jobs and self._budget > 0:
             job = self._jobs[0]
-            if self._run(job, min(max(self._budget // len(self._jobs), LEAST), self._budget)):
+            if self._run(job, min(max(self._budget // len(self._jobs), MIN_BATCH), self._budget)):
                 self._jobs.remove(job)
             else:
                 self._jobs.rotate(-1)

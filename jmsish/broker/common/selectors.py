@@ -13,39 +13,37 @@ from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Refusal
 from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
 
-MOST_STRUCTURE: Final = 8192
+MAX_SELECTOR_SIZE: Final = 8192
 """Size limit for one selector: two to three thousand tokens."""
-MOST_OF_A_CONNECTION: Final = 1 << 19
+MAX_SIZE_PER_CONNECTION: Final = 1 << 19
 """Limit for all selectors of a connection: 50 characters for each of 10,000 links."""
 _CHARS_PER_COST_UNIT: Final = 16
 """Evaluating this many characters costs as much as reading the message's properties."""
 _LITERALS_AND_COMMAS: Final = re.compile(r"'[^']*'|,")
 
 
-def structure_of(text: str | None) -> int:
+def selector_size(text: str | None) -> int:
     """Return the length of a selector without its string literals and commas."""
     return 0 if text is None else len(_LITERALS_AND_COMMAS.sub("", text))
 
 
-def weight_of(size: int) -> int:
+def selector_cost(size: int) -> int:
     """Return the relative cost of evaluating a selector of this size."""
     return 1 + size // _CHARS_PER_COST_UNIT
 
 
 def read_selector(text: str | None) -> Selector | None:
     """Parse a selector; None selects everything. Raise ``InvalidSelectorError`` if it is invalid or too large."""
-    size = structure_of(text)
-    if size > MOST_STRUCTURE:
+    size = selector_size(text)
+    if size > MAX_SELECTOR_SIZE:
         raise InvalidSelectorError(
-            f"the selector has {size} characters, excluding string literals and commas; the limit is {MOST_STRUCTURE}"
+            f"the selector has {size} characters, excluding strings and commas; the limit is {MAX_SELECTOR_SIZE}"
         )
     return Selector.parse(text)
 
 
-def check_room(used: int, size: int) -> None:
+def check_selector_quota(used: int, size: int) -> None:
     """Reject a selector that would take a connection, whose selectors total ``used``, over its limit."""
-    if size and used + size > MOST_OF_A_CONNECTION:
-        text = (
-            f"the selectors of a connection would total {used + size} characters; the limit is {MOST_OF_A_CONNECTION}"
-        )
+    if size and used + size > MAX_SIZE_PER_CONNECTION:
+        text = f"the selectors of a connection may total at most {MAX_SIZE_PER_CONNECTION} characters"
         raise Refusal(RESOURCE_LIMIT_EXCEEDED, text)

@@ -18,7 +18,7 @@ V = TypeVar("V")
 
 ONE: Final = "*"
 ANY: Final = "#"
-LONGEST: Final = 256
+MAX_WORDS: Final = 256
 """Limit for patterns and keys. It bounds the cost of matching hostile input."""
 _LOAD_FACTOR: Final = 4
 
@@ -35,8 +35,8 @@ def normalised(pattern: str) -> str:
         ValueError: The pattern has more than 256 words.
     """
     words = words_of(pattern)
-    if len(words) > LONGEST:
-        raise ValueError(f"a pattern has at most {LONGEST} words; this one has {len(words)}")
+    if len(words) > MAX_WORDS:
+        raise ValueError(f"a pattern has at most {MAX_WORDS} words; this one has {len(words)}")
     result: list[str] = []
     pending = False
     for word in words:
@@ -266,7 +266,7 @@ def found(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key t
 
 def is_endless(key: str) -> bool:
     """Return whether a key exceeds the word limit. Such keys are never looked up."""
-    return len(key) >= LONGEST and key.count(".") >= LONGEST
+    return len(key) >= MAX_WORDS and key.count(".") >= MAX_WORDS
 
 
 def matcher(pattern: str) -> Callable[[str], bool]:

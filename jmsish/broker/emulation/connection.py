@@ -17,14 +17,14 @@ from jmsish.broker.emulation.idle import IdleWatch
 from jmsish.broker.emulation.nodes import ImitatingRouter, LosingSettlement
 from jmsish.broker.emulation.parser import ImitatingIntake
 from jmsish.broker.emulation.profiles import LOST, STUCK, Imitation
-from jmsish.broker.links.attach import Terminal
+from jmsish.broker.links.attach import LinkHandler
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
-from jmsish.broker.links.transactions import Work
+from jmsish.broker.links.transactions import Enlistment
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.queues.entries import ACQUIRED, Entry
-from jmsish.broker.queues.parser import Intake
-from jmsish.broker.server.connection import ACTS, ServerConnection
+from jmsish.broker.queues.parser import MessageParser
+from jmsish.broker.server.connection import HANDLERS, ServerConnection
 from jmsish.codec.transactions import (
     RELEASED,
     AmqpError,
@@ -52,7 +52,7 @@ PRESETTLED: Final = 1
 class ImitatingConnection(ServerConnection):
     """A connection of an imitated broker."""
 
-    control_kind = ImitatingCoordinator
+    control_link_class = ImitatingCoordinator
 
     def __init__(self, broker: EmulatedBroker, *terms: Any) -> None:
         super().__init__(broker, *terms)
@@ -75,10 +75,10 @@ class ImitatingConnection(ServerConnection):
 
     # -- attaches
 
-    def own_node(self, address: str | None) -> ManagementNode | None:
+    def request_node(self, address: str | None) -> ManagementNode | None:
         if address == CLAIMS and self.imitation.takes_tokens:
             return ClaimsNode(self.broker)
-        return super().own_node(address)
+        return super().request_node(address)
 
     def _attached(self, link: Link) -> None:
         if self.ended:
@@ -128,7 +128,7 @@ class ImitatingConnection(ServerConnection):
             source = replace(source, default_outcome=RELEASED)
         link.remote_source = source
 
-    def _adopt(self, terminal: Terminal | None) -> None:
+    def _adopt(self, terminal: LinkHandler | None) -> None:
         if isinstance(terminal, IncomingLink) and self.imitation.releases_unroutable and terminal.queue is None:
             terminal.unroutable = "release"
 
@@ -143,7 +143,7 @@ class ImitatingConnection(ServerConnection):
         if session in self._sessions:
             self._sessions.remove(session)
             session.end(error)
-            self._lose_session(session)
+            self._clean_up_session(session)
 
     def read_filters(self, wished: Mapping[Any, Any] | None) -> Filters:
         selectors = self.imitation.selectors
@@ -151,9 +151,9 @@ class ImitatingConnection(ServerConnection):
             return super().read_filters(wished)
         return Filters(granted=dict(wished or {}) if selectors is None else {})
 
-    def intake(self) -> Intake:
+    def create_parser(self) -> MessageParser:
         if not self.grant.allow_user_id_proxy:
-            return super().intake()  # whose message it is goes before what it asks
+            return super().create_parser()  # whose message it is goes before what it asks
         return ImitatingIntake(self.broker.now, self.imitation)
 
     # -- flows and dispositions
@@ -227,7 +227,7 @@ class ImitatingConnection(ServerConnection):
         for delivery in list(session.outgoing.values()) if counted is not None else ():
             entry = delivery.context
             if (link is None or delivery.link is link) and isinstance(entry, Entry) and entry.state == ACQUIRED:
-                if not isinstance(entry.work, Work):
+                if not isinstance(entry.enlistment, Enlistment):
                     default = FAILED if counted else RELEASED
                     settlement.apply_default(delivery.link.context, entry, default, seen=False)
                     session.forget(delivery)
@@ -238,8 +238,8 @@ class ImitatingConnection(ServerConnection):
         super()._detached(link, closed, error)
         self._unstick([link.context])
 
-    def _lose_session(self, session: EngineSession) -> None:
-        super()._lose_session(session)
+    def _clean_up_session(self, session: EngineSession) -> None:
+        super()._clean_up_session(session)
         self._unstick([consumer for consumer in self._stuck if consumer.link.session is session])
 
     def _unstick(self, consumers: list[Any]) -> None:
@@ -250,7 +250,7 @@ class ImitatingConnection(ServerConnection):
 
 
 ImitatingConnection.acts = {
-    **ACTS,
+    **HANDLERS,
     events.OPENED: ImitatingConnection._opened,
     events.ATTACHED: ImitatingConnection._attached,
     events.FLOWED: ImitatingConnection._flowed,

@@ -27,7 +27,7 @@ class ImitatingCoordinator(ControlLink):
         self.capabilities, self.credit = imitation.coordinator_capabilities, imitation.coordinator_credit
         self._way = imitation.unknown_transaction
 
-    def unknown(self, delivery: Delivery) -> None:
+    def reject_unknown(self, delivery: Delivery) -> None:
         if self._way == "closed":
             self._connection.close(AmqpError("amqp:decode-error", "the transaction is not known"))
         elif self._way == "detached":

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jmsish.broker.queues.entries import Arrival
-from jmsish.broker.queues.parser import DEFAULT_PRIORITY, Intake
+from jmsish.broker.queues.parser import DEFAULT_PRIORITY, MessageParser
 from jmsish.codec.message import message_annotations_at, split_header
 
 if TYPE_CHECKING:
     from jmsish.broker.emulation.profiles import Imitation
 
 
-class ImitatingIntake(Intake):
+class ImitatingIntake(MessageParser):
     """Reads what comes on one link."""
 
     __slots__ = ("_imitation",)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from jmsish.broker.common.annotations import check_default_notes
+from jmsish.broker.common.annotations import check_default_annotations
 from jmsish.broker.common.errors import (
     INVALID_FIELD,
     NOT_FOUND,
@@ -19,27 +19,27 @@ from jmsish.broker.common.errors import (
     UNAUTHORIZED_ACCESS,
     Refusal,
 )
-from jmsish.broker.common.selectors import check_room
+from jmsish.broker.common.selectors import check_selector_quota
 from jmsish.broker.exchanges.gates import WRITER, Gate, GateClosed, Waiter
 from jmsish.broker.exchanges.registry import DIRECT, DISCARD, HEADERS, REJECT, TOPIC, Exchange
 from jmsish.broker.links.authorization import (
     LinkDenied,
     check_bindings,
     check_count,
+    check_node_options,
     check_source,
     check_superseded,
     check_target,
-    check_wishes,
     note_denied,
 )
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
-from jmsish.broker.links.outgoing import AnswerLink, OutgoingLink
-from jmsish.broker.nodes.dynamic import NodeWishes
-from jmsish.broker.nodes.filters import Filters, Wanted
+from jmsish.broker.links.outgoing import OutgoingLink, ResponseLink
+from jmsish.broker.nodes.dynamic import NodeOptions
+from jmsish.broker.nodes.filters import BindingSpec, Filters
 from jmsish.broker.nodes.registry import KINDS, QUEUE, Topic, kind_of
-from jmsish.broker.nodes.subscriptions import Content, Lookup, Subscription
-from jmsish.broker.queues.groups import Selects
+from jmsish.broker.nodes.subscriptions import LookupLink, Subscription, SubscriptionSpec
+from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec.transactions import (
     Accepted,
@@ -64,10 +64,10 @@ if TYPE_CHECKING:
 _log = logging.getLogger("jmsish.broker")
 
 
-class Pending(Waiter):
+class PendingAttach(Waiter):
     """An attach that waits for a frozen exchange to thaw. If the link ends first, no subscription is created."""
 
-    __slots__ = ("_answer", "_connection", "_flow", "_link", "made", "over")
+    __slots__ = ("_answer", "_connection", "_flow", "_link", "created_node", "over")
     kind: ClassVar[int] = WRITER
 
     def __init__(self, connection: LinkHost, link: Link, answer: Callable[[LinkHost, Link], Any]) -> None:
@@ -76,7 +76,7 @@ class Pending(Waiter):
         self._link = link
         self._answer = answer
         self._flow: Mapping[Any, Any] | None = None
-        self.made = None
+        self.created_node = None
         self.over = False
 
     @property
@@ -162,13 +162,13 @@ _NON_OUTCOME_NAMES: Final = frozenset(
 )
 
 Node = Queue | Exchange
-Terminal = OutgoingLink | IncomingLink | ControlLink | Lookup | Pending
+LinkHandler = OutgoingLink | IncomingLink | ControlLink | LookupLink | PendingAttach
 
 
-def answer(connection: LinkHost, link: Link) -> Terminal | None:
+def answer_attach(connection: LinkHost, link: Link) -> LinkHandler | None:
     """Answer the peer's attach and return the link's handler, or None if the link is refused."""
     try:
-        if not isinstance(link.context, Pending):  # a pending attach was counted on arrival
+        if not isinstance(link.context, PendingAttach):  # a pending attach was counted on arrival
             check_count(connection, link)
         if link.is_sender:
             return _attach_outgoing(connection, link)
@@ -181,7 +181,7 @@ def answer(connection: LinkHost, link: Link) -> Terminal | None:
         connection.refuse(link, refusal.error)
         return None
     except GateClosed as closed:
-        waiting: Terminal | None = Pending(connection, link, answer).wait(closed.gate)
+        waiting: LinkHandler | None = PendingAttach(connection, link, answer_attach).wait(closed.gate)
         return waiting
 
 
@@ -189,7 +189,7 @@ def _attach_control(connection: LinkHost, link: Link) -> ControlLink:
     if link.remote_unsettled:
         # "The control link cannot be resumed" (AMQP 4.1).
         raise Refusal(NOT_IMPLEMENTED, "a link to the coordinator cannot be resumed", {"field": "unsettled"})
-    control = connection.control_kind(connection, link)
+    control = connection.control_link_class(connection, link)
     control.attach()
     return control
 
@@ -197,44 +197,44 @@ def _attach_control(connection: LinkHost, link: Link) -> ControlLink:
 # --- the peer receives
 
 
-def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | Lookup:
+def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupLink:
     source = link.remote_source
     if source is None:
         return _look_up(connection, link)
     if not isinstance(source, Source):
         raise Refusal(INVALID_FIELD, "the source has an unsupported type", {"field": "source"})
     check_default_outcome(source.default_outcome)
-    request_node = None if source.dynamic else connection.own_node(source.address)
+    request_node = None if source.dynamic else connection.request_node(source.address)
     if request_node is not None:
         request_node.check(connection, receives=True)
         return _attach_responses(connection, link, source, request_node)
     check_source(connection, source)
     filters = connection.read_filters(source.filter)
     resolved = _resolve(connection, link, source, "source")
-    node, created = resolved.node, resolved.made
+    node, created = resolved.node, resolved.created_node
     if node is None:
         raise Refusal(INVALID_FIELD, "the source has no address", {"field": "source"})
     if not isinstance(node, Topic) or SHARED in source.capabilities:
         filters = filters.without_no_local()
-    bindings: tuple[Wanted, ...] = ()
+    bindings: tuple[BindingSpec, ...] = ()
     if isinstance(node, Topic):
         filters, bindings = filters.at_exchange(node.exchange.type, node.key)
         check_bindings(connection, node, bindings)
     else:
         filters = filters.at_queue()
-    check_room(connection.selecting, filters.size)
+    check_selector_quota(connection.selector_size, filters.size)
     granted = _granted_source(connection, source, filters, resolved)
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
     if isinstance(node, Topic):
-        content = Content(node.exchange, bindings, filters.selector, filters.no_local)
+        content = SubscriptionSpec(node.exchange, bindings, filters.selector, filters.no_local)
         subscription = _subscribe(connection, link, granted, content, filters)
         consumer = _create_consumer(connection, link, subscription.queue)
         consumer.subscription = subscription
     else:
         consumer = _attach_to_queue(connection, link, node, source.distribution_mode == "copy", filters)
-    consumer.made = created
-    consumer.bear(filters.size)
+    consumer.created_node = created
+    consumer.charge_selector(filters.size)
     link.attach(source=granted, offered_capabilities=_offered_capabilities(link))
     return consumer
 
@@ -257,17 +257,17 @@ def _attach_responses(
     previous = connection.temporaries.created_by(link)
     if previous is not None:
         connection.temporaries.release(previous[0])  # the link is reused for another purpose
-    queue = connection.broker.router.make_unlisted(connection)
+    queue = connection.broker.router.create_unlisted(connection)
     request_node.receives(connection, link, queue)
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
-    consumer = AnswerLink(connection, link, queue, copies=False, number=connection.broker.next_number())
+    consumer = ResponseLink(connection, link, queue, copies=False, number=connection.broker.next_number())
     link.attach(source=replace(source, filter=None, distribution_mode="move", outcomes=source.outcomes or OUTCOMES))
     return consumer
 
 
 def _create_consumer(
-    connection: LinkHost, link: Link, queue: Queue, *, copies: bool = False, selects: Selects | None = None
+    connection: LinkHost, link: Link, queue: Queue, *, copies: bool = False, selects: MessageFilter | None = None
 ) -> OutgoingLink:
     return OutgoingLink(
         connection, link, queue, copies=copies, number=connection.broker.next_number(), selects=selects,
@@ -295,7 +295,9 @@ def _priority_of(link: Link) -> int:
     return 0
 
 
-def _subscribe(connection: LinkHost, link: Link, source: Source, content: Content, filters: Filters) -> Subscription:
+def _subscribe(
+    connection: LinkHost, link: Link, source: Source, content: SubscriptionSpec, filters: Filters
+) -> Subscription:
     exchange = content.exchange
     if exchange.owner is not None and exchange.owner is not connection:
         raise Refusal(RESOURCE_LOCKED, f"only the connection that created {exchange.name!r} may subscribe to it")
@@ -310,7 +312,7 @@ def _granted_source(connection: LinkHost, source: Source, filters: Filters, reso
     default_mode = "copy" if isinstance(resolved.node, Topic) else "move"
     return replace(
         source,
-        address=source.address if resolved.made is None else resolved.made.name,
+        address=source.address if resolved.created_node is None else resolved.created_node.name,
         filter=filters.granted or None,
         distribution_mode="copy" if source.distribution_mode == "copy" else default_mode,
         outcomes=source.outcomes or OUTCOMES,
@@ -319,7 +321,7 @@ def _granted_source(connection: LinkHost, source: Source, filters: Filters, reso
     )
 
 
-def _look_up(connection: LinkHost, link: Link) -> Lookup:
+def _look_up(connection: LinkHost, link: Link) -> LookupLink:
     """Answer an attach without a source, which JMS clients use to look up a subscription and unsubscribe."""
     subscriptions = connection.broker.router.subscriptions
     subscription = subscriptions.find(link.name, connection.container_id, link.remote_desired_capabilities)
@@ -327,7 +329,7 @@ def _look_up(connection: LinkHost, link: Link) -> Lookup:
         raise Refusal(NOT_FOUND, f"there is no subscription {link.name.partition('|')[0]!r}")
     check_source(connection, subscription.source)
     link.attach(source=subscription.source, offered_capabilities=_offered_capabilities(link))
-    return Lookup(link, subscription)
+    return LookupLink(link, subscription)
 
 
 def check_default_outcome(outcome: DeliveryState | None) -> None:
@@ -336,7 +338,7 @@ def check_default_outcome(outcome: DeliveryState | None) -> None:
     An unknown extension outcome is ``not-implemented``; a value that is not an outcome is ``invalid-field``.
     """
     if outcome is None or isinstance(outcome, (Accepted, Rejected, Released, Modified)):
-        check_default_notes(outcome)
+        check_default_annotations(outcome)
         return
     info = {"field": "default-outcome"}
     if isinstance(outcome, UnknownState) and outcome.descriptor is not None:
@@ -362,18 +364,18 @@ def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
     target = link.remote_target
     if not isinstance(target, Target):
         raise Refusal(INVALID_FIELD, "a sender needs a target", {"field": "target"})
-    request_node = None if target.dynamic else connection.own_node(target.address)
+    request_node = None if target.dynamic else connection.request_node(target.address)
     if request_node is not None:
         request_node.check(connection, receives=False)
     else:
         check_target(connection, target)
     resolved = _ResolvedTerminus() if request_node is not None else _resolve(connection, link, target, "target")
-    node, created = resolved.node, resolved.made
+    node, created = resolved.node, resolved.created_node
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
     queue, topic = (None, node) if isinstance(node, Topic) else (node, None)
     incoming = IncomingLink(connection, link, queue, topic)
-    incoming.made = created
+    incoming.created_node = created
     incoming.unroutable = None if queue is not None else _unroutable_policy(target)
     if request_node is not None:
         incoming.sink = request_node.requests(connection)
@@ -396,7 +398,7 @@ class _ResolvedTerminus:
     """The node that a source or target refers to. All fields are None for an anonymous target."""
 
     node: Queue | Topic | None = None
-    made: Node | None = None
+    created_node: Node | None = None
     """The dynamic node, if this link created it."""
     properties: Mapping[Any, Any] | None = None
     """The dynamic node properties that were granted."""
@@ -411,10 +413,10 @@ def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: 
             raise Refusal(INVALID_FIELD, f"a dynamic {role} cannot have an address", {"field": role})
         # Only its own connection may consume from a JMS temporary destination. Other dynamic nodes are open to all.
         exclusive = any(name.startswith("temporary-") for name in terminus.capabilities)
-        options = NodeWishes.read(
+        options = NodeOptions.read(
             terminus.dynamic_node_properties, topic=kind == TOPIC, exclusive=exclusive, exchanges=router.exchanges
         )
-        check_wishes(connection, options)
+        check_node_options(connection, options)
         created = connection.temporaries.create(link, options, connection)
         return _ResolvedTerminus(
             created if isinstance(created, Queue) else Topic(created),

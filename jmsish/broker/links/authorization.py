@@ -20,7 +20,7 @@ from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.config.acl import Decision
 from jmsish.broker.exchanges.bindings import FANOUT, HEADERS
 from jmsish.broker.exchanges.registry import AMQ_TOPIC, Exchange
-from jmsish.broker.queues.parser import Intake
+from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.queue import Arrival
 from jmsish.codec.message import USER_ID, bare_offset, property_at
 from jmsish.codec.message.sections import check_order
@@ -28,10 +28,10 @@ from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target
 
 if TYPE_CHECKING:
     from jmsish.broker.links.interfaces import AddressSubject, PolicySubject
-    from jmsish.broker.nodes.dynamic import NodeWishes
-    from jmsish.broker.nodes.filters import Wanted
+    from jmsish.broker.nodes.dynamic import NodeOptions
+    from jmsish.broker.nodes.filters import BindingSpec
     from jmsish.broker.nodes.registry import Topic
-    from jmsish.broker.nodes.subscriptions import Content
+    from jmsish.broker.nodes.subscriptions import SubscriptionSpec
     from jmsish.broker.security.permissions import Grant
     from jmsish.engine.native.link import Link
 
@@ -47,7 +47,7 @@ class LinkDenied(Refusal):
 
     def __init__(self, reason: str, condition: str = UNAUTHORIZED_ACCESS, description: str = LINK_DISALLOWED) -> None:
         super().__init__(condition, description)
-        self.why = reason
+        self.reason = reason
 
 
 def is_told(denials: int) -> bool:
@@ -63,7 +63,7 @@ def note_denied(connection: PolicySubject, link: Link, denied: Refusal) -> None:
     if not is_told(denials):
         return
     role = "receiver" if link.is_sender else "sender"
-    reason = denied.why if isinstance(denied, LinkDenied) else denied
+    reason = denied.reason if isinstance(denied, LinkDenied) else denied
     _log.warning(
         "the %s %r of %s is denied to %s: %s%s",
         role, shortened(link.name), connection.peer, _describe_user(grant), shortened(str(reason)),
@@ -71,7 +71,7 @@ def note_denied(connection: PolicySubject, link: Link, denied: Refusal) -> None:
     )  # fmt: skip
 
 
-def note_session_denied(connection: PolicySubject, count: int) -> None:
+def record_session_denied(connection: PolicySubject, count: int) -> None:
     """Count and log a session that was denied because the connection already has ``count``."""
     grant = connection.grant
     connection.broker.denials.session_denied(grant.vhost)
@@ -128,7 +128,7 @@ def check_source(connection: AddressSubject, source: Source) -> None:
             raise LinkDenied(f"it may not receive from {source.address!r}")
 
 
-def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[Wanted]) -> None:
+def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[BindingSpec]) -> None:
     """Require permission for the bindings that a subscription's filters add to its address.
 
     Permission for a whole exchange covers any binding. Fanout and headers exchanges ignore keys, so an address with
@@ -144,13 +144,13 @@ def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[
             raise LinkDenied(f"it may not receive from {exchange.name}/{binding.key}, which its filter asks for")
 
 
-def check_superseded(connection: AddressSubject, name: str, content: Content) -> None:
+def check_superseded(connection: AddressSubject, name: str, content: SubscriptionSpec) -> None:
     """Require permission to replace a subscription, which discards its messages.
 
     Subscription names are scoped by container id, which any client can choose. The client must therefore be allowed
     to receive the messages that would be lost.
     """
-    if not all(may_receive_key(connection, content.exchange, binding.key) for binding in content.wanted):
+    if not all(may_receive_key(connection, content.exchange, binding.key) for binding in content.bindings):
         raise LinkDenied(f"it may not end the subscription {name!r}, which is for {content}")
 
 
@@ -166,7 +166,7 @@ def _allows_key(sources: Decision, exchange: Exchange, key: str) -> bool:
     return sources(f"{exchange.name}/{key}") or (exchange.name == AMQ_TOPIC and sources(key))
 
 
-def check_wishes(connection: AddressSubject, options: NodeWishes) -> None:
+def check_node_options(connection: AddressSubject, options: NodeOptions) -> None:
     """Require permission to send to the alternate exchange of a dynamic node."""
     if options.alternate is not None and not may_send(connection, options.alternate):
         raise LinkDenied(f"it may not send to {options.alternate!r}, as an alternate exchange")
@@ -206,7 +206,7 @@ def _check_dynamic(grant: Grant) -> None:
         raise LinkDenied("it may not create queues (may_create)")
 
 
-class ScreenedIntake(Intake):
+class UserCheckingParser(MessageParser):
     """A parser that rejects messages whose user-id differs from the authenticated user."""
 
     __slots__ = ("_user",)

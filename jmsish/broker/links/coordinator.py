@@ -103,7 +103,7 @@ class ControlLink:
     def _discharge(self, delivery: Delivery, command: Discharge) -> None:
         transaction = self._owned.pop(command.txn_id, None)
         if transaction is None:
-            self.unknown(delivery)
+            self.reject_unknown(delivery)
             return
         if self._connection.is_posting(command.txn_id):
             # "It is an error for the controller to attempt to discharge a transaction against which a partial
@@ -117,7 +117,7 @@ class ControlLink:
             return
         self._discharge_now(delivery, command, transaction)
 
-    def unknown(self, delivery: Delivery) -> None:
+    def reject_unknown(self, delivery: Delivery) -> None:
         """Respond to the discharge of an unknown transaction (AMQP 4.3)."""
         self._refuse(delivery, AmqpError(UNKNOWN_ID, "this control link has no such transaction"))
 
@@ -126,9 +126,9 @@ class ControlLink:
         self._waiting.pop(transaction, None)
         self._connection.touched()
         settlement = self._connection.broker.settlement
-        failure = None if command.fail else transaction.refusal()
+        failure = None if command.fail else transaction.commit_error()
         if failure is not None:
-            transaction.mourn(str(failure))
+            transaction.log_rollback(str(failure))
         if command.fail or failure is not None:
             transaction.roll_back(settlement)
         else:
@@ -148,7 +148,7 @@ class ControlLink:
             # "If the discharge indicates the failure of the transaction the resource MUST abort or complete sending the
             # remainder of the message before completing the discharge" (4.4.3).
             if not self._held:
-                self._connection.hindered.append(self)
+                self._connection.held_control_links.append(self)
             self._held.append((delivery, outcome))
             return
         self._connection.flush_dispositions(self._link.session)
@@ -195,9 +195,9 @@ class ControlLink:
         settlement = self._connection.broker.settlement
         for txn_id, transaction in owned.items():
             del self._connection.transactions[txn_id]
-            transaction.mourn(reason)
+            transaction.log_rollback(reason)
             transaction.roll_back(settlement)
         waiting, self._waiting = self._waiting, {}
         for transaction in waiting:
-            transaction.mourn(reason)
+            transaction.log_rollback(reason)
             transaction.roll_back(settlement)

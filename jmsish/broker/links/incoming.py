@@ -21,7 +21,7 @@ from jmsish.broker.common.errors import (
     Refusal,
     Unroutable,
 )
-from jmsish.broker.common.topic_trie import LONGEST, is_endless
+from jmsish.broker.common.topic_trie import MAX_WORDS, is_endless
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
 from jmsish.broker.exchanges.registry import DISCARD, RELEASE, Exchange, Routed
 from jmsish.broker.links.authorization import may_send
@@ -29,7 +29,7 @@ from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.queues.parser import address_of, subject_of
-from jmsish.broker.queues.queue import NOBODY, Arrival, Queue
+from jmsish.broker.queues.queue import EMPTY, Arrival, Queue
 from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, Source, TransactionalState
 
 if TYPE_CHECKING:
@@ -42,10 +42,10 @@ if TYPE_CHECKING:
 _log = logging.getLogger("jmsish.broker")
 
 
-class Parked(Waiter):
+class ParkedDelivery(Waiter):
     """A delivery that waits for a frozen exchange to thaw."""
 
-    __slots__ = ("_freezes", "_track", "arrival", "delivery", "entry", "link", "transaction")
+    __slots__ = ("_freezes", "_backlog", "arrival", "delivery", "exchange", "link", "transaction")
 
     def __init__(
         self,
@@ -61,23 +61,23 @@ class Parked(Waiter):
         self._freezes = freezes
         self.delivery = delivery
         self.arrival = arrival
-        self.entry = entry
+        self.exchange = entry
         """The exchange that it was sent to."""
         self.transaction = transaction
-        self._track: deque[Parked] = link.parked.setdefault(entry, deque())
-        self._track.append(self)
-        link.waiting += 1
+        self._backlog: deque[ParkedDelivery] = link.parked.setdefault(entry, deque())
+        self._backlog.append(self)
+        link.parked_count += 1
         if transaction is not None:
             transaction.parked[self] = None
 
     def go(self) -> None:
         """Route the message as if it had just arrived."""
-        first = self._track[0]
+        first = self._backlog[0]
         if first is not self and first.gate is not None:
             return self._freezes.wait(self, first.gate)
         link = self.link
         try:
-            link.let_in(self)
+            link.route_parked(self)
         except GateClosed as closed:
             self._freezes.wait(self, closed.gate)
         except Exception:
@@ -89,7 +89,7 @@ class Parked(Waiter):
     def leave(self) -> None:
         """Stop waiting, and let the transaction continue."""
         self.give_up()
-        backlog = self._track
+        backlog = self._backlog
         if backlog and backlog[0] is self:
             backlog.popleft()
         elif self in backlog:
@@ -97,9 +97,9 @@ class Parked(Waiter):
         else:
             return
         link = self.link
-        link.waiting -= 1
+        link.parked_count -= 1
         if not backlog:
-            del link.parked[self.entry]
+            del link.parked[self.exchange]
         if self.transaction is not None:
             self.transaction.unparked(self)
 
@@ -111,12 +111,12 @@ class Parked(Waiter):
     def forget(self) -> None:
         """Discard the message because its transaction rolled back."""
         self.leave()
-        self.link.excuse(self)
+        self.link.settle_rolled_back(self)
 
     def stop(self) -> None:
         """Release the message to its sender because the broker is stopping."""
         self.leave()
-        self.link.give_back(self)
+        self.link.release_parked(self)
 
 
 CREDIT: Final = 1000
@@ -134,36 +134,36 @@ class IncomingLink:
     """A link on which the broker receives messages."""
 
     __slots__ = (
-        "_connection", "_fed", "_intake", "_link", "_recent", "_second", "_starving", "made", "over", "parked", "queue",
-        "sink", "topic", "unroutable", "waiting",
+        "_blocked_on", "_connection", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second", "created_node",
+        "over", "parked", "parked_count", "queue", "sink", "topic", "unroutable",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
         self._connection = connection
         self._link = link
-        self._intake = connection.intake()
-        self._second = link.rcv_settle_mode == 1
-        self._fed = False
+        self._parser = connection.create_parser()
+        self._settles_second = link.rcv_settle_mode == 1
+        self._needs_top_up = False
         self._recent: tuple[Queue, ...] = ()
         """The queues that recent messages went to. They determine credit when the link has no fixed destination."""
-        self._starving: list[Queue] | None = None
+        self._blocked_on: list[Queue] | None = None
         """Full queues that will call back when they have space."""
         self.queue = queue
         self.topic = topic
         """If both ``queue`` and ``topic`` are None, each message carries its address."""
-        self.made: Queue | Exchange | None = None
+        self.created_node: Queue | Exchange | None = None
         """The dynamic node that this link created."""
         self.over = False
         """The link is detached, and transfers still in flight are dropped."""
-        self.parked: dict[object, deque[Parked]] = {}
+        self.parked: dict[object, deque[ParkedDelivery]] = {}
         """Parked deliveries in arrival order, by the exchange they were sent to."""
-        self.waiting = 0
+        self.parked_count = 0
         self.unroutable: str | None = None
         """Overrides the exchange's policy for unroutable messages."""
         self.sink: Sink | None = None
         """Set if the target is a request node."""
         if queue is not None:
-            if queue.producers is NOBODY:
+            if queue.producers is EMPTY:
                 queue.producers = {}
             queue.producers[self] = None
         if topic is not None:
@@ -176,8 +176,8 @@ class IncomingLink:
 
         Runs after a batch of input, when the engine's credit and the queue's depth both reflect the same messages.
         """
-        self._fed = False
-        if self._starving:
+        self._needs_top_up = False
+        if self._blocked_on:
             self._stop_waiting()
         queue, link = self.queue, self._link
         limit = self._connection.broker.config.caps.max_unsettled
@@ -187,15 +187,15 @@ class IncomingLink:
             return
         credit = CREDIT
         if queue is not None:
-            queue = queue.inbox
+            queue = queue.destination
             if queue.settings.overflow == "block":
                 credit = self._credit_for(queue)
         elif self.sink is None:
-            destinations = dict.fromkeys(item.inbox for item in self._target_queues(self.topic))
+            destinations = dict.fromkeys(item.destination for item in self._target_queues(self.topic))
             blocking = [item for item in destinations if item.settings.overflow == "block"]
-            credit = max(0, min(map(self._credit_for, blocking), default=CREDIT) - self.waiting)
+            credit = max(0, min(map(self._credit_for, blocking), default=CREDIT) - self.parked_count)
         else:
-            credit = max(0, SMALL_CREDIT - self.waiting)
+            credit = max(0, SMALL_CREDIT - self.parked_count)
         # Revoke credit that was granted before other senders filled the queue or before the destination was known (AMQP
         # 2.6.7 allows this).
         if link.credit > credit or (credit and link.credit * 2 <= credit):
@@ -208,12 +208,12 @@ class IncomingLink:
     def _credit_for(self, queue: Queue) -> int:
         """Return the credit that a blocking queue allows. If it is full, register for a callback."""
         if queue.is_full:
-            if queue.starved is None:
-                queue.starved = []
-            queue.starved.append(self)
-            if self._starving is None:
-                self._starving = []
-            self._starving.append(queue)
+            if queue.blocked_producers is None:
+                queue.blocked_producers = []
+            queue.blocked_producers.append(self)
+            if self._blocked_on is None:
+                self._blocked_on = []
+            self._blocked_on.append(queue)
             return 0
         settings = queue.settings
         credit = SMALL_CREDIT if settings.max_octets else CREDIT
@@ -234,7 +234,7 @@ class IncomingLink:
         try:
             if not delivery.payload or delivery.message_format:
                 return self._refuse_format(delivery)
-            arrival = self._intake.read(delivery.payload)
+            arrival = self._parser.read(delivery.payload)
             queue = self.queue
             target: Sink
             if queue is None:
@@ -260,13 +260,13 @@ class IncomingLink:
             else:
                 target.add(arrival)
             if not delivery.remote_settled:
-                second = self._second if delivery.rcv_settle_mode is None else delivery.rcv_settle_mode
+                second = self._settles_second if delivery.rcv_settle_mode is None else delivery.rcv_settle_mode
                 link.session.disposition(delivery, ACCEPTED, not second)
         else:
             self._post_with_state(target, arrival, delivery)
-        if not self._fed:
-            self._fed = True
-            self._connection.fed.append(self)
+        if not self._needs_top_up:
+            self._needs_top_up = True
+            self._connection.needs_credit.append(self)
 
     def _find_target(self, delivery: Delivery, arrival: int | Arrival) -> Sink:
         """Return the destination of a message on a link that is not attached to a queue."""
@@ -282,7 +282,7 @@ class IncomingLink:
             raise Refusal(
                 UNAUTHORIZED_ACCESS, f"messages may not be sent to {address!r}", {"delivery-tag": delivery.tag}
             )
-        request_node = self._connection.own_node(address)
+        request_node = self._connection.request_node(address)
         if request_node is not None:
             return request_node.requests(self._connection)
         try:
@@ -301,7 +301,7 @@ class IncomingLink:
     def _remember(self, queues: Iterable[Queue]) -> None:
         """Track the limited queues that an anonymous link has sent to since credit was last granted."""
         limited = [queue for queue in queues if queue.limited]
-        if self._recent and not self._fed:
+        if self._recent and not self._needs_top_up:
             self._recent = ()
         if limited:
             self._recent = tuple(dict.fromkeys((*self._recent, *limited)))
@@ -315,7 +315,7 @@ class IncomingLink:
         history = None if isinstance(arrival, int) else arrival.history
         key = subject_of(payload) if topic.key is None else topic.key
         if is_endless(key):
-            raise Refusal(PRECONDITION_FAILED, f"the key of the message has more than {LONGEST} words: {key[:40]!r}…")
+            raise Refusal(PRECONDITION_FAILED, f"the key of the message has more than {MAX_WORDS} words: {key[:40]!r}…")
         unroutable = self.unroutable or (topic.unroutable if topic.published else exchange.unroutable)
         routed = exchange.route(key, payload, 0 if history is None else history.count, self._connection, unroutable)
         if self.topic is not None:
@@ -373,7 +373,7 @@ class IncomingLink:
 
     def _answer(self, delivery: Delivery, state: DeliveryState) -> None:
         mode = delivery.rcv_settle_mode
-        second = self._second if mode is None else mode == 1
+        second = self._settles_second if mode is None else mode == 1
         self._link.session.disposition(delivery, state, not second)
 
     def _answer_in_transaction(self, transaction: Transaction, delivery: Delivery, outcome: DeliveryState) -> None:
@@ -456,9 +456,9 @@ class IncomingLink:
                 return
             transaction.record_activity()
         freezes = self._connection.broker.freezes
-        freezes.wait(Parked(self, freezes, delivery, arrival, closed.entry, transaction), closed.gate)
+        freezes.wait(ParkedDelivery(self, freezes, delivery, arrival, closed.entry, transaction), closed.gate)
 
-    def let_in(self, parked: Parked) -> None:
+    def route_parked(self, parked: ParkedDelivery) -> None:
         """Route a parked message. Raise ``GateClosed`` if it meets another frozen exchange."""
         delivery, arrival, transaction = parked.delivery, parked.arrival, parked.transaction
         try:
@@ -481,7 +481,7 @@ class IncomingLink:
         if not self.over:
             self.top_up()
 
-    def _refuse_parked(self, parked: Parked, rejection: Refusal) -> None:
+    def _refuse_parked(self, parked: ParkedDelivery, rejection: Refusal) -> None:
         transaction = parked.transaction
         if not self.over:
             released = isinstance(rejection, Unroutable) and rejection.released
@@ -489,7 +489,7 @@ class IncomingLink:
         elif transaction is not None:
             transaction.fail(ROLLBACK, f"a message of the transaction was refused: {rejection.error}")
 
-    def excuse(self, parked: Parked) -> None:
+    def settle_rolled_back(self, parked: ParkedDelivery) -> None:
         """Settle a parked message whose transaction rolled back. The provisional outcome no longer matters."""
         assert parked.transaction is not None
         if not (self.over or parked.delivery.remote_settled):
@@ -498,12 +498,12 @@ class IncomingLink:
         if not self.over:
             self.top_up()
 
-    def give_back(self, parked: Parked) -> None:
+    def release_parked(self, parked: ParkedDelivery) -> None:
         """Release a parked message because the broker is stopping."""
         if not (self.over or parked.delivery.remote_settled or parked.transaction is not None):
             self._answer(parked.delivery, RELEASED)
 
-    def is_amid(self, txn_id: bytes) -> bool:
+    def has_partial_post(self, txn_id: bytes) -> bool:
         """Return whether a message of this transaction has only partly arrived."""
         delivery = None if self.over else self._link.current
         state = None if delivery is None else delivery.remote_state
@@ -521,8 +521,8 @@ class IncomingLink:
         """Handle the sender's detach. Its posts stay in their transactions."""
         self._link.detach(closed=closed)
         self._unregister()
-        if closed and self.made is not None:
-            self._connection.temporaries.release(self.made)
+        if closed and self.created_node is not None:
+            self._connection.temporaries.release(self.created_node)
 
     def lost(self) -> None:
         """Handle the end of the session or connection."""
@@ -536,7 +536,7 @@ class IncomingLink:
         if partial is not None and not (self.over or partial.oversize):
             self._connection.missed(link.session, f"the link {link.name!r}", partial.remote_state)
 
-    def lost_queue(self) -> None:
+    def queue_deleted(self) -> None:
         assert self.queue is not None
         self._detach_deleted(f"the queue {self.queue.name!r} was deleted")
 
@@ -558,17 +558,17 @@ class IncomingLink:
         if queue is not None:
             queue.producers.pop(self, None)
             if not queue.producers:
-                queue.producers = NOBODY
-            self._connection.broker.router.lifetimes.left(queue)
+                queue.producers = EMPTY
+            self._connection.broker.router.lifetimes.link_ended(queue)
         self._stop_waiting()
         if self.topic is not None:
             self.topic.exchange.leave(self)
 
     def _stop_waiting(self) -> None:
-        blocked_on, self._starving = self._starving, None
+        blocked_on, self._blocked_on = self._blocked_on, None
         for queue in blocked_on or ():
-            if queue.starved and self in queue.starved:
-                queue.starved.remove(self)
+            if queue.blocked_producers and self in queue.blocked_producers:
+                queue.blocked_producers.remove(self)
 
 
 def _allows_released(source: object) -> bool:
@@ -579,7 +579,7 @@ def _allows_released(source: object) -> bool:
 def _check_delay_allowed(queues: Iterable[Queue]) -> None:
     """Reject a delayed message if one of the queues does not allow delays."""
     for queue in queues:
-        if not queue.inbox.settings.delayed_delivery:
+        if not queue.destination.settings.delayed_delivery:
             raise Refusal(
                 PRECONDITION_FAILED, f"the queue {queue.name!r} does not accept delayed messages (delayed_delivery)"
             )

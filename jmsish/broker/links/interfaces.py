@@ -13,7 +13,7 @@ from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import Router
 from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.queues.entries import Entry
-from jmsish.broker.queues.parser import Intake
+from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Denials
@@ -96,21 +96,21 @@ class LinkHost(PolicySubject, AddressSubject, Protocol):
     """The broker connection that a link belongs to."""
 
     container_id: str
-    control_kind: type[ControlLink]
+    control_link_class: type[ControlLink]
     ended: bool
-    fed: list[IncomingLink]
+    needs_credit: list[IncomingLink]
     half_sent: list[tuple[OutgoingLink, Delivery, Entry]]
-    hindered: list[ControlLink]
-    room: int
-    selecting: int
+    held_control_links: list[ControlLink]
+    output_space: int
+    selector_size: int
     stalled: list[OutgoingLink]
     transactions: dict[bytes, Transaction]
 
     @property
     def broker(self) -> BrokerContext: ...
     def output_set(self: _Connection) -> dict[_Connection, None]: ...
-    def own_node(self: _Connection, address: str | None) -> RequestNode[_Connection] | None: ...
-    def intake(self) -> Intake: ...
+    def request_node(self: _Connection, address: str | None) -> RequestNode[_Connection] | None: ...
+    def create_parser(self) -> MessageParser: ...
     def read_filters(self, requested: Mapping[Any, Any] | None, /) -> Filters: ...
     def refuse(self, link: Link, error: AmqpError) -> None: ...
     def missed(self, session: EngineSession, where: str, state: Any) -> None: ...

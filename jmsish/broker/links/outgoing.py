@@ -7,12 +7,12 @@ from itertools import islice
 from sys import maxsize
 from typing import TYPE_CHECKING, Any
 
-from jmsish.broker.common.annotations import for_delivery, head_for_delivery, most_unsettled, too_many_notes
-from jmsish.broker.common.selectors import weight_of
-from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Transaction, Work
-from jmsish.broker.queues.dispatch import Consumer, ask, enter, leave
+from jmsish.broker.common.annotations import annotation_limit_error, for_delivery, head_for_delivery, unsettled_limit
+from jmsish.broker.common.selectors import selector_cost
+from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Enlistment, Transaction
+from jmsish.broker.queues.dispatch import Consumer, add_consumer, remove_consumer, request_messages
 from jmsish.broker.queues.entries import ACQUIRED, Entry, History
-from jmsish.broker.queues.groups import Selects
+from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
 
 
-FRAME_ALLOWANCE = 64
+FRAME_OVERHEAD = 64
 """Approximate bytes of a transfer frame besides the payload."""
-LARGE = 1 << 20
+LARGE_MESSAGE = 1 << 20
 """Messages above this many bytes are not copied when their header is rewritten."""
 
 
@@ -48,23 +48,10 @@ class OutgoingLink(Consumer):
     """A link on which the broker sends."""
 
     __slots__ = (
-        "_largest",
-        "_left",
-        "_most_unsettled",
-        "_selecting",
-        "_since",
-        "_returned",
-        "_touched",
-        "by_name",
-        "connection",
-        "default_outcome",
-        "gone",
-        "link",
-        "made",
-        "presettled",
-        "subscription",
-        "transaction",
-    )
+        "_first_delivery_id", "_max_size", "_max_unsettled", "_output_set", "_returned", "_selector_size",
+        "_unsettled_at_detach", "by_name", "connection", "created_node", "default_outcome", "ended", "link",
+        "presettled", "subscription", "transaction",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -74,42 +61,42 @@ class OutgoingLink(Consumer):
         *,
         copies: bool,
         number: int,
-        selects: Selects | None = None,
+        selects: MessageFilter | None = None,
         priority: int = 0,
     ) -> None:
-        self._largest = link.remote_max_message_size or maxsize
-        predicate = _with_size_limit(self._largest, selects)
+        self._max_size = link.remote_max_message_size or maxsize
+        predicate = _with_size_limit(self._max_size, selects)
         super().__init__(number, queue, copies=copies, selects=predicate, priority=priority)
         self.session = link.session
         self.connection = connection
-        self._touched = connection.output_set()
+        self._output_set = connection.output_set()
         self.link = link
         self.presettled = link.snd_settle_mode == 1
         source = link.remote_source
         self.default_outcome: DeliveryState | None = source.default_outcome if isinstance(source, Source) else None
         self.transaction: Transaction | None = None
         """The transaction in which the link acquires messages (AMQP 4.4.3)."""
-        self.made: Queue | Exchange | None = None
+        self.created_node: Queue | Exchange | None = None
         """The dynamic node that this link created."""
         self.subscription: Subscription | None = None
         """The subscription that owns the queue, if any."""
         self.by_name = False
         """The link addressed the queue directly, so closing it does not unsubscribe."""
-        self._most_unsettled = most_unsettled(self.default_outcome, connection.broker.config.caps.max_unsettled)
-        self.gone = False
+        self._max_unsettled = unsettled_limit(self.default_outcome, connection.broker.config.caps.max_unsettled)
+        self.ended = False
         """The link or session has ended, so no more frames can be sent."""
         self._returned: list[Entry] | None = None
-        self._selecting = 0
-        self._since = link.session.next_delivery_id
+        self._selector_size = 0
+        self._first_delivery_id = link.session.next_delivery_id
         """Lower bound for the ids of this link's deliveries."""
-        self._left: list[Delivery] | None = None
-        enter(self)
+        self._unsettled_at_detach: list[Delivery] | None = None
+        add_consumer(self)
 
-    def bear(self, size: int) -> None:
+    def charge_selector(self, size: int) -> None:
         """Charge the size of the link's selector to the connection until the link ends."""
-        self._selecting = size
-        self.connection.selecting += size
-        self.weight = weight_of(size)
+        self._selector_size = size
+        self.connection.selector_size += size
+        self.weight = selector_cost(size)
 
     # --- sending
 
@@ -119,17 +106,17 @@ class OutgoingLink(Consumer):
             return False
         session = link.session
         if (
-            self.connection.room > 0
+            self.connection.output_space > 0
             and not (session.backlog and session.blocks(link))
-            and len(session.outgoing) < self._most_unsettled
+            and len(session.outgoing) < self._max_unsettled
         ):
             return True
         self.connection.stalled.append(self)
         return False
 
-    def lacks_room(self) -> bool:
+    def is_output_blocked(self) -> bool:
         link = self.link
-        return link.credit > 0 and (self.connection.room <= 0 or link.session.blocks(link))
+        return link.credit > 0 and (self.connection.output_space <= 0 or link.session.blocks(link))
 
     @property
     def is_full(self) -> bool:
@@ -137,24 +124,24 @@ class OutgoingLink(Consumer):
 
         A drain does not wait for this to clear. A receiver that settles only after draining would deadlock.
         """
-        return len(self.link.session.outgoing) >= self._most_unsettled
+        return len(self.link.session.outgoing) >= self._max_unsettled
 
     def deliver(self, entry: Entry) -> None:
         payload = entry.payload
         history = entry.history
         if history is not None:
-            if len(payload) > LARGE:
+            if len(payload) > LARGE_MESSAGE:
                 self._deliver_large(entry, payload, history)
                 return
             payload = for_delivery(payload, history.count, history.expires, self.connection.broker.now())
         size = len(payload)
-        if size > self._largest:
+        if size > self._max_size:
             entry.bar(self.id, self.queue.consumers)  # too large for this receiver
-            self.queue.put_back(entry)
+            self.queue.requeue(entry)
             return
         connection = self.connection
-        self._touched[connection] = None
-        connection.room -= size + FRAME_ALLOWANCE
+        self._output_set[connection] = None
+        connection.output_space -= size + FRAME_OVERHEAD
         if self.transaction is not None:
             self._deliver_in_transaction(self.transaction, payload, entry)
         elif not self.presettled:
@@ -166,12 +153,12 @@ class OutgoingLink(Consumer):
         """Deliver a message with a rewritten header without copying its body."""
         head, start = head_for_delivery(payload, history.count, history.expires, self.connection.broker.now())
         size = len(head) + len(payload) - start
-        if size > self._largest:
+        if size > self._max_size:
             entry.bar(self.id, self.queue.consumers)  # too large for this receiver
-            self.queue.put_back(entry)
+            self.queue.requeue(entry)
             return
-        self._touched[self.connection] = None
-        self.connection.room -= size + FRAME_ALLOWANCE
+        self._output_set[self.connection] = None
+        self.connection.output_space -= size + FRAME_OVERHEAD
         transaction = self.transaction
         state = None if transaction is None else TransactionalState(transaction.id)
         delivery = self.link.send_anew(head, payload, start, state=state, settled=self.presettled, context=entry)
@@ -181,13 +168,13 @@ class OutgoingLink(Consumer):
         elif self.presettled:
             self.presettled_sent(delivery, entry)
 
-    def show(self, payload: bytes, count: int, expires: float) -> bool:
+    def deliver_copy(self, payload: bytes, count: int, expires: float) -> bool:
         if count or expires:
             payload = for_delivery(payload, count, expires, self.connection.broker.now())
-        if len(payload) > self._largest:
+        if len(payload) > self._max_size:
             return False
-        self._touched[self.connection] = None
-        self.connection.room -= len(payload) + FRAME_ALLOWANCE
+        self._output_set[self.connection] = None
+        self.connection.output_space -= len(payload) + FRAME_OVERHEAD
         self.link.send(payload, settled=self.presettled)
         return True
 
@@ -223,7 +210,7 @@ class OutgoingLink(Consumer):
         transaction.record_activity()
 
     def drained(self) -> None:
-        self._touched[self.connection] = None
+        self._output_set[self.connection] = None
         self.link.drained()
 
     # --- flow and settlement
@@ -237,7 +224,7 @@ class OutgoingLink(Consumer):
             returned, self._returned = self._returned, None
             self.queue.unbar(returned, self)
         if link.credit > 0 or link.drain:
-            ask(self, drain=link.drain)
+            request_messages(self, drain=link.drain)
 
     def _update_transaction(self, properties: Mapping[Any, Any]) -> bool:
         """Set or clear the acquiring transaction from flow properties (AMQP 4.4.3). Return False if it is unknown."""
@@ -261,16 +248,16 @@ class OutgoingLink(Consumer):
         elif self.default_outcome is not None:
             settlement.apply_default(self, entry, self.default_outcome, seen=True)
         else:
-            self.queue.put_back(entry)
+            self.queue.requeue(entry)
 
     def confirm(self, delivery: Delivery | None, outcome: DeliveryState) -> None:
         """Settle a delivery with its committed outcome, unless the receiver has already settled it."""
-        if delivery is not None and not delivery.remote_settled and not delivery.settled and not self.gone:
+        if delivery is not None and not delivery.remote_settled and not delivery.settled and not self.ended:
             self.link.session.disposition(delivery, outcome, settled=True)
 
     def withdraw(self, delivery: Delivery | None) -> None:
         """End a delivery whose acquisition was rolled back, aborting it if it is not fully sent."""
-        if delivery is not None and not self.gone and self._is_partly_sent(delivery):
+        if delivery is not None and not self.ended and self._is_partly_sent(delivery):
             self.link.abort(delivery)
         else:
             self.confirm(delivery, RELEASED)
@@ -289,9 +276,9 @@ class OutgoingLink(Consumer):
         if self.subscription is not None:
             self.subscription.detached(False)
 
-    def lost_queue(self) -> None:
+    def queue_deleted(self) -> None:
         self.leave_queue()
-        self.gone = True
+        self.ended = True
         if self.connection.ended:
             return  # the peer gets the connection's close, with no detach for its temporary nodes
         subscription = self.subscription
@@ -306,26 +293,26 @@ class OutgoingLink(Consumer):
         """Handle the receiver's detach. Deliveries stay with the session, only briefly if the link was closed."""
         # A stolen link was ended by the engine, not closed by its receiver, so its subscription stays.
         unsubscribes = closed and self.link.fault is None and not self.by_name
-        error = self.subscription.refuses_close() if unsubscribes and self.subscription is not None else None
+        error = self.subscription.close_error() if unsubscribes and self.subscription is not None else None
         self.leave_queue()
         self.link.detach(closed=closed, error=error)
-        self.gone = True
-        self.take_back_unsent()
+        self.ended = True
+        self.requeue_unsent()
         if self.subscription is not None:
             self.subscription.detached(unsubscribes)
         if closed:
-            if self.made is not None:
-                self.connection.temporaries.release(self.made)
-            self._left = self._unsettled()
-            if self._left:
+            if self.created_node is not None:
+                self.connection.temporaries.release(self.created_node)
+            self._unsettled_at_detach = self._unsettled()
+            if self._unsettled_at_detach:
                 self.connection.grant_grace(self)
 
     def leave_queue(self) -> None:
         """Stop consuming and leave the acquiring transaction."""
-        leave(self)
-        self.connection.selecting -= self._selecting
-        self._selecting = 0
-        self.connection.broker.router.lifetimes.left(self.queue)
+        remove_consumer(self)
+        self.connection.selector_size -= self._selector_size
+        self._selector_size = 0
+        self.connection.broker.router.lifetimes.link_ended(self.queue)
         if self.transaction is not None:
             self.transaction.acquirers.remove(self)
             self.transaction = None
@@ -333,24 +320,24 @@ class OutgoingLink(Consumer):
     def give_back(self) -> None:
         """Apply the default outcome to all unsettled deliveries and forget them."""
         session = self.link.session
-        deliveries = self._unsettled() if self._left is None else self._left
-        self._left = []
-        self.gone = True
-        self.take_back_unsent()
+        deliveries = self._unsettled() if self._unsettled_at_detach is None else self._unsettled_at_detach
+        self._unsettled_at_detach = []
+        self.ended = True
+        self.requeue_unsent()
         broker = self.connection.broker
         broker.portions.begin(AbandonJob(broker.settlement, deliveries, {self.link: self}, session))
 
     def _unsettled(self) -> list[Delivery]:
         """Return the link's unsettled deliveries, without scanning the session's older ones, which can be many."""
         link, session = self.link, self.link.session
-        sent = (session.next_delivery_id - self._since) & 0xFFFFFFFF
+        sent = (session.next_delivery_id - self._first_delivery_id) & 0xFFFFFFFF
         deliveries = [
             delivery for delivery in islice(reversed(session.outgoing.values()), sent) if delivery.link is link
         ]
         deliveries.reverse()
         return deliveries
 
-    def take_back_unsent(self) -> None:
+    def requeue_unsent(self) -> None:
         """Requeue messages that were not fully sent, whatever the default outcome.
 
         The receiver may have read part of an interrupted transfer, so a ``modified`` default still applies to it.
@@ -362,22 +349,22 @@ class OutgoingLink(Consumer):
             if delivery.id != UNSENT and isinstance(default, Modified):
                 self.connection.broker.settlement.apply_default(self, entry, default, seen=False)
             else:
-                self.queue.put_back(entry)
+                self.queue.requeue(entry)
 
-    def give_up(self, settlement: Settlement, delivery: Delivery) -> None:
+    def abandon(self, settlement: Settlement, delivery: Delivery) -> None:
         """Apply the default outcome to a delivery that will get no disposition, unless a transaction holds it."""
         entry = delivery.context
         if not isinstance(entry, Entry) or entry.state != ACQUIRED:
             return
-        work = entry.work
-        if isinstance(work, Work):
+        work = entry.enlistment
+        if isinstance(work, Enlistment):
             work.settled = True
             work.delivery = None
         else:
             settlement.apply_default(self, entry, self.default_outcome, seen=False)
 
 
-class AnswerLink(OutgoingLink):
+class ResponseLink(OutgoingLink):
     """A link for the responses of a request node. Its private queue is deleted with it."""
 
     __slots__ = ()
@@ -418,7 +405,7 @@ class AbandonJob:
                 continue
             consumer = self._consumers.get(delivery.link)
             if consumer is not None:
-                consumer.give_up(settlement, delivery)
+                consumer.abandon(settlement, delivery)
             if session is not None:
                 session.forget(delivery)
         if not count:
@@ -426,7 +413,7 @@ class AbandonJob:
         return count
 
 
-def _with_size_limit(max_size: int, selects: Selects | None) -> Selects | None:
+def _with_size_limit(max_size: int, selects: MessageFilter | None) -> MessageFilter | None:
     """Add the receiver's size limit to its selector, so that a deep queue is scanned in slices.
 
     A redelivered message can have a slightly longer header. ``deliver`` checks the final size.
@@ -441,7 +428,7 @@ def _with_size_limit(max_size: int, selects: Selects | None) -> Selects | None:
 _TERMINAL = (Accepted, Released, Modified, Rejected)
 
 
-def disposed(
+def apply_disposition(
     connection: LinkHost,
     session: EngineSession,
     deliveries: list[Delivery],
@@ -458,7 +445,7 @@ def disposed(
     if not deliveries:
         return
     rest = session.engine.rest
-    excess = too_many_notes(state, len(deliveries) if rest is None else len(deliveries) + len(rest))
+    excess = annotation_limit_error(state, len(deliveries) if rest is None else len(deliveries) + len(rest))
     if excess is not None:
         _abandon(connection, deliveries)
         session.fail(excess)
@@ -473,7 +460,7 @@ def disposed(
         _apply(connection, session, deliveries, state, settled)
 
 
-def comes_back(state: DeliveryState | None, settled: bool) -> bool:
+def may_requeue(state: DeliveryState | None, settled: bool) -> bool:
     """Return whether a disposition can requeue or dead-letter a message."""
     if isinstance(state, (Accepted, TransactionalState)):
         return False
@@ -485,7 +472,7 @@ def _abandon(connection: LinkHost, deliveries: list[Delivery]) -> None:
     for delivery in deliveries:
         consumer = delivery.link.context
         if isinstance(consumer, OutgoingLink):
-            consumer.give_up(connection.broker.settlement, delivery)
+            consumer.abandon(connection.broker.settlement, delivery)
 
 
 def _stop_sending(session: EngineSession, deliveries: list[Delivery]) -> None:
@@ -504,7 +491,7 @@ def _is_decided(delivery: Delivery) -> bool:
     entry = delivery.context
     if not isinstance(entry, Entry):
         return delivery.settled
-    return entry.state != ACQUIRED or (isinstance(entry.work, Work) and entry.work.delivery is None)
+    return entry.state != ACQUIRED or (isinstance(entry.enlistment, Enlistment) and entry.enlistment.delivery is None)
 
 
 def _accept(connection: LinkHost, deliveries: list[Delivery], state: DeliveryState) -> None:
@@ -513,7 +500,7 @@ def _accept(connection: LinkHost, deliveries: list[Delivery], state: DeliverySta
         entry = delivery.context
         if entry is None:
             continue
-        if entry.work is not None:
+        if entry.enlistment is not None:
             if _is_decided(delivery):
                 continue
             _abort_enlisting_transaction(entry)
@@ -535,10 +522,10 @@ def _apply(
             if not settled and state is not None:
                 session.disposition(delivery, state, settled=True)
             continue
-        if isinstance(entry.work, Work):
+        if isinstance(entry.enlistment, Enlistment):
             if not isinstance(state, _TERMINAL):
                 # Without a new outcome the transactional one stands (AMQP 2.7.6), and settling makes it final.
-                entry.work.settled = entry.work.settled or settled
+                entry.enlistment.settled = entry.enlistment.settled or settled
                 continue
             _abort_enlisting_transaction(entry)
         if entry.state != ACQUIRED:
@@ -555,8 +542,8 @@ def _abort_enlisting_transaction(entry: Entry) -> None:
 
     The two conflict, so the control link ends and the transaction rolls back. The outcome then applies as usual.
     """
-    work = entry.work
-    if isinstance(work, Work):
+    work = entry.enlistment
+    if isinstance(work, Enlistment):
         _end_control(work.transaction, "a delivery of the transaction was given an outcome outside of it")
 
 
@@ -576,8 +563,8 @@ def _retire(
         consumer, entry = delivery.link.context, delivery.context
         if not isinstance(entry, Entry) or entry.state != ACQUIRED:
             continue
-        work = entry.work
-        if isinstance(work, Work) and work.transaction is not transaction:
+        work = entry.enlistment
+        if isinstance(work, Enlistment) and work.transaction is not transaction:
             conflict = True
             work.settled = work.settled or settled
             continue
@@ -596,8 +583,8 @@ def _refuse_unknown(connection: LinkHost, deliveries: list[Delivery], settled: b
     for delivery in deliveries:
         consumer, entry = delivery.link.context, delivery.context
         if isinstance(entry, Entry) and entry.state == ACQUIRED and settled:
-            if isinstance(entry.work, Work):
-                entry.work.settled = True
+            if isinstance(entry.enlistment, Enlistment):
+                entry.enlistment.settled = True
             else:
                 default = consumer.default_outcome
                 settlement.apply_default(consumer, entry, None if isinstance(default, Accepted) else default, seen=True)
@@ -605,7 +592,7 @@ def _refuse_unknown(connection: LinkHost, deliveries: list[Delivery], settled: b
             links[consumer] = None
     error: Any = AmqpError(UNKNOWN_ID, "the disposition names a transaction that this connection does not have")
     for consumer in links:
-        if consumer.gone:
+        if consumer.ended:
             consumer.give_back()
         else:
             consumer.detach(error)

@@ -35,11 +35,11 @@ _log = logging.getLogger("jmsish.broker")
 LINK: Final = "link"
 """The value of `on_oversize` that leaves the connection open."""
 DESCRIPTION: Final = "Message size exceeded"
-PATIENCE: Final = 10.0
+DISCARD_TIMEOUT: Final = 10.0
 """Seconds to wait for the end of an oversize delivery before rejecting it anyway."""
 
 
-class Oversize:
+class OversizeTracker:
     """Tracks the oversize deliveries of one connection until they are rejected."""
 
     __slots__ = ("_discarding",)
@@ -75,13 +75,13 @@ class Oversize:
         else:
             _close(connection, link, delivery)
 
-    def pass_time(self, connection: PolicySubject, now: float) -> float | None:
+    def tick(self, connection: PolicySubject, now: float) -> float | None:
         """Reject overdue deliveries and return the next deadline, in monotonic seconds."""
         for delivery, due in list(self._discarding.items()):
             if _is_gone(delivery.link):
                 del self._discarding[delivery]
             elif due is None:
-                self._discarding[delivery] = now + PATIENCE
+                self._discarding[delivery] = now + DISCARD_TIMEOUT
             elif due <= now:
                 del self._discarding[delivery]
                 _refuse(connection, delivery.link, delivery)

@@ -19,7 +19,7 @@ from jmsish.codec.transactions import Accepted, AmqpError, DeliveryState
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
     from jmsish.broker.links.coordinator import ControlLink
-    from jmsish.broker.links.incoming import Parked
+    from jmsish.broker.links.incoming import ParkedDelivery
     from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.links.outgoing import OutgoingLink
     from jmsish.engine.native.delivery import Delivery
@@ -53,7 +53,7 @@ Post = tuple[Sink, int | Arrival, bytes]
 """A message awaiting commit: its destination (routed on arrival), its priority or options, and its bytes."""
 
 
-class Work:
+class Enlistment:
     """An outgoing delivery that was acquired or given an outcome in a transaction, or both."""
 
     __slots__ = ("acquired", "consumer", "delivery", "entry", "outcome", "settled", "transaction")
@@ -75,8 +75,8 @@ class Transaction:
     """One declared, not yet discharged transaction."""
 
     __slots__ = (
-        "acquirers", "began", "connection", "control", "copies", "deliveries", "failure", "id", "last", "limits",
-        "parked", "posts", "resume", "work",
+        "acquirers", "began", "connection", "control", "copies", "deliveries", "failure", "id", "last_activity",
+        "parked", "posts", "resume", "timers", "work",
     )  # fmt: skip
 
     def __init__(self, txn_id: bytes, connection: LinkHost, control: ControlLink) -> None:
@@ -85,20 +85,20 @@ class Transaction:
         self.control = control
         self.began = 0.0
         """Time of the first work, or 0. The timeout starts here, since clients declare well before they need to."""
-        self.last = 0.0
+        self.last_activity = 0.0
         """Time of the latest work. Maintained only if a timeout is set."""
-        self.limits: list[Timed] = []
+        self.timers: list[Timed] = []
         self.posts: list[Post] = []
         self.copies = 0
         """Extra copies that the commit must enqueue for posts routed to several queues."""
-        self.work: list[Work] = []
+        self.work: list[Enlistment] = []
         self.acquirers: list[OutgoingLink] = []
         """Links that acquire messages in this transaction (AMQP 4.4.3)."""
         self.deliveries: list[tuple[Delivery, DeliveryState]] = []
         """Unsettled posts and the outcome to report for each after the commit."""
         self.failure: AmqpError | None = None
         """Set once it can only be rolled back."""
-        self.parked: dict[Parked, None] = {}
+        self.parked: dict[ParkedDelivery, None] = {}
         """Posts waiting at a frozen exchange. A commit waits for them."""
         self.resume: Callable[[], None] | None = None
         """Continues a commit once nothing is parked."""
@@ -128,30 +128,30 @@ class Transaction:
                 if seconds:
                     timer = _Timeout(self, seconds, idle=idle)
                     broker.remind(self.began + seconds, timer)
-                    self.limits.append(timer)
-        if self.limits:
-            self.last = broker.now()
+                    self.timers.append(timer)
+        if self.timers:
+            self.last_activity = broker.now()
 
     def retire(
         self, consumer: OutgoingLink, delivery: Delivery, entry: Entry, outcome: DeliveryState | None, settled: bool
     ) -> None:
         """Enlist the outcome of a delivery. Without an outcome, the link's default applies."""
-        work = entry.work
-        if not isinstance(work, Work):
-            work = Work(self, consumer, delivery, entry)
-            entry.work = work
+        work = entry.enlistment
+        if not isinstance(work, Enlistment):
+            work = Enlistment(self, consumer, delivery, entry)
+            entry.enlistment = work
             self.work.append(work)
         work.outcome = outcome
         work.settled = work.settled or settled
 
     def acquire(self, consumer: OutgoingLink, delivery: Delivery, entry: Entry) -> None:
         """Enlist a message that is acquired in the transaction as it is sent (AMQP 4.4.3)."""
-        work = Work(self, consumer, delivery, entry)
+        work = Enlistment(self, consumer, delivery, entry)
         work.acquired = True
-        entry.work = work
+        entry.enlistment = work
         self.work.append(work)
 
-    def refusal(self) -> AmqpError | None:
+    def commit_error(self) -> AmqpError | None:
         """Return why the transaction cannot commit, or None."""
         if self.failure is not None:
             return self.failure
@@ -191,7 +191,7 @@ class Transaction:
             else:
                 queue.add(arrival)
 
-    def unparked(self, parked: Parked) -> None:
+    def unparked(self, parked: ParkedDelivery) -> None:
         """Note that a post is no longer parked, and resume a waiting commit after the last one."""
         self.parked.pop(parked, None)
         resume = self.resume
@@ -211,10 +211,10 @@ class Transaction:
     def time_out(self, settlement: Settlement, description: str) -> None:
         """Roll back now. The id stays known, so that a later commit fails with the timeout."""
         self.fail(TIMEOUT, description)
-        self.mourn(description)
+        self.log_rollback(description)
         self.roll_back(settlement)
 
-    def mourn(self, reason: str) -> None:
+    def log_rollback(self, reason: str) -> None:
         """Log a rollback that the client did not request, if it undoes any work."""
         if not (self.posts or self.work):
             return
@@ -226,14 +226,14 @@ class Transaction:
                 self.id.hex(), self.connection.container_id, reason, len(self.posts), len(self.work), suffix,
             )  # fmt: skip
 
-    def _end(self) -> tuple[list[Work], list[Post]]:
+    def _end(self) -> tuple[list[Enlistment], list[Post]]:
         # Discharge clears the txn-id of link endpoints but not their credit (AMQP 4.4.3).
         for link in self.acquirers:
             link.transaction = None
         self.acquirers.clear()
-        for timer in self.limits:
+        for timer in self.timers:
             self.connection.broker.dismiss(timer)
-        self.limits.clear()
+        self.timers.clear()
         work, posts = self.work, self.posts
         self.work, self.posts = [], []
         return work, posts
@@ -254,17 +254,17 @@ class _Timeout:
         connection = transaction.connection
         if connection.transactions.get(transaction.id) is not transaction:
             return
-        if self._idle and transaction.last + self._seconds > now:
-            connection.broker.remind(transaction.last + self._seconds, self)
+        if self._idle and transaction.last_activity + self._seconds > now:
+            connection.broker.remind(transaction.last_activity + self._seconds, self)
             return
         state = "idle" if self._idle else "open"
         transaction.time_out(connection.broker.settlement, f"it was {state} longer than {self._seconds:g} s")
         connection.touched()
 
 
-def _commit(work: Work, settlement: Settlement) -> None:
+def _commit(work: Enlistment, settlement: Settlement) -> None:
     entry, consumer = work.entry, work.consumer
-    entry.work = None
+    entry.enlistment = None
     if entry.state != ACQUIRED:
         return
     if work.outcome is not None and settlement.apply(consumer, entry, work.outcome):
@@ -276,9 +276,9 @@ def _commit(work: Work, settlement: Settlement) -> None:
     # Otherwise the delivery has no terminal outcome yet and stays with the receiver.
 
 
-def _roll_back(work: Work, settlement: Settlement) -> None:
+def _roll_back(work: Enlistment, settlement: Settlement) -> None:
     entry, consumer = work.entry, work.consumer
-    entry.work = None
+    entry.enlistment = None
     if entry.state != ACQUIRED:
         return
     if work.acquired:
@@ -288,12 +288,12 @@ def _roll_back(work: Work, settlement: Settlement) -> None:
     # An unsettled delivery stays with the receiver, as if it had given no outcome (AMQP 4.4.4.2).
 
 
-def _undo_acquisition(work: Work, settlement: Settlement) -> None:
+def _undo_acquisition(work: Enlistment, settlement: Settlement) -> None:
     """Requeue a message acquired in the transaction. It counts as a failed delivery only if it had an outcome."""
     entry, consumer = work.entry, work.consumer
     default = consumer.default_outcome
     if work.outcome is None:
-        consumer.queue.put_back(entry)
+        consumer.queue.requeue(entry)
     elif isinstance(default, Accepted):
         settlement.apply_default(consumer, entry, None, seen=True)
     else:

@@ -43,7 +43,7 @@ _ALTERNATE: Final = "alternate-exchange"
 
 
 @dataclass(frozen=True, slots=True)
-class NodeWishes:
+class NodeOptions:
     """The settings of a dynamic node."""
 
     topic: bool = False
@@ -68,7 +68,7 @@ class NodeWishes:
     @classmethod
     def read(
         cls, requested: Mapping[Any, Any] | None, *, topic: bool, exclusive: bool, exchanges: Exchanges
-    ) -> NodeWishes:
+    ) -> NodeOptions:
         """Parse ``dynamic-node-properties``, rejecting invalid values."""
         requested = {} if requested is None else requested
         granted: dict[Any, Any] = {}
@@ -81,7 +81,9 @@ class NodeWishes:
         )
         return options._with_exchange(requested, granted, exchanges) if topic else options
 
-    def _with_exchange(self, requested: Mapping[Any, Any], granted: dict[Any, Any], exchanges: Exchanges) -> NodeWishes:
+    def _with_exchange(
+        self, requested: Mapping[Any, Any], granted: dict[Any, Any], exchanges: Exchanges
+    ) -> NodeOptions:
         """Add the exchange type and alternate exchange."""
         type, alternate = requested.get(_TYPE), requested.get(_ALTERNATE)
         if type is not None:
@@ -162,11 +164,11 @@ class _QueueDeleter(Protocol):
 class Lifetime:
     """Applies the lifetime policy of a dynamic queue that can outlive its link."""
 
-    __slots__ = ("_asked", "_home", "is_orphan", "policy", "queue")
+    __slots__ = ("_check_scheduled", "_lifetimes", "is_orphan", "policy", "queue")
 
     def __init__(self, lifetimes: Lifetimes, queue: Queue, policy: int) -> None:
-        self._home = lifetimes
-        self._asked = False
+        self._lifetimes = lifetimes
+        self._check_scheduled = False
         self.queue = queue
         self.policy = policy
         self.is_orphan = False
@@ -174,22 +176,22 @@ class Lifetime:
 
     def schedule_check(self) -> None:
         """Recheck the policy at the next tick."""
-        if not self._asked and self.policy != PERMANENT:
-            self._asked = True
-            self._home.timers.remind(self._home.timers.now(), self)
+        if not self._check_scheduled and self.policy != PERMANENT:
+            self._check_scheduled = True
+            self._lifetimes.timers.remind(self._lifetimes.timers.now(), self)
 
     def on_time(self, now: float) -> None:
-        self._asked = False
+        self._check_scheduled = False
         queue = self.queue
         if queue.deleted or not self._is_unlinked:
             return
         if self.policy == NO_LINKS or not queue.depth:
-            self._home.deleter.delete(queue)
+            self._lifetimes.deleter.delete(queue)
             return
-        if queue.starved is None:
-            queue.starved = []
-        if self not in queue.starved:
-            queue.starved.append(self)  # poses as a blocked producer to learn when a message leaves
+        if queue.blocked_producers is None:
+            queue.blocked_producers = []
+        if self not in queue.blocked_producers:
+            queue.blocked_producers.append(self)  # poses as a blocked producer to learn when a message leaves
 
     @property
     def _is_unlinked(self) -> bool:
@@ -206,7 +208,7 @@ class Lifetime:
         """Recheck after a message has left the queue."""
         self.schedule_check()
 
-    def lost_queue(self) -> None:
+    def queue_deleted(self) -> None:
         """Do nothing: the timer is cancelled when the queue is unregistered."""
 
 
@@ -220,7 +222,7 @@ class Lifetimes:
         self._exchanges: dict[Exchange, int] = {}
         """The policy of each such exchange."""
 
-    def begin(self, node: Queue | Exchange, policy: int) -> None:
+    def register(self, node: Queue | Exchange, policy: int) -> None:
         """Register a new node and its policy."""
         if policy == ON_CLOSE:
             return
@@ -229,7 +231,7 @@ class Lifetimes:
         elif policy != NO_MESSAGES:  # an exchange never holds messages
             self._exchanges[node] = policy
 
-    def left(self, queue: Queue) -> None:
+    def link_ended(self, queue: Queue) -> None:
         """Recheck a queue after one of its links has ended."""
         if self._by_queue:
             lifetime = self._by_queue.get(queue)

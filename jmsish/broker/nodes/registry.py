@@ -13,7 +13,7 @@ from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.exchanges.freeze import Freezes
 from jmsish.broker.exchanges.registry import DISCARD, TOPIC, Exchange, Exchanges
-from jmsish.broker.nodes.dynamic import Lifetimes, NodeWishes
+from jmsish.broker.nodes.dynamic import Lifetimes, NodeOptions
 from jmsish.broker.nodes.subscriptions import Home, Subscriptions
 from jmsish.broker.queues.dead_letters import EXPIRED, dead_letter
 from jmsish.broker.queues.entries import ACQUIRED, Entry
@@ -89,10 +89,10 @@ class Router:
             raise Refusal(NOT_FOUND, f"there is no queue {address!r}")
         if not grant.may_create:
             raise Refusal(UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and it may not be created (may_create)")
-        self.check_room()
+        self.check_queue_limit()
         return self._make(address, self._usual(address))
 
-    def check_room(self) -> None:
+    def check_queue_limit(self) -> None:
         """Reject a new queue if ``max_queues`` is reached. Dead-letter queues are created without this check."""
         limit = self.config.max_queues
         if limit and len(self.queues) >= limit:
@@ -124,30 +124,30 @@ class Router:
         checked = QueueSettings.from_mapping(settings, f"the queue {name!r}")
         if queue is None:
             try:
-                self.check_room()
+                self.check_queue_limit()
             except Refusal as refusal:
                 raise ResourceAllocationError(f"cannot create the queue {name!r}: {refusal}") from None
             return self._make(name, checked)
         queue.change(checked)
         return queue
 
-    def make_temporary(self, options: NodeWishes, owner: object) -> Queue | Exchange:
+    def create_temporary(self, options: NodeOptions, owner: object) -> Queue | Exchange:
         """Create a uniquely named queue or exchange. If it has an owner, only that connection may receive from it."""
         name = f"{TEMPORARY}{token_hex(16)}"
         node: Queue | Exchange
         if options.topic:
             node = self.exchanges.make(name, options.type, options.exchange_settings, owner)
         else:
-            self.check_room()
+            self.check_queue_limit()
             node = self._make(name, options.queue_settings, owner)
-        self.lifetimes.begin(node, options.lifetime)
+        self.lifetimes.register(node, options.lifetime)
         return node
 
-    def make_unlisted(self, owner: object) -> Queue:
+    def create_unlisted(self, owner: object) -> Queue:
         """Create a private queue that is neither listed nor counted. The caller must delete it."""
         return Queue(f"{TEMPORARY}{token_hex(16)}", DEFAULT_SETTINGS, self._host, owner)
 
-    def make_reserved(self, name: str) -> Queue:
+    def create_reserved(self, name: str) -> Queue:
         """Create the queue of a subscription. The caller has checked ``max_queues``."""
         return self._make(name, DEFAULT_SETTINGS)
 
@@ -161,16 +161,16 @@ class Router:
         self.subscriptions.forget(queue)
         self.lifetimes.forget(queue)
         for consumer in list(queue.consumers.values()):
-            consumer.lost_queue()
+            consumer.queue_deleted()
         for producer in list(queue.producers):
-            producer.lost_queue()
-        waiting, queue.starved = queue.starved, None
+            producer.queue_deleted()
+        waiting, queue.blocked_producers = queue.blocked_producers, None
         for producer in waiting or ():
             producer.top_up()  # a topic producer that this queue was blocking
         levels, queue.levels = queue.levels, []
         for level in levels:
-            level.let_go()
-        queue.calendar = queue.groups = None
+            level.clear()
+        queue.schedule = queue.groups = None
 
     def delete_exchange(self, exchange: Exchange) -> None:
         """Delete an exchange and its subscriptions, and notify its producers."""
@@ -192,14 +192,14 @@ class Router:
 
     # --- dead letters
 
-    def bury(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
+    def dead_letter(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
         """Move an acquired entry to the dead-letter queue. If it is already in that queue, drop it."""
         entry.state = ACQUIRED
         queue.archive(entry)
         queue.dead_lettered += 1
         self._move_to(queue, entry, queue.settings.dead_letter, reason, error)
 
-    def carry_expired(self, queue: Queue, entry: Entry) -> None:
+    def forward_expired(self, queue: Queue, entry: Entry) -> None:
         """Move an expired, already removed message to the expiry address, if there is one."""
         self._move_to(queue, entry, queue.settings.expiry_address, EXPIRED, None)
 

@@ -19,9 +19,9 @@ from jmsish.broker.common.errors import NOT_ALLOWED, PRECONDITION_FAILED, RESOUR
 from jmsish.broker.common.names import SUBSCRIPTION
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.exchanges.registry import AMQ_TOPIC, Exchange
-from jmsish.broker.nodes.filters import DEFAULT_KEYS, Wanted
-from jmsish.broker.queues.groups import Selects
-from jmsish.broker.queues.queue import Queue, QueueHome
+from jmsish.broker.nodes.filters import DEFAULT_KEYS, BindingSpec
+from jmsish.broker.queues.groups import MessageFilter
+from jmsish.broker.queues.queue import Queue, QueueHost
 from jmsish.codec.transactions import AmqpError, Source
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ SESSION_END: Final = "session-end"
 CONNECTION_CLOSE: Final = "connection-close"
 
 
-class Home(QueueHome, Protocol):
+class Home(QueueHost, Protocol):
     """What nodes need from the broker."""
 
     def remind(self, due: float, target: Timed) -> None:
@@ -56,11 +56,11 @@ class Subscriber(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class SubscriptionSpec:
     """Which messages a subscription collects. In JMS, changing this replaces the subscription."""
 
     exchange: Exchange
-    wanted: tuple[Wanted, ...]
+    bindings: tuple[BindingSpec, ...]
     """From the address, a filter, or the default for the exchange type."""
     selector: str | None = None
     no_local: bool = False
@@ -68,13 +68,13 @@ class Content:
     @property
     def topic(self) -> str:
         """The shortest address of the topic."""
-        name, key = self.exchange.name, self.wanted[0].key
+        name, key = self.exchange.name, self.bindings[0].key
         if name == AMQ_TOPIC:
             return key
         return name if key == DEFAULT_KEYS[self.exchange.type] else f"{name}/{key}"
 
     def __str__(self) -> str:
-        first, *others = self.wanted
+        first, *others = self.bindings
         more = [first, *others] if first.arguments is not None else others
         also = f" with {', '.join(map(str, more))}" if more else ""
         selected = "" if self.selector is None else f" where {self.selector}"
@@ -85,21 +85,21 @@ class Subscription:
     """One subscription and its queue."""
 
     __slots__ = (
-        "client_id", "content", "due", "durable", "holder", "home", "name", "origin", "queue", "selects", "shared",
+        "client_id", "content", "due", "durable", "holder", "name", "origin", "queue", "registry", "selects", "shared",
         "source", "timeout",
     )  # fmt: skip
 
     def __init__(
-        self, registry: Subscriptions, name: str, client_id: str | None, content: Content, queue: Queue
+        self, registry: Subscriptions, name: str, client_id: str | None, content: SubscriptionSpec, queue: Queue
     ) -> None:
-        self.home = registry
+        self.registry = registry
         self.name = name
         self.client_id = client_id
         """None for a global subscription."""
         self.content = content
         self.queue = queue
         self.durable = self.shared = False
-        self.selects: Selects | None = None
+        self.selects: MessageFilter | None = None
         self.origin: object = None
         """The owning connection of an unshared, non-durable subscription."""
         self.holder: object = None
@@ -130,14 +130,14 @@ class Subscription:
 
     def _has_consumers(self, count: int) -> bool:
         """Return whether it has at least ``count`` consumers."""
-        consumers = (consumer for consumer in self.queue.consumers.values() if not consumer.copies)
+        consumers = (consumer for consumer in self.queue.consumers.values() if not consumer.is_browser)
         return sum(1 for _ in islice(consumers, count)) == count
 
     def detached(self, closed: bool) -> None:
         """Handle the end of one of its links, which has already left the queue."""
-        self.home.left(self, closed)
+        self.registry.link_ended(self, closed)
 
-    def refuses_close(self) -> AmqpError | None:
+    def close_error(self) -> AmqpError | None:
         """Return the error to report if a closing detach cannot delete the subscription, else None."""
         if not (self.shared and self.durable and self._has_consumers(2)):
             return None
@@ -147,7 +147,7 @@ class Subscription:
     def on_time(self, now: float) -> None:
         """Delete the subscription if its retention period has ended."""
         if self.due and self.due <= now and not self.queue.deleted:
-            self.home.delete(self)
+            self.registry.delete(self)
 
 
 class Subscriptions:
@@ -172,9 +172,9 @@ class Subscriptions:
         connection: Subscriber,
         link: Link,
         source: Source,
-        content: Content,
-        selects: Selects | None,
-        check_replace: Callable[[str, Content], None],
+        content: SubscriptionSpec,
+        selects: MessageFilter | None,
+        check_replace: Callable[[str, SubscriptionSpec], None],
     ) -> Subscription:
         """Find or create a link's subscription.
 
@@ -222,7 +222,7 @@ class Subscriptions:
                 UNAUTHORIZED_ACCESS, f"creating the durable subscription {name!r} is not permitted ({missing})"
             )
         if superseded is None:
-            self._registry.check_room()
+            self._registry.check_queue_limit()
 
     def _bind_lifetime(self, subscription: Subscription, connection: Subscriber, link: Link, source: Source) -> None:
         """Cancel any pending expiry and tie a non-durable subscription to its new link."""
@@ -241,7 +241,7 @@ class Subscriptions:
         if subscription.holder is not None:
             self._held.setdefault(subscription.holder, {})[subscription] = None
 
-    def _can_join(self, existing: Subscription, content: Content, shared: bool) -> bool:
+    def _can_join(self, existing: Subscription, content: SubscriptionSpec, shared: bool) -> bool:
         """Return True if a link can join the subscription and False if it must be replaced. Raise if neither works."""
         if existing.shared != shared:
             # JMS forbids a shared and an unshared subscription with the same name and client id, even if idle.
@@ -258,14 +258,19 @@ class Subscriptions:
         return False
 
     def _create(
-        self, queue_name: str, name: str, client_id: str | None, content: Content, selects: Selects | None
+        self,
+        queue_name: str,
+        name: str,
+        client_id: str | None,
+        content: SubscriptionSpec,
+        selects: MessageFilter | None,
     ) -> Subscription:
-        queue = self._registry.make_reserved(queue_name)
+        queue = self._registry.create_reserved(queue_name)
         subscription = self._by_queue[queue_name] = Subscription(self, name, client_id, content, queue)
         subscription.selects = selects
         accepts = None if selects is None and not content.no_local else subscription.accepts
         changes = content.exchange.changes()
-        for binding in content.wanted:
+        for binding in content.bindings:
             changes.bind(queue, binding.key, accepts, binding.arguments)
         changes.put_in_force()
         return subscription
@@ -300,7 +305,7 @@ class Subscriptions:
 
     # --- deletion
 
-    def left(self, subscription: Subscription, closed: bool) -> None:
+    def link_ended(self, subscription: Subscription, closed: bool) -> None:
         """After the last link has left, delete the subscription on a close or expire it if it was tied to the link."""
         if subscription.is_active or subscription.queue.deleted:
             return
@@ -344,15 +349,15 @@ class Subscriptions:
                 del self._held[holder]
 
 
-class Lookup:
+class LookupLink:
     """A link that only looks up a subscription by name. Closing it unsubscribes."""
 
-    __slots__ = ("_link", "_subscription", "made", "over")
+    __slots__ = ("_link", "_subscription", "created_node", "over")
 
     def __init__(self, link: Link, subscription: Subscription) -> None:
         self._link = link
         self._subscription = subscription
-        self.made = None
+        self.created_node = None
         self.over = False
 
     def flowed(self) -> None:
@@ -368,7 +373,7 @@ class Lookup:
         # A stolen link was not closed by the peer, which may be about to consume from this subscription.
         if closed and self._link.fault is None and not self._subscription.queue.deleted:
             try:
-                self._subscription.home.unsubscribe(self._subscription)
+                self._subscription.registry.unsubscribe(self._subscription)
             except Refusal as refusal:
                 error = refusal.error
         self._link.detach(closed=closed, error=error)

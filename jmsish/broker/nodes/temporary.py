@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from jmsish.broker.common.names import TEMPORARY
 from jmsish.broker.exchanges.registry import Exchange
-from jmsish.broker.nodes.dynamic import NodeWishes
+from jmsish.broker.nodes.dynamic import NodeOptions
 from jmsish.broker.nodes.registry import Router
 from jmsish.broker.queues.queue import Queue
 from jmsish.engine.native.link import Link
@@ -22,12 +22,12 @@ class TemporaryNodes:
     def __init__(self, registry: Router) -> None:
         self._registry = registry
         self._creators: dict[Node, _LinkKey] = {}
-        self._by_link: dict[_LinkKey, tuple[Node, NodeWishes]] = {}
+        self._by_link: dict[_LinkKey, tuple[Node, NodeOptions]] = {}
 
     def __len__(self) -> int:
         return len(self._creators)
 
-    def create(self, link: Link, options: NodeWishes, connection: object) -> Node:
+    def create(self, link: Link, options: NodeOptions, connection: object) -> Node:
         """Create a node for a link.
 
         A link that detached without closing gets its previous node back (AMQP 2.6.3). The node is deleted with the link
@@ -43,12 +43,12 @@ class TemporaryNodes:
                 return node
             else:
                 self.release(node)  # the link now wants the other type of node
-        node = self._registry.make_temporary(options, connection if options.exclusive else None)
+        node = self._registry.create_temporary(options, connection if options.exclusive else None)
         self._by_link[key] = node, options
         self._creators[node] = key
         return node
 
-    def created_by(self, link: Link) -> tuple[Node, NodeWishes] | None:
+    def created_by(self, link: Link) -> tuple[Node, NodeOptions] | None:
         """Return the node that this link created, in this or an earlier attach, and its options."""
         return self._by_link.get((link.name, link.is_sender))
 

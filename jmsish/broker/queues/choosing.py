@@ -9,14 +9,14 @@ from __future__ import annotations
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING
 
-from jmsish.broker.queues.entries import Block, Entry, History, Level, Place
-from jmsish.broker.queues.groups import Found, Group, Selects, tidy
+from jmsish.broker.queues.entries import Block, Entry, History, Level, Position
+from jmsish.broker.queues.groups import Group, Location, MessageFilter, compact
 
 if TYPE_CHECKING:
     from jmsish.broker.queues.dispatch import Consumer
     from jmsish.broker.queues.queue import Queue
 
-SLICE = 1000
+SCAN_BUDGET = 1000
 """Selector evaluations (a few milliseconds) before the broker turns to other work. Large messages and long selectors
 count more than once.
 """
@@ -42,7 +42,7 @@ def take_for(queue: Queue, consumer: Consumer) -> Entry | None:
     return queue.take_at(level, block, index, consumer)
 
 
-def has_for(queue: Queue, consumer: Consumer) -> bool:
+def has_message_for(queue: Queue, consumer: Consumer) -> bool:
     """Return whether a message may be available to this consumer."""
     if consumer.search is not None:
         return consumer.search.find() is not None or consumer.searching
@@ -53,7 +53,7 @@ def has_for(queue: Queue, consumer: Consumer) -> bool:
     )
 
 
-def first_after(queue: Queue, place: Place) -> tuple[Place, bytes, History | None] | None:
+def first_after(queue: Queue, place: Position) -> tuple[Position, bytes, History | None] | None:
     """Return the first available message at or after a position without acquiring it, for browsers."""
     for level in queue.levels:
         if not level.available or -level.priority < place[0]:
@@ -66,7 +66,7 @@ def first_after(queue: Queue, place: Place) -> tuple[Place, bytes, History | Non
     return None
 
 
-def matches(selects: Selects, payload: bytes, history: History | None) -> bool:
+def matches(selects: MessageFilter, payload: bytes, history: History | None) -> bool:
     return selects(payload, 0 if history is None else history.count)
 
 
@@ -75,7 +75,7 @@ def cost_of(consumer: Consumer, payload: bytes) -> int:
     return consumer.weight + (len(payload) >> 12)
 
 
-def _earlier(first: Found | None, second: Found | None) -> Found | None:
+def _earlier(first: Location | None, second: Location | None) -> Location | None:
     if first is None or second is None:
         return first or second
     return first if first[0] < second[0] else second
@@ -89,7 +89,7 @@ def _content(block: Block, index: int) -> tuple[bytes, History | None]:
     return item, None
 
 
-def _first_free(queue: Queue) -> Found | None:
+def _first_free(queue: Queue) -> Location | None:
     for level in queue.levels:
         found = level.first_free(0, 0) if level.free else None
         if found is not None:
@@ -98,7 +98,7 @@ def _first_free(queue: Queue) -> Found | None:
     return None
 
 
-def _first_barred_for(queue: Queue, consumer: Consumer) -> Found | None:
+def _first_barred_for(queue: Queue, consumer: Consumer) -> Location | None:
     """Return the first message barred only for other consumers. The ``barred_from`` cursor avoids rescanning."""
     for level in queue.levels:
         cursor = consumer.barred_from
@@ -124,19 +124,19 @@ class Search:
     ``_skipped`` holds, by group, matching messages that the consumer could not take because of their group.
     """
 
-    __slots__ = ("_again", "_consumer", "_cursors", "_promoted", "_queue", "_selects", "_skipped")
+    __slots__ = ("_recheck", "_consumer", "_cursors", "_promoted", "_queue", "_selects", "_skipped")
 
-    def __init__(self, consumer: Consumer, queue: Queue, selects: Selects) -> None:
+    def __init__(self, consumer: Consumer, queue: Queue, selects: MessageFilter) -> None:
         self._consumer = consumer
         self._queue = queue
         self._selects = selects
         self._cursors: dict[int, tuple[int, int]] = {}
-        self._again: list[Place] = []
-        self._skipped: dict[Group, list[Place]] = {}
-        self._promoted: dict[Place, Group] = {}
+        self._recheck: list[Position] = []
+        self._skipped: dict[Group, list[Position]] = {}
+        self._promoted: dict[Position, Group] = {}
         """The positions that are being rechecked because their group became available."""
 
-    def find(self) -> Found | None:
+    def find(self) -> Location | None:
         """Return the first matching message, or None. If the budget ran out, set the consumer's ``searching`` flag."""
         queue = self._queue
         self._consumer.searching = False
@@ -148,8 +148,8 @@ class Search:
                 return None
         return None
 
-    def _scan_returned(self, level: Level) -> Found | None:
-        recheck = self._again
+    def _scan_returned(self, level: Level) -> Location | None:
+        recheck = self._recheck
         while recheck and recheck[0][0] <= -level.priority:
             place = recheck[0]
             _, number, index = place
@@ -164,7 +164,7 @@ class Search:
                 self.promote(group)
         return None
 
-    def _scan_forward(self, level: Level) -> Found | None:
+    def _scan_forward(self, level: Level) -> Location | None:
         tail = level.tail
         number, index = self._cursors.get(level.priority, (0, 0))
         if self._consumer.searching or (number == tail.number and index == len(tail.slots)):
@@ -184,14 +184,14 @@ class Search:
 
     def _budget_exhausted(self) -> bool:
         queue = self._queue
-        if queue.patience <= 0:
+        if queue.scan_budget <= 0:
             self._consumer.searching = True
             return True
         return False
 
-    def _is_eligible(self, place: Place, block: Block, index: int) -> bool:
+    def _is_eligible(self, place: Position, block: Block, index: int) -> bool:
         payload, history = _content(block, index)
-        self._queue.patience -= cost_of(self._consumer, payload)
+        self._queue.scan_budget -= cost_of(self._consumer, payload)
         if history is not None and history.barred and self._consumer.id in history.barred:
             return False
         if not matches(self._selects, payload, history):
@@ -201,17 +201,17 @@ class Search:
         self._skip(history.group, place)
         return False
 
-    def returned(self, place: Place) -> None:
+    def returned(self, place: Position) -> None:
         """Schedule a requeued message for rechecking if the scan has passed it."""
         cursor = self._cursors.get(-place[0])
         if cursor is not None and place[1:] < cursor:
-            recheck = self._again
+            recheck = self._recheck
             if len(recheck) > _MIN_COMPACT_SIZE and len(recheck) > 2 * self._queue.depth:
                 recheck[:] = {candidate for candidate in recheck if self._is_available(candidate)}
                 heapify(recheck)
             heappush(recheck, place)
 
-    def _is_available(self, place: Place) -> bool:
+    def _is_available(self, place: Position) -> bool:
         for level in self._queue.levels:
             if level.priority == -place[0]:
                 block = level.blocks.get(place[1])
@@ -220,14 +220,14 @@ class Search:
 
     # --- groups
 
-    def _skip(self, group: Group, place: Place) -> None:
+    def _skip(self, group: Group, place: Position) -> None:
         skipped = self._skipped.get(group)
         if skipped is None:
             skipped = self._skipped[group] = []
-            if group.skippers is None:
-                group.skippers = []
-            group.skippers.append(self._consumer)
-        tidy(skipped, self._queue)
+            if group.skipped_by is None:
+                group.skipped_by = []
+            group.skipped_by.append(self._consumer)
+        compact(skipped, self._queue)
         heappush(skipped, place)
 
     def promote(self, group: Group) -> None:
@@ -236,17 +236,17 @@ class Search:
         while skipped:
             place = heappop(skipped)
             if self._is_available(place):
-                heappush(self._again, place)
+                heappush(self._recheck, place)
                 self._promoted[place] = group
                 return
         if skipped is not None:
             del self._skipped[group]
-            assert group.skippers is not None
-            group.skippers.remove(self._consumer)
+            assert group.skipped_by is not None
+            group.skipped_by.remove(self._consumer)
 
     def leave(self) -> None:
         """Unregister from all groups."""
         for group in self._skipped:
-            assert group.skippers is not None
-            group.skippers.remove(self._consumer)
+            assert group.skipped_by is not None
+            group.skipped_by.remove(self._consumer)
         self._skipped.clear()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jmsish.broker.common.annotations import annotated, for_another_life
+from jmsish.broker.common.annotations import annotated, reset_header
 from jmsish.broker.queues.entries import Arrival, Entry, History
 from jmsish.codec.message import bare_offset, message_annotations_at, split_header
 from jmsish.codec.message.sections import asked_of, without_expiry
@@ -28,7 +28,7 @@ REASON: Final = "x-opt-dead-letter-reason"
 """``rejected``, ``max-delivery-attempts`` or ``expired``."""
 ERROR: Final = "x-opt-dead-letter-error"
 """The error with which the receiver rejected the message."""
-LONGEST_ERROR: Final = 1024
+MAX_ERROR_CHARS: Final = 1024
 """The error is truncated, because one disposition can copy it into every unsettled message of a session."""
 TIME: Final = "x-opt-dead-letter-time"
 COUNT: Final = "x-opt-dead-letter-delivery-count"
@@ -69,11 +69,11 @@ def dead_letter(
     if topic is not None:
         annotations[Symbol(TOPIC)], annotations[Symbol(EXCHANGE)] = topic
     if error is not None:
-        annotations[Symbol(ERROR)] = str(error)[:LONGEST_ERROR]
+        annotations[Symbol(ERROR)] = str(error)[:MAX_ERROR_CHARS]
     expiry = _expiry_of(payload, history)
     if expiry is not None:
         annotations[Symbol(EXPIRY)] = Timestamp(expiry)
-    encoded = annotated(without_expiry(for_another_life(payload)), annotations)
+    encoded = annotated(without_expiry(reset_header(payload)), annotations)
     return Arrival(encoded, entry.block.level.priority)
 
 

@@ -10,18 +10,18 @@ from __future__ import annotations
 from bisect import insort
 from collections import deque
 
-from jmsish.broker.queues.choosing import SLICE, Search, cost_of, first_after, has_for, matches, take_for
-from jmsish.broker.queues.entries import FRONT, Entry, Place
-from jmsish.broker.queues.groups import Selects
-from jmsish.broker.queues.queue import NOBODY, Queue
+from jmsish.broker.queues.choosing import SCAN_BUDGET, Search, cost_of, first_after, has_message_for, matches, take_for
+from jmsish.broker.queues.entries import FRONT, Entry, Position
+from jmsish.broker.queues.groups import MessageFilter
+from jmsish.broker.queues.queue import EMPTY, Queue
 
 
 class Consumer:
     """A consumer or browser of a queue. Subclasses implement the delivery."""
 
     __slots__ = (
-        "barred_from", "copies", "id", "in_turn", "next_place", "priority", "queue", "search", "searching", "selects",
-        "session", "wants_answer", "weight",
+        "barred_from", "drain_pending", "id", "in_rotation", "is_browser", "next_position", "priority", "queue",
+        "search", "searching", "selects", "session", "weight",
     )  # fmt: skip
 
     def __init__(
@@ -30,12 +30,12 @@ class Consumer:
         queue: Queue,
         *,
         copies: bool = False,
-        selects: Selects | None = None,
+        selects: MessageFilter | None = None,
         priority: int = 0,
     ) -> None:
         self.id = number
         self.queue = queue
-        self.copies = copies
+        self.is_browser = copies
         self.selects = selects
         """None accepts every message."""
         self.priority = priority
@@ -46,19 +46,19 @@ class Consumer:
         self.search = None if selects is None or copies else Search(self, queue, selects)
         self.searching = False
         """Its scan ran out of budget and continues in the next step."""
-        self.in_turn = False
-        self.wants_answer = False
+        self.in_rotation = False
+        self.drain_pending = False
         """It has requested a drain that has not been answered."""
-        self.barred_from: Place = FRONT
+        self.barred_from: Position = FRONT
         """All barred places before this one are barred for this consumer."""
-        self.next_place: Place = FRONT
+        self.next_position: Position = FRONT
         """A browser's cursor."""
 
     def can_take(self) -> bool:
         """Return whether it has both credit and output space."""
         raise NotImplementedError
 
-    def lacks_room(self) -> bool:
+    def is_output_blocked(self) -> bool:
         """Return whether it has credit but no output space. It will request messages again when it has."""
         raise NotImplementedError
 
@@ -66,7 +66,7 @@ class Consumer:
         """Send a message that has been acquired for this consumer."""
         raise NotImplementedError
 
-    def show(self, payload: bytes, count: int, expires: float) -> bool:
+    def deliver_copy(self, payload: bytes, count: int, expires: float) -> bool:
         """Send a copy to a browser. Return False if it exceeds the receiver's size limit."""
         raise NotImplementedError
 
@@ -74,7 +74,7 @@ class Consumer:
         """Answer a drain after all available messages have been sent."""
         raise NotImplementedError
 
-    def lost_queue(self) -> None:
+    def queue_deleted(self) -> None:
         """Handle the deletion of the queue."""
         raise NotImplementedError
 
@@ -82,16 +82,16 @@ class Consumer:
 _MIN_COMPACT_SIZE = 16
 
 
-class Turns:
+class Rotation:
     """The order in which consumers are served. Each waiting consumer is in ``ranks``, ``idle`` or ``standby``."""
 
-    __slots__ = ("_most", "_seats", "chosen", "idle", "ranks", "standby", "unseated")
+    __slots__ = ("_compact_at", "_lines", "chosen", "idle", "ranks", "standby", "stale")
 
     def __init__(self) -> None:
-        self._seats: dict[int, deque[Consumer]] = {}
+        self._lines: dict[int, deque[Consumer]] = {}
         self.ranks: list[tuple[int, deque[Consumer]]] = []
         """A round-robin line per priority, highest first."""
-        self._most = _MIN_COMPACT_SIZE
+        self._compact_at = _MIN_COMPACT_SIZE
         """Empty ranks are dropped at this count, since consumers can use any number of priorities over time."""
         self.idle: list[Consumer] = []
         """Consumers that found no eligible message."""
@@ -99,34 +99,34 @@ class Turns:
         """The inactive consumers of an exclusive queue."""
         self.chosen: Consumer | None = None
         """The active consumer of an exclusive queue."""
-        self.unseated = False
+        self.stale = False
         """The set of eligible consumers has changed, so the rotation must be rebuilt."""
 
-    def seat(self, consumer: Consumer) -> None:
-        line = self._seats.get(consumer.priority)
+    def add(self, consumer: Consumer) -> None:
+        line = self._lines.get(consumer.priority)
         if line is None:
-            if len(self.ranks) >= self._most:
+            if len(self.ranks) >= self._compact_at:
                 self.ranks = [item for item in self.ranks if item[1]]
-                self._seats = dict(self.ranks)
-                self._most = 2 * len(self.ranks) + _MIN_COMPACT_SIZE
-            line = self._seats[consumer.priority] = deque()
+                self._lines = dict(self.ranks)
+                self._compact_at = 2 * len(self.ranks) + _MIN_COMPACT_SIZE
+            line = self._lines[consumer.priority] = deque()
             insort(self.ranks, (consumer.priority, line), key=lambda item: -item[0])
         line.append(consumer)
 
-    def unseat(self, consumer: Consumer) -> None:
+    def remove(self, consumer: Consumer) -> None:
         for line in (self.idle, self.standby, *(ready for _, ready in self.ranks)):
             if consumer in line:
                 line.remove(consumer)
 
-    def seat_idle(self) -> None:
+    def activate_idle(self) -> None:
         """Return idle consumers to the rotation."""
         idle, self.idle = self.idle, []
         for consumer in idle:
-            self.seat(consumer)
+            self.add(consumer)
 
-    def seat_anew(self, chosen: Consumer | None) -> None:
+    def rebuild(self, chosen: Consumer | None) -> None:
         """Rebuild the rotation with all waiting consumers, or only with ``chosen`` on an exclusive queue."""
-        self.unseated = False
+        self.stale = False
         self.chosen = chosen
         waiting = [consumer for _, ready in self.ranks for consumer in ready] + self.idle + self.standby
         for _, ready in self.ranks:
@@ -134,110 +134,110 @@ class Turns:
         self.idle, self.standby = [], []
         for consumer in waiting:
             if chosen is None or consumer is chosen:
-                self.seat(consumer)
+                self.add(consumer)
             else:
                 self.standby.append(consumer)
 
 
-def enter(consumer: Consumer) -> None:
+def add_consumer(consumer: Consumer) -> None:
     """Add a consumer to its queue. It is served once it requests messages."""
     queue = consumer.queue
-    if queue.consumers is NOBODY:
+    if queue.consumers is EMPTY:
         queue.consumers = {}
     queue.consumers[consumer.id] = consumer
-    if queue.turns is None:
-        queue.turns = Turns()
+    if queue.rotation is None:
+        queue.rotation = Rotation()
     if consumer.search is not None:
         if queue.searches is None:
             queue.searches = []
         queue.searches.append(consumer.search)
-        queue.special += 1
+        queue.restrictions += 1
     if queue.settings.exclusive_consumer:
-        queue.turns.unseated = True
+        queue.rotation.stale = True
 
 
-def leave(consumer: Consumer) -> None:
+def remove_consumer(consumer: Consumer) -> None:
     """Remove a consumer from its queue. Its acquired messages are not affected."""
-    queue, rotation = consumer.queue, consumer.queue.turns
+    queue, rotation = consumer.queue, consumer.queue.rotation
     if queue.consumers.pop(consumer.id, None) is None or rotation is None:
         return
-    rotation.unseat(consumer)
+    rotation.remove(consumer)
     for group in (queue.browsers, queue.draining):
         if group and consumer in group:
             group.remove(consumer)
-    queue.wanting -= consumer.in_turn
-    consumer.in_turn = consumer.wants_answer = consumer.searching = False
+    queue.waiting_consumers -= consumer.in_rotation
+    consumer.in_rotation = consumer.drain_pending = consumer.searching = False
     if consumer.search is not None and queue.searches is not None:
         queue.searches.remove(consumer.search)
-        queue.special -= 1
+        queue.restrictions -= 1
         consumer.search.leave()
         consumer.search = None
     if queue.groups is not None:
-        queue.groups.left(consumer)
+        queue.groups.consumer_left(consumer)
     if consumer is rotation.chosen:
-        rotation.unseated = True
-        queue.notice()
+        rotation.stale = True
+        queue.wake_if_waiting()
     elif not queue.consumers:
-        queue.turns = queue.searches = None
-        queue.consumers = NOBODY
+        queue.rotation = queue.searches = None
+        queue.consumers = EMPTY
 
 
-def ask(consumer: Consumer, *, drain: bool = False) -> None:
+def request_messages(consumer: Consumer, *, drain: bool = False) -> None:
     """Serve a consumer in this step, because it has gained credit or output space, or is draining."""
-    queue, rotation = consumer.queue, consumer.queue.turns
+    queue, rotation = consumer.queue, consumer.queue.rotation
     if queue.deleted or rotation is None:
         return
-    if not consumer.in_turn:
-        consumer.in_turn = True
-        queue.wanting += 1
-        if consumer.copies:
+    if not consumer.in_rotation:
+        consumer.in_rotation = True
+        queue.waiting_consumers += 1
+        if consumer.is_browser:
             if queue.browsers is None:
                 queue.browsers = []
             queue.browsers.append(consumer)
         elif rotation.chosen is None or rotation.chosen is consumer:
-            rotation.seat(consumer)
+            rotation.add(consumer)
         else:
             rotation.standby.append(consumer)
-    if drain and not consumer.wants_answer:
-        consumer.wants_answer = True
+    if drain and not consumer.drain_pending:
+        consumer.drain_pending = True
         if queue.draining is None:
             queue.draining = []
         queue.draining.append(consumer)
     queue.wake()
 
 
-def ask_all(queue: Queue) -> None:
+def reset_dispatch(queue: Queue) -> None:
     """Rebuild the rotation from scratch after an interrupt may have left it inconsistent."""
-    rotation = queue.turns
+    rotation = queue.rotation
     if rotation is not None:
-        queue.turns = Turns()
-        queue.turns.chosen, queue.turns.unseated = rotation.chosen, True
-        queue.draining = [consumer for consumer in queue.consumers.values() if consumer.wants_answer] or None
-        queue.browsers, queue.wanting = None, 0
+        queue.rotation = Rotation()
+        queue.rotation.chosen, queue.rotation.stale = rotation.chosen, True
+        queue.draining = [consumer for consumer in queue.consumers.values() if consumer.drain_pending] or None
+        queue.browsers, queue.waiting_consumers = None, 0
         for consumer in queue.consumers.values():
-            consumer.in_turn = False
-            ask(consumer)
+            consumer.in_rotation = False
+            request_messages(consumer)
     queue.dirty = False
-    queue.stir()
+    queue.wake_idle()
 
 
-def serve(queue: Queue, now: float, budget: int = SLICE) -> None:
+def serve(queue: Queue, now: float, budget: int = SCAN_BUDGET) -> None:
     """Deliver available messages and then answer drains.
 
     ``budget`` limits selector evaluations. The unused part is left in ``queue.scan_budget``.
     """
     queue.dirty = False
-    queue.patience = budget
-    rotation = queue.turns
+    queue.scan_budget = budget
+    rotation = queue.rotation
     if rotation is None:
         return
-    if rotation.unseated:
+    if rotation.stale:
         _choose_exclusive(queue, rotation)
-    if queue.news:
-        queue.news = False
+    if queue.has_new_messages:
+        queue.has_new_messages = False
         if rotation.idle:
-            rotation.seat_idle()
-    if queue.passing is None or _handover_complete(queue, rotation):
+            rotation.activate_idle()
+    if queue.handover_from is None or _handover_complete(queue, rotation):
         for _, ready in rotation.ranks:
             if ready:
                 _serve_consumers(queue, rotation, ready, now)
@@ -247,38 +247,38 @@ def serve(queue: Queue, now: float, budget: int = SLICE) -> None:
         _answer_drains(queue)
 
 
-def _choose_exclusive(queue: Queue, rotation: Turns) -> None:
+def _choose_exclusive(queue: Queue, rotation: Rotation) -> None:
     """Choose the active consumer of an exclusive queue: the highest priority, and among equals the oldest."""
     previous, chosen = rotation.chosen, None
     if queue.settings.exclusive_consumer:
-        candidates = [consumer for consumer in queue.consumers.values() if not consumer.copies]
+        candidates = [consumer for consumer in queue.consumers.values() if not consumer.is_browser]
         chosen = max(candidates, key=lambda item: item.priority, default=None)
-        if chosen is not previous and queue.acquired and queue.passing is None:
-            queue.passing = rotation if previous is None else previous.session
-    elif queue.passing is not None:
-        queue.passing = None
+        if chosen is not previous and queue.acquired and queue.handover_from is None:
+            queue.handover_from = rotation if previous is None else previous.session
+    elif queue.handover_from is not None:
+        queue.handover_from = None
     if chosen is not None or not queue.settings.exclusive_consumer:
-        rotation.seat_anew(chosen)
+        rotation.rebuild(chosen)
 
 
-def _handover_complete(queue: Queue, rotation: Turns) -> bool:
+def _handover_complete(queue: Queue, rotation: Rotation) -> bool:
     """Return whether the new exclusive consumer can start, because no other session has unsettled messages."""
-    if queue.acquired and (rotation.chosen is None or rotation.chosen.session is not queue.passing):
+    if queue.acquired and (rotation.chosen is None or rotation.chosen.session is not queue.handover_from):
         return False
-    queue.passing = None
+    queue.handover_from = None
     return True
 
 
-def _serve_consumers(queue: Queue, rotation: Turns, ready: deque[Consumer], now: float) -> None:
+def _serve_consumers(queue: Queue, rotation: Rotation, ready: deque[Consumer], now: float) -> None:
     unfinished: list[Consumer] = []
     while ready:
         consumer = ready[0]
         if not consumer.can_take():
             ready.popleft()
-            consumer.in_turn = False
-            queue.wanting -= 1
+            consumer.in_rotation = False
+            queue.waiting_consumers -= 1
             continue
-        if not queue.special:
+        if not queue.restrictions:
             entry = queue.take()
             if entry is None:
                 break
@@ -314,8 +314,8 @@ def _serve_browsers(queue: Queue, now: float) -> None:
                 break
         else:
             browsers.remove(browser)
-            browser.in_turn = False
-            queue.wanting -= 1
+            browser.in_rotation = False
+            queue.waiting_consumers -= 1
         if browser.searching:
             queue.home.resume(queue)
     if not browsers:
@@ -324,22 +324,22 @@ def _serve_browsers(queue: Queue, now: float) -> None:
 
 def _show_next(queue: Queue, browser: Consumer, now: float) -> bool:
     """Advance a browser by one message. Return False at the end of the queue or of the budget."""
-    found = first_after(queue, browser.next_place)
+    found = first_after(queue, browser.next_position)
     if found is None:
         return False
     (minus_priority, number, index), payload, history = found
     if browser.selects is not None:
-        if queue.patience <= 0:
+        if queue.scan_budget <= 0:
             browser.searching = True
             return False
-        queue.patience -= cost_of(browser, payload)
-    browser.next_place = (minus_priority, number, index + 1)
+        queue.scan_budget -= cost_of(browser, payload)
+    browser.next_position = (minus_priority, number, index + 1)
     if history is not None and history.expires and history.expires <= now:
         return True
     if browser.selects is None or matches(browser.selects, payload, history):
-        if not browser.show(payload, *((0, 0.0) if history is None else (history.count, history.expires))):
-            queue.patience -= 1
-            browser.searching = queue.patience <= 0
+        if not browser.deliver_copy(payload, *((0, 0.0) if history is None else (history.count, history.expires))):
+            queue.scan_budget -= 1
+            browser.searching = queue.scan_budget <= 0
             return not browser.searching
     return True
 
@@ -347,15 +347,15 @@ def _show_next(queue: Queue, browser: Consumer, now: float) -> bool:
 def _answer_drains(queue: Queue) -> None:
     waiting = []
     for consumer in queue.draining or ():
-        if consumer.searching or (consumer.lacks_room() and _has_more(queue, consumer)):
+        if consumer.searching or (consumer.is_output_blocked() and _has_more(queue, consumer)):
             waiting.append(consumer)
         else:
-            consumer.wants_answer = False
+            consumer.drain_pending = False
             consumer.drained()
     queue.draining = waiting or None
 
 
 def _has_more(queue: Queue, consumer: Consumer) -> bool:
-    if consumer.copies:
-        return first_after(queue, consumer.next_place) is not None
-    return has_for(queue, consumer)
+    if consumer.is_browser:
+        return first_after(queue, consumer.next_position) is not None
+    return has_message_for(queue, consumer)

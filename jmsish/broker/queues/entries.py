@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.groups import Group
 
 
-SPAN: Final = 128
+BLOCK_SIZE: Final = 128
 
 # Slot flags.
 CLOSED: Final = 0
@@ -35,12 +35,12 @@ GROUPED: Final = 3
 ACQUIRED: Final = 1
 RETURNED: Final = 2
 ARCHIVED: Final = 3
-DYING: Final = 4
+DEAD: Final = 4
 """Waiting to be dead-lettered. It still counts as acquired, but no consumer can settle it."""
 
-Place = tuple[int, int, int]
+Position = tuple[int, int, int]
 """(negated priority, block number, index). Sorts in delivery order."""
-FRONT: Final[Place] = (-256, 0, 0)
+FRONT: Final[Position] = (-256, 0, 0)
 _CLOSED_BYTE: Final = bytes((CLOSED,))
 _STALE_BAR_SLACK: Final = 8
 """A set of barred consumers is pruned when it exceeds the number of live consumers by this much."""
@@ -49,7 +49,7 @@ _STALE_BAR_SLACK: Final = 8
 class History:
     """Per-queue state of a message: delivery counts, expiry, redelivery time, barred consumers and group."""
 
-    __slots__ = ("attempts", "barred", "count", "due", "expires", "group", "last")
+    __slots__ = ("attempts", "barred", "count", "due", "expires", "group", "closes_group")
 
     def __init__(self, count: int = 0, expires: float = 0.0) -> None:
         self.count = count
@@ -58,14 +58,14 @@ class History:
         self.due = 0.0
         self.barred: set[int] | None = None
         self.group: Group | None = None
-        self.last = False
+        self.closes_group = False
         """The message closes its group."""
 
 
 class Entry:
     """A message with its slot and state. One entry covers at most one acquisition."""
 
-    __slots__ = ("block", "history", "index", "payload", "state", "work")
+    __slots__ = ("block", "history", "index", "payload", "state", "enlistment")
 
     def __init__(self, payload: bytes, history: History | None, block: Block, index: int) -> None:
         self.payload = payload
@@ -73,7 +73,7 @@ class Entry:
         self.block = block
         self.index = index
         self.state = ACQUIRED
-        self.work: object = None
+        self.enlistment: object = None
         """Its enlistment in a transaction, if any."""
 
     def past(self) -> History:
@@ -92,7 +92,7 @@ class Entry:
         history.barred.add(consumer)
 
     @property
-    def place(self) -> Place:
+    def position(self) -> Position:
         return (-self.block.level.priority, self.block.number, self.index)
 
 
@@ -162,7 +162,7 @@ class Level:
     """The slots of one priority, in arrival order."""
 
     __slots__ = (
-        "barred", "barred_blocks", "blocks", "free", "free_blocks", "grouped", "grouped_blocks", "priority", "tail"
+        "barred", "barred_blocks", "blocks", "free", "free_blocks", "grouped", "grouped_blocks", "priority", "tail",
     )  # fmt: skip
 
     def __init__(self, priority: int) -> None:
@@ -177,7 +177,7 @@ class Level:
         self.grouped_blocks: BlockNumbers | None = None
         """Both are created on first use."""
 
-    def let_go(self) -> None:
+    def clear(self) -> None:
         """Free the messages of a deleted queue. Acquired entries can still report their position."""
         for block in self.blocks.values():
             block.slots = []
@@ -192,7 +192,7 @@ class Level:
         """Append a plain message, available to every consumer."""
         block = self.tail
         slots = block.slots
-        if len(slots) == SPAN:
+        if len(slots) == BLOCK_SIZE:
             block = self._next_block()
             slots = block.slots
         slots.append(item)
@@ -207,7 +207,7 @@ class Level:
     def append_entry(self, payload: bytes, history: History) -> Entry:
         """Append a message with a history. It is unavailable until the caller calls :meth:`open`."""
         block = self.tail
-        if len(block.slots) == SPAN:
+        if len(block.slots) == BLOCK_SIZE:
             block = self._next_block()
         entry = Entry(payload, history, block, len(block.slots))
         block.slots.append(entry)
@@ -306,7 +306,7 @@ class Level:
                 self.grouped_blocks = BlockNumbers()
             self.grouped_blocks.add(block.number)
 
-    def sweep(self) -> tuple[int, int]:
+    def purge_plain(self) -> tuple[int, int]:
         """Remove all waiting plain messages, block by block. Return their number and total size."""
         messages = size = 0
         for block in list(self.blocks.values()):

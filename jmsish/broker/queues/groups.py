@@ -15,18 +15,18 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING
 
-from jmsish.broker.queues.entries import GROUPED, Block, Level, Place
+from jmsish.broker.queues.entries import GROUPED, Block, Level, Position
 from jmsish.codec.message.selectors import property_scanner
 
 if TYPE_CHECKING:
     from jmsish.broker.queues.dispatch import Consumer
     from jmsish.broker.queues.queue import Queue
 
-MOST_IDLE = 65_536
+MAX_IDLE_GROUPS = 65_536
 """Empty groups that keep their owner. Beyond this, the one idle longest is forgotten."""
 _MIN_COMPACT_SIZE = 64
 
-Found = tuple[Place, Level, Block, int]
+Location = tuple[Position, Level, Block, int]
 """The location of an available message."""
 
 
@@ -34,7 +34,7 @@ class Group:
     """One group of one queue."""
 
     __slots__ = (
-        "delays", "held", "id", "number", "offered", "offered_to", "owner", "pending", "queue", "session", "skippers"
+        "delays", "held", "id", "number", "offered", "offered_to", "owner", "pending", "queue", "session", "skipped_by",
     )  # fmt: skip
 
     def __init__(self, name: str, number: int, queue: Queue) -> None:
@@ -48,12 +48,12 @@ class Group:
         """The number of its messages that are acquired."""
         self.delays = 0
         """The number of its messages in a redelivery delay. The group waits for them, to keep its order."""
-        self.pending: list[Place] = []
+        self.pending: list[Position] = []
         """A heap of the positions of its available messages. Some may be stale."""
-        self.offered: Place | None = None
+        self.offered: Position | None = None
         self.offered_to: object = None
         """With ``offered``, identifies the group's current heap entry. All other entries for it are stale."""
-        self.skippers: list[Consumer] | None = None
+        self.skipped_by: list[Consumer] | None = None
         """Consumers with selectors that skipped matching messages because the group was not available to them."""
 
     @property
@@ -77,7 +77,7 @@ class Group:
             return self.owner
         return self.session if self.held else None
 
-    def first(self) -> Found | None:
+    def first(self) -> Location | None:
         """Return the location of its first available message."""
         pending = self.pending
         while pending:
@@ -88,7 +88,7 @@ class Group:
         return None
 
 
-def grouped_at(queue: Queue, place: Place) -> Found | None:
+def grouped_at(queue: Queue, place: Position) -> Location | None:
     """Return the location of the grouped message at a position, if it is available."""
     minus_priority, number, index = place
     for level in queue.levels:
@@ -100,7 +100,7 @@ def grouped_at(queue: Queue, place: Place) -> Found | None:
     return None
 
 
-def tidy(heap: list[Place], queue: Queue) -> None:
+def compact(heap: list[Position], queue: Queue) -> None:
     """Remove stale positions once they make up half of the heap, which keeps it proportional to the queue."""
     if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * queue.depth:
         heap[:] = {place for place in heap if grouped_at(queue, place) is not None}
@@ -111,7 +111,7 @@ Reader = Callable[[bytes], "tuple[str, bool] | None"]
 """Returns a message's group name and whether the message closes the group, or None if it has no group."""
 
 
-def reader_of(key: str) -> Reader | None:
+def group_reader(key: str) -> Reader | None:
     """Return a reader for groups named by the application property ``key``, or None to use group-id."""
     if not key:
         return None
@@ -137,12 +137,12 @@ class Groups:
         self._count = 0
         self.by_id: dict[str, Group] = {}
         self.owned: dict[Consumer, dict[Group, None]] = {}
-        self._heads: dict[object, list[tuple[Place, int, Group]]] = {}
+        self._heads: dict[object, list[tuple[Position, int, Group]]] = {}
         """For each holder, a heap of its groups' first positions. Stale entries are removed lazily."""
         self._idle: dict[Group, None] = {}
         """Owned groups without messages, oldest first."""
 
-    def named(self, name: str) -> Group:
+    def get_or_create(self, name: str) -> Group:
         group = self.by_id.get(name)
         if group is None:
             self._count += 1
@@ -153,9 +153,9 @@ class Groups:
 
     # --- message events
 
-    def came(self, group: Group, place: Place) -> None:
+    def message_available(self, group: Group, place: Position) -> None:
         """Note that a new or requeued message is available."""
-        tidy(group.pending, self._queue)
+        compact(group.pending, self._queue)
         heappush(group.pending, place)
         if group.pending[0] is place:
             self._offer(group)
@@ -179,7 +179,7 @@ class Groups:
             self._disown(group, group.owner)
         if (not group.held and group.owner is None) or (window and group.held < window):
             self._offer(group)
-            self._queue.notice()
+            self._queue.wake_if_waiting()
             if group.owner is None:
                 self._prune_session(group.session)
         if not group.held and not group.delays and group.first() is None:
@@ -194,7 +194,7 @@ class Groups:
         group.delays -= 1
         group.held += 1
         self._offer(group)
-        self._queue.notice()
+        self._queue.wake_if_waiting()
 
     def _offer(self, group: Group) -> None:
         """Make the group's first message findable by the consumers that may take it."""
@@ -208,17 +208,17 @@ class Groups:
             holder, offered = group.holder, group.offered
             if offered is None or group.offered_to is not holder or found[0] < offered:
                 self._push_head(group, holder, found[0])
-        for consumer in list(group.skippers or ()):
+        for consumer in list(group.skipped_by or ()):
             if consumer.search is not None and group.admits(consumer):
                 consumer.search.promote(group)
 
-    def _push_head(self, group: Group, holder: object, place: Place) -> None:
+    def _push_head(self, group: Group, holder: object, place: Position) -> None:
         group.offered, group.offered_to = place, holder
         heappush(self._heads.setdefault(holder, []), (place, group.number, group))
 
     # --- ownership
 
-    def left(self, consumer: Consumer) -> None:
+    def consumer_left(self, consumer: Consumer) -> None:
         """Release the groups of a departing consumer."""
         self._heads.pop(consumer, None)
         for group in list(self.owned.get(consumer, ())):
@@ -228,7 +228,7 @@ class Groups:
                 self._offer(group)
             else:
                 del self.by_id[group.id]
-        self._queue.notice()
+        self._queue.wake_if_waiting()
 
     def _disown(self, group: Group, consumer: Consumer) -> None:
         group.owner = None
@@ -244,7 +244,7 @@ class Groups:
                 del self.by_id[group.id]
             return
         self._idle[group] = None
-        if len(self._idle) > MOST_IDLE:
+        if len(self._idle) > MAX_IDLE_GROUPS:
             oldest = next(iter(self._idle))
             del self._idle[oldest], self.by_id[oldest.id]
             assert oldest.owner is not None
@@ -252,9 +252,9 @@ class Groups:
 
     # --- lookup
 
-    def first_for(self, consumer: Consumer) -> Found | None:
+    def first_for(self, consumer: Consumer) -> Location | None:
         """Return the first grouped message that this consumer may take."""
-        best: Found | None = None
+        best: Location | None = None
         for holder in (consumer, consumer.session, None):
             if holder in self._heads:
                 found = self._first_in_heap(holder, consumer)
@@ -262,7 +262,7 @@ class Groups:
                     best = found
         return best
 
-    def _first_in_heap(self, holder: object, consumer: Consumer) -> Found | None:
+    def _first_in_heap(self, holder: object, consumer: Consumer) -> Location | None:
         heap = self._heads[holder]
         while heap:
             place, _, group = heap[0]
@@ -290,5 +290,5 @@ class Groups:
             del self._heads[session]
 
 
-Selects = Callable[[bytes, int], bool]
+MessageFilter = Callable[[bytes, int], bool]
 """A consumer's filter, called with the encoded message and its delivery count."""

@@ -24,7 +24,7 @@ _MAX_CACHED_PREFIX_BYTES: Final = 256
 LAST_SEQUENCE: Final = 0xFFFFFFFF
 """A group sequence of -1 closes the group. JMSXGroupSeq is signed, but the AMQP field is a uint."""
 
-LONGEST_BEGINNING: Final = 1 << 16
+MAX_PREFIX_BYTES: Final = 1 << 16
 """Limit for header plus annotations. They are decoded in one go, which takes up to 10 ms at this size."""
 
 _plain_prefixes: dict[bytes, int] = {}
@@ -46,24 +46,24 @@ def read(payload: bytes, now: float) -> int | Arrival:
 
 def _bare_offset(payload: bytes) -> int:
     bare = bare_offset(payload)
-    if bare > LONGEST_BEGINNING:
-        raise DecodeError(f"header and annotations have {bare} bytes; the limit is {LONGEST_BEGINNING}", bare)
+    if bare > MAX_PREFIX_BYTES:
+        raise DecodeError(f"header and annotations have {bare} bytes; the limit is {MAX_PREFIX_BYTES}", bare)
     return bare
 
 
-class Intake:
+class MessageParser:
     """Parses the messages of one link, skipping the work for those that match the previous layout."""
 
-    __slots__ = ("_like", "_now", "_saved")
+    __slots__ = ("_pattern", "_now", "_saved")
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._like: Likeness | None = None
+        self._pattern: Likeness | None = None
         self._saved = LEARNING
 
     def read(self, payload: bytes) -> int | Arrival:
         """Parse a message like the module-level function."""
-        pattern = self._like
+        pattern = self._pattern
         if pattern is not None:
             head, _, id_end, middle, times_end, tail, _, _, priority = pattern
             if payload.startswith(head) and payload.startswith(middle, id_end) and payload.startswith(tail, times_end):
@@ -74,7 +74,7 @@ class Intake:
         self._saved += 1
         if self._saved > LEARNING and isinstance(arrival, int):
             self._saved -= LEARNING
-            self._like = likeness_of(payload, bare_offset(payload), arrival) or pattern
+            self._pattern = likeness_of(payload, bare_offset(payload), arrival) or pattern
         return arrival
 
 

@@ -25,12 +25,12 @@ class DispatchPause:
     def add(self, queue: Queue) -> None:
         if queue not in self._queues:
             self._queues[queue] = None
-            queue.halts += 1
+            queue.pauses += 1
 
     def lift(self) -> None:
         """End the pause. Queues that were woken meanwhile are dispatched in this step."""
         queues, self._queues = self._queues, {}
         for queue in queues:
-            queue.halts -= 1
-            if queue.dirty and not queue.halts:
+            queue.pauses -= 1
+            if queue.dirty and not queue.pauses:
                 queue.home.wake(queue)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.config.settings import QueueSettings
-from jmsish.broker.queues.choosing import SLICE, Search
+from jmsish.broker.queues.choosing import SCAN_BUDGET, Search
 from jmsish.broker.queues.entries import (
     ACQUIRED,
     ARCHIVED,
@@ -24,19 +24,19 @@ from jmsish.broker.queues.entries import (
     Entry,
     History,
     Level,
-    Place,
+    Position,
 )
-from jmsish.broker.queues.groups import Groups, reader_of
-from jmsish.broker.queues.schedule import Calendar
+from jmsish.broker.queues.groups import Groups, group_reader
+from jmsish.broker.queues.schedule import DeliverySchedule
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Job
-    from jmsish.broker.queues.dispatch import Consumer, Turns
+    from jmsish.broker.queues.dispatch import Consumer, Rotation
 
-__all__ = ["Arrival", "FRONT", "Producer", "Queue", "QueueHome"]
+__all__ = ["Arrival", "FRONT", "Producer", "Queue", "QueueHost"]
 
 
-class QueueHome(Protocol):
+class QueueHost(Protocol):
     """What a queue needs from the broker."""
 
     def now(self) -> float:
@@ -64,11 +64,11 @@ class Producer(Protocol):
     def top_up(self) -> None:
         """Grant credit, now that the queue has space."""
 
-    def lost_queue(self) -> None:
+    def queue_deleted(self) -> None:
         """Handle the deletion of the queue."""
 
 
-NOBODY: Final[dict[Any, Any]] = {}
+EMPTY: Final[dict[Any, Any]] = {}
 """Shared by queues without consumers or producers, to save memory. Never modified."""
 
 
@@ -77,13 +77,14 @@ class Queue:
 
     kind: Final = "queue"
     __slots__ = (
-        "acquired", "barred", "browsers", "calendar", "consumers", "dead_lettered", "deleted", "depth", "dequeued",
-        "dirty", "draining", "dropped", "drops_head", "enqueued", "expired_count", "group_of", "groups", "halts",
-        "home", "levels", "limited", "name", "news", "octets", "owner", "passing", "patience", "peer", "plain",
-        "producers", "redelivered", "searches", "settings", "special", "starved", "turns", "wanting",
+        "acquired", "barred", "blocked_producers", "browsers", "consumers", "dead_lettered", "deleted", "depth",
+        "dequeued", "dirty", "draining", "dropped", "drops_head", "enqueued", "expired_count", "group_of", "groups",
+        "handover_from", "has_new_messages", "home", "levels", "limited", "name", "octets", "owner", "pauses", "peer",
+        "plain", "producers", "redelivered", "restrictions", "rotation", "scan_budget", "schedule", "searches",
+        "settings", "waiting_consumers",
     )  # fmt: skip
 
-    def __init__(self, name: str, settings: QueueSettings, host: QueueHome, owner: object = None) -> None:
+    def __init__(self, name: str, settings: QueueSettings, host: QueueHost, owner: object = None) -> None:
         self.name = name
         self.peer: Queue | None = None
         """The queue to which new messages are redirected."""
@@ -92,34 +93,34 @@ class Queue:
         self.owner = owner
         """The connection a temporary queue belongs to."""
         self.levels: list[Level] = []
-        self.depth = self.acquired = self.octets = self.barred = self.halts = 0
-        self.special = 0
+        self.depth = self.acquired = self.octets = self.barred = self.pauses = 0
+        self.restrictions = 0
         """Barred or grouped messages plus consumers with selectors. At 0, dispatch takes the fast path."""
-        self.wanting = 0
+        self.waiting_consumers = 0
         """How many consumers and browsers wait for messages."""
         self.dirty = self.deleted = False
-        self.news = False
+        self.has_new_messages = False
         """A message has become available, so idle consumers should look again."""
-        self.passing: object = None
+        self.handover_from: object = None
         """The previous session, while an exclusive queue waits for its messages to settle before changing consumer."""
-        self.patience = SLICE
-        self.consumers: dict[int, Consumer] = NOBODY
-        self.turns: Turns | None = None
+        self.scan_budget = SCAN_BUDGET
+        self.consumers: dict[int, Consumer] = EMPTY
+        self.rotation: Rotation | None = None
         """Created for the first consumer."""
         self.searches: list[Search] | None = None
         self.groups: Groups | None = None
         self.browsers: list[Consumer] | None = None
         self.draining: list[Consumer] | None = None
-        self.producers: dict[Producer, None] = NOBODY
-        self.starved: list[Producer] | None = None
-        self.calendar: Calendar | None = None
+        self.producers: dict[Producer, None] = EMPTY
+        self.blocked_producers: list[Producer] | None = None
+        self.schedule: DeliverySchedule | None = None
         self.enqueued = self.dequeued = self.redelivered = 0
         self.expired_count = self.dead_lettered = self.dropped = 0
 
     def _apply_settings(self, settings: QueueSettings) -> None:
         self.settings = settings
         self.drops_head = settings.overflow == "drop-head"
-        self.group_of = reader_of(settings.group_key) if settings.message_groups else None
+        self.group_of = group_reader(settings.group_key) if settings.message_groups else None
         """Reads a message's group if the queue groups by a property instead of group-id."""
         self.plain = self.group_of is None and self.peer is None
         """Plain messages can take the fast path in :meth:`append`."""
@@ -128,7 +129,7 @@ class Queue:
         """The queue can reject messages."""
 
     @property
-    def inbox(self) -> Queue:
+    def destination(self) -> Queue:
         """The queue that receives its messages: itself, or its peer during a redirect."""
         return self if self.peer is None else self.peer
 
@@ -148,8 +149,8 @@ class Queue:
         self.depth += 1
         self.octets += len(payload)
         self.enqueued += 1
-        if self.wanting:
-            self.stir()
+        if self.waiting_consumers:
+            self.wake_idle()
         if self.drops_head:
             self._drop_overflow()
 
@@ -165,11 +166,11 @@ class Queue:
                     self._drop_overflow()
                 return
         if self.peer is not None:
-            self.peer.take_in(arrival)
+            self.peer.enqueue(arrival)
             return
-        self.take_in(arrival)
+        self.enqueue(arrival)
 
-    def take_in(self, arrival: Arrival) -> None:
+    def enqueue(self, arrival: Arrival) -> None:
         """Enqueue a message in this queue now, ignoring any redirect."""
         history = arrival.history
         group = arrival.group if self.group_of is None else self.group_of(arrival.payload)
@@ -200,7 +201,7 @@ class Queue:
 
         If all others are delayed, drop the one that is due first instead of the message that has just arrived.
         """
-        if self.calendar is not None and self.available <= 1 and self.calendar.drop_first():
+        if self.schedule is not None and self.available <= 1 and self.schedule.drop_first():
             return True
         for level in reversed(self.levels):
             entry = self.take_from(level)
@@ -214,8 +215,8 @@ class Queue:
             self.groups = Groups(self)
         if history is None:
             history = History()
-        name, history.last = group
-        history.group = self.groups.named(name)
+        name, history.closes_group = group
+        history.group = self.groups.get_or_create(name)
         return history
 
     def refusal(self, messages: int, size: int) -> str | None:
@@ -223,10 +224,10 @@ class Queue:
         if self.deleted:
             return f"the queue {self.name!r} was deleted"
         if self.peer is not None:
-            return self.peer.lack_of_room(messages, size)
-        return self.lack_of_room(messages, size)
+            return self.peer.own_capacity_error(messages, size)
+        return self.own_capacity_error(messages, size)
 
-    def lack_of_room(self, messages: int, size: int) -> str | None:
+    def own_capacity_error(self, messages: int, size: int) -> str | None:
         """Return why the messages do not fit into this queue itself, ignoring any redirect, or None."""
         settings = self.settings
         if settings.overflow != "reject":
@@ -265,7 +266,7 @@ class Queue:
         entry = level.append_entry(payload, history)
         entry.state = RETURNED
         if history.expires:
-            self._ensure_schedule().note_expiry(history.expires, entry.place)
+            self._ensure_schedule().note_expiry(history.expires, entry.position)
         self._open(entry, history)
 
     def wake(self) -> None:
@@ -274,25 +275,25 @@ class Queue:
             self.dirty = True
             self.home.wake(self)
 
-    def stir(self) -> None:
+    def wake_idle(self) -> None:
         """Request a dispatch that includes idle consumers."""
-        self.news = True
+        self.has_new_messages = True
         if not self.dirty:
             self.dirty = True
             self.home.wake(self)
 
-    def notice(self) -> None:
+    def wake_if_waiting(self) -> None:
         """Request such a dispatch if any consumer is waiting."""
-        if self.wanting:
-            self.stir()
+        if self.waiting_consumers:
+            self.wake_idle()
 
     def change(self, settings: QueueSettings) -> None:
         """Replace the settings."""
         self._apply_settings(settings)
         self._unblock_producers()
-        if self.turns is not None:
-            self.turns.unseated = True
-            self.notice()
+        if self.rotation is not None:
+            self.rotation.stale = True
+            self.wake_if_waiting()
 
     # --- acquiring
 
@@ -317,7 +318,7 @@ class Queue:
         if history is not None and history.group is not None:
             assert self.groups is not None
             if consumer is not None:
-                self.groups.taken(history.group, consumer, last=history.last)
+                self.groups.taken(history.group, consumer, last=history.closes_group)
             else:
                 history.group = None
         return entry
@@ -332,7 +333,7 @@ class Queue:
 
     def take_from(self, level: Level) -> Entry | None:
         """Acquire the first available message of one level for removal."""
-        if not self.special:
+        if not self.restrictions:
             if not level.free:
                 return None
             self.acquired += 1
@@ -343,18 +344,18 @@ class Queue:
     def _close(self, level: Level, block: Block, index: int) -> None:
         flag = block.flags[index]
         if flag != FREE:
-            self.special -= 1
+            self.restrictions -= 1
             self.barred -= flag == BARRED
         level.close(block, index)
 
     # --- requeueing and removing
 
-    def put_back(self, entry: Entry) -> None:
+    def requeue(self, entry: Entry) -> None:
         """Return an entry to its position. Do nothing if it is no longer acquired."""
         if entry.state != ACQUIRED:
             return
         entry.state = RETURNED
-        entry.work = None
+        entry.enlistment = None
         self.acquired -= 1
         if self.deleted:
             return
@@ -364,9 +365,9 @@ class Queue:
             return
         entry.block.level.open(entry)
         if self.searches:
-            self._notify_searches(entry.place)
-        if self.wanting:
-            self.stir()
+            self._notify_searches(entry.position)
+        if self.waiting_consumers:
+            self.wake_idle()
 
     def _requeue_with_history(self, entry: Entry, history: History) -> None:
         """Requeue an entry, expire it, or start its redelivery delay, during which its group waits."""
@@ -385,7 +386,7 @@ class Queue:
                 history.group = None
             self._open(entry, history)
             if self.searches:
-                self._notify_searches(entry.place)
+                self._notify_searches(entry.position)
         if group is not None and self.groups is not None:
             self.groups.resolved(group)
 
@@ -394,18 +395,18 @@ class Queue:
         entry.block.level.open(entry)
         if history.barred:
             self.barred += 1
-            self.special += 1
-            place = entry.place
+            self.restrictions += 1
+            place = entry.position
             for consumer in self.consumers.values():
                 if place < consumer.barred_from:
                     consumer.barred_from = place
         elif history.group is not None and self.groups is not None:
-            self.special += 1
-            self.groups.came(history.group, entry.place)
-        if self.wanting:
-            self.stir()
+            self.restrictions += 1
+            self.groups.message_available(history.group, entry.position)
+        if self.waiting_consumers:
+            self.wake_idle()
 
-    def _notify_searches(self, place: Place) -> None:
+    def _notify_searches(self, place: Position) -> None:
         for search in self.searches or ():
             search.returned(place)
 
@@ -420,7 +421,7 @@ class Queue:
         if entry.history is not None:
             self._release_history(entry, entry.history)
         entry.state = ARCHIVED
-        entry.work = None
+        entry.enlistment = None
         if self.deleted:
             return
         self.depth -= 1
@@ -428,20 +429,20 @@ class Queue:
         block = entry.block
         block.level.remove(block, entry.index)
         self.dequeued += 1
-        if self.passing and not self.acquired:
-            self.notice()
-        if self.starved and not self.is_full:
+        if self.handover_from and not self.acquired:
+            self.wake_if_waiting()
+        if self.blocked_producers and not self.is_full:
             self._unblock_producers()
 
     def _unblock_producers(self) -> None:
-        blocked, self.starved = self.starved, None
+        blocked, self.blocked_producers = self.blocked_producers, None
         for producer in blocked or ():
             producer.top_up()
 
     def _release_history(self, entry: Entry, history: History) -> None:
         """Update the expiry and group counters for a message that is being removed."""
-        if history.expires and self.calendar is not None:
-            self.calendar.expiring -= 1
+        if history.expires and self.schedule is not None:
+            self.schedule.expiring -= 1
         if entry.state == ACQUIRED and history.group is not None and self.groups is not None:
             self.groups.resolved(history.group)
 
@@ -463,13 +464,13 @@ class Queue:
             if isinstance(current, Entry) and current.history is history and block.flags[index] == BARRED:
                 self._close(block.level, block, index)
                 self._open(current, history)
-                consumer.barred_from = min(consumer.barred_from, entry.place)
+                consumer.barred_from = min(consumer.barred_from, entry.position)
                 if consumer.search is not None:
-                    consumer.search.returned(entry.place)
+                    consumer.search.returned(entry.position)
 
     def purge(self) -> int:
         """Remove all available messages and return their number. Acquired messages stay."""
-        swept = [level.sweep() for level in self.levels]
+        swept = [level.purge_plain() for level in self.levels]
         removed, size = sum(messages for messages, _ in swept), sum(size for _, size in swept)
         self.depth -= removed
         self.octets -= size
@@ -477,7 +478,7 @@ class Queue:
         while (entry := self.take_any()) is not None:
             self.archive(entry)
             removed += 1
-        if self.starved and not self.is_full:
+        if self.blocked_producers and not self.is_full:
             self._unblock_producers()
         return removed
 
@@ -495,10 +496,10 @@ class Queue:
 
     def on_time(self, now: float) -> None:
         """Release delayed messages that are due and remove expired ones."""
-        if self.calendar is not None and not self.deleted:
-            self.calendar.on_time(now)
+        if self.schedule is not None and not self.deleted:
+            self.schedule.on_time(now)
 
-    def show(self, arrival: Arrival) -> None:
+    def release_delayed(self, arrival: Arrival) -> None:
         """Enqueue a delayed message that has become due."""
         self.depth -= 1
         self.octets -= len(arrival.payload)
@@ -524,7 +525,7 @@ class Queue:
         self.expired_count += 1
         self.home.expired(self, entry)
 
-    def _ensure_schedule(self) -> Calendar:
-        if self.calendar is None:
-            self.calendar = Calendar(self)
-        return self.calendar
+    def _ensure_schedule(self) -> DeliverySchedule:
+        if self.schedule is None:
+            self.schedule = DeliverySchedule(self)
+        return self.schedule

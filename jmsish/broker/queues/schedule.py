@@ -6,8 +6,8 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.scheduler import BURIAL
-from jmsish.broker.queues.entries import ACQUIRED, RETURNED, Block, Entry, History, Place
+from jmsish.broker.common.scheduler import DEAD_LETTER_COST
+from jmsish.broker.queues.entries import ACQUIRED, RETURNED, Block, Entry, History, Position
 from jmsish.broker.queues.pause import DispatchPause
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ _SEQUENCE = count()
 """Tie-breaker that keeps messages due at the same time in arrival order."""
 
 
-class Calendar:
+class DeliverySchedule:
     """The deadlines of one queue. Only the earliest is registered with the broker's timers."""
 
     __slots__ = ("_delayed", "_expiries", "_next_due", "expiring", "queue")
@@ -44,7 +44,7 @@ class Calendar:
         heappush(self._delayed, (due, next(_SEQUENCE), item))
         self._set_timer(due)
 
-    def note_expiry(self, due: float, place: Place) -> None:
+    def note_expiry(self, due: float, place: Position) -> None:
         """Schedule the expiry of the message at a position."""
         self.expiring += 1
         heap = self._expiries
@@ -68,7 +68,7 @@ class Calendar:
         if delayed and delayed[0][0] <= now:
             item = heappop(delayed)[2]
             if not isinstance(item, Entry):
-                queue.show(item)
+                queue.release_delayed(item)
             elif item.state == RETURNED:
                 self._redeliver(item)
             return 1
@@ -79,7 +79,7 @@ class Calendar:
             block, index = found
             if block.flags[index]:
                 queue.expire_at(block, index)
-            return 1 if not queue.settings.expiry_address else BURIAL
+            return 1 if not queue.settings.expiry_address else DEAD_LETTER_COST
         return 0
 
     def schedule_next(self) -> None:
@@ -106,7 +106,7 @@ class Calendar:
 
     def _redeliver(self, entry: Entry) -> None:
         self._reacquire(entry)
-        self.queue.put_back(entry)
+        self.queue.requeue(entry)
 
     def _reacquire(self, entry: Entry) -> None:
         """Take an entry out of its redelivery delay."""
@@ -138,7 +138,7 @@ class _DueJob:
 
     __slots__ = ("_now", "_pause", "_schedule")
 
-    def __init__(self, schedule: Calendar, now: float) -> None:
+    def __init__(self, schedule: DeliverySchedule, now: float) -> None:
         self._schedule = schedule
         self._pause = DispatchPause((schedule.queue,))
         self._now = now

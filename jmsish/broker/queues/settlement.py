@@ -11,7 +11,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from jmsish.broker.common.annotations import annotated
-from jmsish.broker.queues.entries import DYING, Entry, Place
+from jmsish.broker.queues.entries import DEAD, Entry, Position
 from jmsish.codec.message import bare_offset
 from jmsish.codec.transactions import Accepted, AmqpError, DeliveryState, Modified, Rejected, Released
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.dispatch import Consumer
     from jmsish.broker.queues.queue import Queue
 
-LARGEST_ANNOTATIONS = 1 << 16
+MAX_ANNOTATION_BYTES = 1 << 16
 """Size of header and annotations beyond which receivers can add no more. No other limit stops a message from growing
 with every ``modified`` outcome.
 """
@@ -33,7 +33,7 @@ class Settlement:
     __slots__ = ("_dead", "_numbers")
 
     def __init__(self) -> None:
-        self._dead: dict[Queue, list[tuple[Place, int, Entry, str, AmqpError | None]]] = {}
+        self._dead: dict[Queue, list[tuple[Position, int, Entry, str, AmqpError | None]]] = {}
         """A heap per queue, in queue order."""
         self._numbers = count()
 
@@ -44,7 +44,7 @@ class Settlement:
         if outcome_type is Accepted:
             queue.archive(entry)
         elif outcome_type is Released:
-            queue.put_back(entry)
+            queue.requeue(entry)
         elif isinstance(outcome, Modified):
             self._modify(consumer, entry, outcome, attempt=True)
         elif isinstance(outcome, Rejected):
@@ -68,7 +68,7 @@ class Settlement:
         if isinstance(default, Accepted):
             queue.archive(entry)
         elif isinstance(default, Released):
-            queue.put_back(entry)
+            queue.requeue(entry)
         elif isinstance(default, Modified):
             self._modify(consumer, entry, default, attempt=seen)
         else:
@@ -87,7 +87,7 @@ class Settlement:
             return taken
         for queue in sorted(self._dead, key=lambda candidate: candidate.name):
             dead = self._dead[queue]
-            while dead and len(taken) < limit and not queue.halts:
+            while dead and len(taken) < limit and not queue.pauses:
                 _, _, entry, reason, error = heappop(dead)
                 taken.append((queue, entry, reason, error))
             if not dead:
@@ -96,21 +96,21 @@ class Settlement:
 
     def _mark_dead(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
         """Mark an entry for dead-lettering, so that later frames can neither requeue nor duplicate it."""
-        entry.state = DYING
-        heappush(self._dead.setdefault(queue, []), (entry.place, next(self._numbers), entry, reason, error))
+        entry.state = DEAD
+        heappush(self._dead.setdefault(queue, []), (entry.position, next(self._numbers), entry, reason, error))
 
     def _modify(self, consumer: Consumer, entry: Entry, outcome: Modified, *, attempt: bool) -> None:
         queue = consumer.queue
         if outcome.message_annotations:
             payload = annotated(entry.payload, outcome.message_annotations)
-            if bare_offset(payload) <= LARGEST_ANNOTATIONS or len(payload) <= len(entry.payload):
+            if bare_offset(payload) <= MAX_ANNOTATION_BYTES or len(payload) <= len(entry.payload):
                 queue.replace_payload(entry, payload)
         if outcome.undeliverable_here:
             entry.bar(consumer.id, queue.consumers)
         if outcome.delivery_failed:
             self._fail(queue, entry, attempt=attempt)
         else:
-            queue.put_back(entry)
+            queue.requeue(entry)
 
     def _fail(self, queue: Queue, entry: Entry, *, attempt: bool) -> None:
         history = entry.past()
@@ -127,4 +127,4 @@ class Settlement:
                 return
         if settings.redelivery_delay:
             history.due = queue.home.now() + settings.delay_after(history.attempts)
-        queue.put_back(entry)
+        queue.requeue(entry)

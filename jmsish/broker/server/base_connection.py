@@ -11,8 +11,8 @@ from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from jmsish.broker.config.acl import host_of
-from jmsish.broker.links.authorization import SESSION_DISALLOWED, note_session_denied
-from jmsish.broker.links.size_limit import Oversize
+from jmsish.broker.links.authorization import SESSION_DISALLOWED, record_session_denied
+from jmsish.broker.links.size_limit import OversizeTracker
 from jmsish.broker.security.authentication import Login
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 from jmsish.codec.transactions import AmqpError
@@ -23,7 +23,7 @@ from jmsish.engine.native.session import EngineSession, narrow_window
 if TYPE_CHECKING:
     from jmsish.engine.native.delivery import Delivery
 
-FAREWELL: Final = 1.0
+CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for the peer's ``close``. Input is read and dropped meanwhile, because closing a socket with
 unread input can discard the last output.
 """
@@ -57,11 +57,11 @@ class Guest:
         self.ended = False
         self._graces: list[tuple[float | None, Any]] = []
         """Links closed by their receivers, each with the deadline for late dispositions."""
-        self._oversize = Oversize()
+        self._oversize = OversizeTracker()
         self._parting = Parting()
         self._at_hand: list[tuple[Any, ...]] = []
         """The batch being processed."""
-        self._farewell: float | None = None
+        self._close_deadline: float | None = None
         """When to stop waiting for the peer's ``close``. Infinite until the next tick sets it."""
 
     @property
@@ -127,9 +127,9 @@ class Guest:
             events = self._at_hand = self.engine.take_events()
         self.worked_off()
         if self._parting or self.ended:
-            self._let_go()
+            self._free_ended()
 
-    def _let_go(self) -> None:
+    def _free_ended(self) -> None:
         """Break the reference cycles of ended endpoints, so that they are freed without the garbage collector."""
         if self.ended:
             self._parting.all_over(self.engine)
@@ -150,8 +150,8 @@ class Guest:
         if self._graces:
             deadline = _earlier(deadline, self._expire_graces(now))
         if self._oversize:
-            deadline = _earlier(deadline, self._oversize.pass_time(self, now))
-        if self._farewell is not None:
+            deadline = _earlier(deadline, self._oversize.tick(self, now))
+        if self._close_deadline is not None:
             deadline = _earlier(deadline, self._await_close(now))
         return deadline
 
@@ -182,28 +182,28 @@ class Guest:
         """Close the connection from this side."""
         self.end(self.farewell(error))
         self.engine.close(error)
-        self.drop_rest()
-        self._farewell = inf
+        self.drop_batch()
+        self._close_deadline = inf
         self.broker.touch(self)
 
     def farewell(self, error: AmqpError | None) -> str:
         """Describe a local close for the log."""
         return "the connection was closed by the broker" if error is None else str(error)
 
-    def drop_rest(self) -> None:
+    def drop_batch(self) -> None:
         """Discard the remaining events of the current batch."""
         self._at_hand.clear()
 
     def _await_close(self, now: float) -> float | None:
         """Return the deadline for the peer's ``close``, or stop reading once it has arrived or is overdue."""
-        assert self._farewell is not None
-        if self._farewell == inf:
-            self._farewell = now + FAREWELL
-        if self._farewell > now and not self.engine.closed:
-            return self._farewell
-        self._farewell = None
+        assert self._close_deadline is not None
+        if self._close_deadline == inf:
+            self._close_deadline = now + CLOSE_TIMEOUT
+        if self._close_deadline > now and not self.engine.closed:
+            return self._close_deadline
+        self._close_deadline = None
         self.engine.stop_reading()
-        self._let_go()
+        self._free_ended()
         self.broker.touch(self)
         return None
 
@@ -215,7 +215,7 @@ class Guest:
         if grant.max_sessions and len(sessions) >= grant.max_sessions:
             session.accept_begin()
             session.fail(SESSION_DISALLOWED)
-            note_session_denied(self, len(sessions))
+            record_session_denied(self, len(sessions))
             return
         if grant.max_session_window:
             narrow_window(session, grant.max_session_window // self.engine.max_frame_size)

@@ -25,8 +25,8 @@ from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.management.query import Queries
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
 from jmsish.broker.nodes.registry import Router
-from jmsish.broker.queues.choosing import SLICE
-from jmsish.broker.queues.dispatch import ask_all, serve
+from jmsish.broker.queues.choosing import SCAN_BUDGET
+from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.redirects import Redirects
@@ -34,7 +34,7 @@ from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.throttle import Slowing
-from jmsish.broker.server.connection import AT_ONCE, CAPABILITIES, ServerConnection, describe
+from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, describe
 from jmsish.broker.server.memory import blocks_of
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.trace import engine_kind
@@ -45,10 +45,10 @@ from jmsish.sasl.oauth import AskToken
 HIGH_WATER = 1 << 20
 """Bytes of unwritten output above which the driver takes no more from a connection."""
 
-SEARCHES_A_STEP = 4
+SCANS_PER_STEP = 4
 """Queues whose unfinished selector scans resume in one step. The others follow round-robin."""
 
-BURIALS_A_STEP = 200
+DEAD_LETTERS_PER_STEP = 200
 """About two milliseconds of work. The rest of a rejected range follows in later steps."""
 
 
@@ -90,7 +90,7 @@ class Broker:
         self._numbers = count(1)
         self.portions = Portions()
         self.queries = Queries(self.portions)
-        self._engine_limits = replace(self.config.caps.of_engine(), most_disposed=AT_ONCE)
+        self._engine_limits = replace(self.config.caps.of_engine(), most_disposed=DISPOSITION_BATCH)
         self.router = self._create_nodes()
         self.freezes = self.router.freezes
         self._redirects = Redirects(self.router.queues)
@@ -159,17 +159,17 @@ class Broker:
         now = self.now()
         self.portions.go_on()
         if self._unfinished:
-            for queue in list(islice(self._unfinished, SEARCHES_A_STEP)):
+            for queue in list(islice(self._unfinished, SCANS_PER_STEP)):
                 del self._unfinished[queue]
                 queue.wake()
         if self.freezes.unfinished:
             self.freezes.call_on()
-        remaining = self._bury(BURIALS_A_STEP)
+        remaining = self._dead_letter(DEAD_LETTERS_PER_STEP)
         # Dispatch can wake a queue again, for example through a default outcome that requeues.
-        budget = SEARCHES_A_STEP * SLICE
+        budget = SCANS_PER_STEP * SCAN_BUDGET
         while self._dirty:
             budget = self._serve(now, budget)
-            remaining = self._bury(remaining)
+            remaining = self._dead_letter(remaining)
         busy = [connection for connection in self.touched if connection.engine.output_size or connection.closed]
         self.touched.clear()
         return busy
@@ -180,10 +180,10 @@ class Broker:
         remaining = iter(dirty)
         try:
             for queue in remaining:
-                if not (queue.deleted or queue.halts):
-                    share = min(SLICE, max(budget, 0))
+                if not (queue.deleted or queue.pauses):
+                    share = min(SCAN_BUDGET, max(budget, 0))
                     serve(queue, now, share)
-                    budget -= share - queue.patience
+                    budget -= share - queue.scan_budget
         except Exception:
             for queue in remaining:  # they are still flagged dirty, so nothing else would list them again
                 self._dirty.append(queue)
@@ -193,18 +193,18 @@ class Broker:
     def interrupted(self) -> None:
         """Rebuild the dispatch state, which a ``KeyboardInterrupt`` may have left inconsistent."""
         for queue in list(self.router.queues.values()):
-            ask_all(queue)
+            reset_dispatch(queue)
 
     @property
     def unfinished(self) -> bool:
         """Whether the last step deferred work, so that the driver must call another soon."""
         return bool(self._unfinished or self.freezes.unfinished or self.portions or self.settlement.has_dead)
 
-    def _bury(self, limit: int) -> int:
+    def _dead_letter(self, limit: int) -> int:
         """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
         dead = self.settlement.take_dead(limit)
         for queue, entry, reason, error in dead:
-            self.router.bury(queue, entry, reason, error)
+            self.router.dead_letter(queue, entry, reason, error)
         return limit - len(dead)
 
     def tick(self, now: float) -> float | None:
@@ -218,7 +218,7 @@ class Broker:
         for connection in list(self._connections):
             connection.close(error)
         self.portions.finish()
-        self._bury(maxsize)
+        self._dead_letter(maxsize)
 
     # --- administration
 
@@ -316,7 +316,7 @@ class Broker:
         self._timers.add(due, queue)
 
     def expired(self, queue: Queue, entry: Entry) -> None:
-        self.router.carry_expired(queue, entry)
+        self.router.forward_expired(queue, entry)
 
     def remind(self, due: float, target: Timed) -> None:
         """Call the target at time ``due``."""

@@ -15,19 +15,19 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.names import ID_PROPERTY, MANAGEMENT
-from jmsish.broker.links.attach import Pending, Terminal, answer
-from jmsish.broker.links.authorization import ScreenedIntake
+from jmsish.broker.links.attach import LinkHandler, PendingAttach, answer_attach
+from jmsish.broker.links.authorization import UserCheckingParser
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
-from jmsish.broker.links.outgoing import AbandonJob, OutgoingLink, comes_back, disposed
+from jmsish.broker.links.outgoing import AbandonJob, OutgoingLink, apply_disposition, may_requeue
 from jmsish.broker.links.transactions import ROLLBACK, Transaction
 from jmsish.broker.management.leases import Leases
 from jmsish.broker.nodes.filters import Filters
-from jmsish.broker.nodes.subscriptions import Lookup
+from jmsish.broker.nodes.subscriptions import LookupLink
 from jmsish.broker.nodes.temporary import TemporaryNodes
-from jmsish.broker.queues.dispatch import ask
+from jmsish.broker.queues.dispatch import request_messages
 from jmsish.broker.queues.entries import Entry
-from jmsish.broker.queues.parser import Intake
+from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.server.base_connection import Guest
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
 
 
-AT_ONCE: Final = 1000
+DISPOSITION_BATCH: Final = 1000
 """Deliveries of one disposition that are processed in one go (one to four milliseconds). A default prefetch fits."""
 
 _log = logging.getLogger("jmsish.broker")
@@ -95,7 +95,7 @@ class _DispositionJob:
 
     def _end(self) -> None:
         self._pause.lift()
-        self._connection.reading_on = None
+        self._connection.disposition_job = None
         self._connection.end_waiting()
         if self.eof_pending:
             self._connection.receive_eof()
@@ -152,7 +152,7 @@ class ServerConnection(Guest):
     """One client's connection to the broker."""
 
     broker: Broker
-    control_kind: type[ControlLink] = ControlLink
+    control_link_class: type[ControlLink] = ControlLink
 
     def __init__(self, broker: Broker, engine: Engine, number: int, identity: str | None, peer: str) -> None:
         super().__init__(engine, number, identity, peer)
@@ -160,16 +160,16 @@ class ServerConnection(Guest):
         self.temporaries = TemporaryNodes(broker.router)
         self.sole: int | None = None
         """``REFUSE_NEW`` or ``CLOSE_EXISTING`` if the peer asked to be its container's only connection."""
-        self.room = OUTPUT_LIMIT
-        self.selecting = 0
+        self.output_space = OUTPUT_LIMIT
+        self.selector_size = 0
         """Total size of the selectors on its links."""
         self.stalled: list[OutgoingLink] = []
         """Consumers that have credit but wait for output space or the session window."""
         self.half_sent: list[tuple[OutgoingLink, Delivery, Entry]] = []
         """Pre-settled messages with frames waiting for the session window. They stay queued until fully sent."""
-        self.hindered: list[ControlLink] = []
+        self.held_control_links: list[ControlLink] = []
         """Control links whose responses wait until an aborted transfer has been sent."""
-        self.fed: list[IncomingLink] = []
+        self.needs_credit: list[IncomingLink] = []
         """Links that received messages in this batch and may need more credit."""
         self.transactions: dict[bytes, Transaction] = {}
         self.answers: dict[str, Queue] = {}
@@ -177,7 +177,7 @@ class ServerConnection(Guest):
         self.leases = Leases()
         """Freezes requested through management. They end with the connection."""
         self._sessions: list[EngineSession] = []
-        self.reading_on: _DispositionJob | None = None
+        self.disposition_job: _DispositionJob | None = None
         self._pending_jobs = 0
 
     def __repr__(self) -> str:
@@ -195,8 +195,8 @@ class ServerConnection(Guest):
         self.is_busy = self._pending_jobs > 0
 
     def receive_eof(self) -> None:
-        if self.reading_on is not None:
-            self.reading_on.eof_pending = True
+        if self.disposition_job is not None:
+            self.disposition_job.eof_pending = True
         else:
             super().receive_eof()
 
@@ -209,8 +209,8 @@ class ServerConnection(Guest):
         if self.engine.has_events:
             self.work()
         data = self.engine.take_output()
-        self.room = OUTPUT_LIMIT
-        if self.stalled or self.half_sent or self.hindered:
+        self.output_space = OUTPUT_LIMIT
+        if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
         if self.engine.out_size:
             self.broker.touch(self)  # the next frames of a large message
@@ -220,32 +220,32 @@ class ServerConnection(Guest):
         return [delivery for _, delivery, _ in self.half_sent]
 
     def worked_off(self) -> None:
-        if self.fed:
-            fed, self.fed = self.fed, []
+        if self.needs_credit:
+            fed, self.needs_credit = self.needs_credit, []
             for link in fed:
                 if not link.over:
                     link.top_up()
-        if self.stalled or self.half_sent or self.hindered:
+        if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
 
     def _resume(self) -> None:
         """Resume stalled consumers, settle fully sent pre-settled messages and release held control responses."""
         stalled, self.stalled = self.stalled, []
         for consumer in stalled:
-            if consumer.gone:
+            if consumer.ended:
                 continue
             if consumer.link.session.blocks(consumer.link) or consumer.is_full:
                 self.stalled.append(consumer)
             else:
-                ask(consumer)
+                request_messages(consumer)
         half_sent, self.half_sent = self.half_sent, []
         for consumer, delivery, entry in half_sent:
             if consumer.link.session.blocks(consumer.link) or consumer.link.held:
                 self.half_sent.append((consumer, delivery, entry))
             elif delivery not in consumer.link.unsent:
                 consumer.settle_sent(entry)
-        if self.hindered and not self.is_aborting():
-            hindered, self.hindered = self.hindered, []
+        if self.held_control_links and not self.is_aborting():
+            hindered, self.held_control_links = self.held_control_links, []
             for control in hindered:
                 control.resume()
 
@@ -305,12 +305,12 @@ class ServerConnection(Guest):
         if session in self._sessions:
             self._sessions.remove(session)
             session.end()
-            self._lose_session(session)
+            self._clean_up_session(session)
 
     def _attached(self, link: Link) -> None:
         if self.ended or link.session.silent:
             return  # a later frame of the same batch has ended the session
-        link.context = handler = answer(self, link)
+        link.context = handler = answer_attach(self, link)
         if handler is not None:
             link.session.context.append(handler)
 
@@ -322,14 +322,14 @@ class ServerConnection(Guest):
         """Parse the filters of a source."""
         return Filters.read(requested)
 
-    def intake(self) -> Intake:
+    def create_parser(self) -> MessageParser:
         """Return the message parser for a new incoming link."""
         if self.grant.allow_user_id_proxy:
-            return Intake(self.broker.now)
-        return ScreenedIntake(self.broker.now, self.grant.user)
+            return MessageParser(self.broker.now)
+        return UserCheckingParser(self.broker.now, self.grant.user)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        handler: Terminal | None = link.context
+        handler: LinkHandler | None = link.context
         if handler is None:
             link.detach(closed=closed)
             return
@@ -341,11 +341,11 @@ class ServerConnection(Guest):
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
         handler = link.context
         if isinstance(handler, OutgoingLink):
-            if not handler.gone:
+            if not handler.ended:
                 handler.flowed(properties)
-        elif isinstance(handler, Lookup) and not handler.over:
+        elif isinstance(handler, LookupLink) and not handler.over:
             handler.flowed()
-        elif isinstance(handler, Pending):
+        elif isinstance(handler, PendingAttach):
             handler.flowed(properties)
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
@@ -363,7 +363,7 @@ class ServerConnection(Guest):
         elif isinstance(link.context, IncomingLink) and not link.context.over:
             link.context.top_up()
 
-    def own_node(self, address: str | None) -> ManagementNode | None:
+    def request_node(self, address: str | None) -> ManagementNode | None:
         """Return the built-in request node at this address, if there is one."""
         return self.broker.management if address == MANAGEMENT else None
 
@@ -383,19 +383,19 @@ class ServerConnection(Guest):
         self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool, sender_role: bool
     ) -> None:
         if self.engine.rest is not None:
-            self._defer_remainder(deliveries, comes_back(state, settled))
+            self._defer_remainder(deliveries, may_requeue(state, settled))
         # A sender's dispositions change nothing: its deliveries were decided on arrival.
         if not sender_role:
-            disposed(self, session, deliveries, state, settled)
+            apply_disposition(self, session, deliveries, state, settled)
 
     def _defer_remainder(self, deliveries: list[Delivery], requeues: bool) -> None:
         """Schedule the rest of a disposition that is too large for one batch."""
-        if self.reading_on is None:
-            self.reading_on = _DispositionJob(self)
+        if self.disposition_job is None:
+            self.disposition_job = _DispositionJob(self)
             self.begin_waiting()
-            self.broker.portions.add(self.reading_on)
+            self.broker.portions.add(self.disposition_job)
         if requeues:
-            self.reading_on.pause_queues(deliveries)
+            self.disposition_job.pause_queues(deliveries)
 
     def _failed(self, error: AmqpError) -> None:
         self.end()
@@ -408,25 +408,25 @@ class ServerConnection(Guest):
     def census(self) -> tuple[int, int, int]:
         """Return the number of sessions, of links on which the peer sends, and of links on which it receives."""
         handlers = [handler for session in self._sessions for handler in session.context]
-        receivers = sum(isinstance(handler, (OutgoingLink, Lookup, Pending)) for handler in handlers)
+        receivers = sum(isinstance(handler, (OutgoingLink, LookupLink, PendingAttach)) for handler in handlers)
         return len(self._sessions), len(handlers) - receivers, receivers
 
     def count_links(self, *, receivers: bool) -> int:
-        classes = (OutgoingLink, Lookup) if receivers else (IncomingLink,)
+        classes = (OutgoingLink, LookupLink) if receivers else (IncomingLink,)
         count = 0
         for session in self._sessions:
             for handler in session.context:
-                if isinstance(handler, Pending):
+                if isinstance(handler, PendingAttach):
                     count += not handler.over and handler.receives == receivers
                 elif isinstance(handler, classes):
-                    count += not (handler.gone if isinstance(handler, OutgoingLink) else handler.over)
+                    count += not (handler.ended if isinstance(handler, OutgoingLink) else handler.over)
         return count
 
     def is_posting(self, txn_id: bytes) -> bool:
         """Return whether a message of the transaction has only partly arrived."""
         for session in self._sessions:
             for handler in session.context:
-                if isinstance(handler, IncomingLink) and handler.is_amid(txn_id):
+                if isinstance(handler, IncomingLink) and handler.has_partial_post(txn_id):
                     return True
         return False
 
@@ -446,15 +446,15 @@ class ServerConnection(Guest):
 
     # --- closing
 
-    def _lose_session(self, session: EngineSession) -> None:
+    def _clean_up_session(self, session: EngineSession) -> None:
         """End a session's links, roll back its transactions and apply the default outcome to its deliveries."""
         session.mute_links()  # frames waiting for the peer's window are never sent, even on a clean close
-        handlers: list[Terminal] = session.context
+        handlers: list[LinkHandler] = session.context
         for handler in handlers:
             if isinstance(handler, OutgoingLink):
                 handler.leave_queue()
-                handler.gone = True
-                handler.take_back_unsent()
+                handler.ended = True
+                handler.requeue_unsent()
             elif isinstance(handler, ControlLink):
                 handler.lost("the session of the control link ended")
             else:
@@ -469,8 +469,8 @@ class ServerConnection(Guest):
         for handler in handlers:
             if isinstance(handler, OutgoingLink) and handler.subscription is not None:
                 handler.subscription.detached(False)
-            if not isinstance(handler, ControlLink) and handler.made is not None:
-                self.temporaries.release(handler.made)
+            if not isinstance(handler, ControlLink) and handler.created_node is not None:
+                self.temporaries.release(handler.created_node)
         handlers.clear()
         self.broker.router.subscriptions.ended(session)
         self._parting.ended(session)
@@ -495,7 +495,7 @@ class ServerConnection(Guest):
                 if isinstance(handler, ControlLink):
                     handler.lost(reason)
         for session in self._sessions:
-            self._lose_session(session)
+            self._clean_up_session(session)
         self._sessions.clear()
         self.broker.router.subscriptions.ended(self)
         self.broker.freezes.lost(self)
@@ -504,10 +504,10 @@ class ServerConnection(Guest):
         self.leases = Leases()
         self.stalled.clear()
         self.half_sent.clear()
-        self.hindered.clear()
+        self.held_control_links.clear()
         self.broker.forget(self)
 
-    def drop_rest(self) -> None:
+    def drop_batch(self) -> None:
         """Discard the rest of the batch and apply the default outcome to deliveries that it would have settled."""
         settlement = self.broker.settlement
         for event in self._at_hand:
@@ -515,11 +515,11 @@ class ServerConnection(Guest):
                 for delivery in event[2]:
                     consumer = delivery.link.context
                     if isinstance(consumer, OutgoingLink):
-                        consumer.give_up(settlement, delivery)
-        super().drop_rest()
+                        consumer.abandon(settlement, delivery)
+        super().drop_batch()
 
 
-ACTS: Final[dict[int, Callable[..., None]]] = {
+HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.OPENED: ServerConnection._opened,
     events.CLOSED: ServerConnection._closed,
     events.BEGUN: ServerConnection._begun,
@@ -538,4 +538,4 @@ ACTS: Final[dict[int, Callable[..., None]]] = {
     events.OVERSIZE: ServerConnection._too_large,
     events.OVERSIZE_ENDED: ServerConnection._too_large_ended,
 }
-ServerConnection.acts = ACTS
+ServerConnection.acts = HANDLERS

@@ -7,7 +7,7 @@ from typing import Any
 
 from jmsish.broker.common.scheduler import Job, Timers
 from jmsish.broker.config.settings import QueueSettings
-from jmsish.broker.queues.dispatch import Consumer, ask, enter, leave, serve
+from jmsish.broker.queues.dispatch import Consumer, add_consumer, remove_consumer, request_messages, serve
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.broker.queues.settlement import Settlement
@@ -80,14 +80,14 @@ class Taker(Consumer):
         self.shown: list[str] = []
         self.answers = 0
         self.given: Callable[[Taker, Entry], None] | None = None
-        enter(self)
+        add_consumer(self)
         if credit:
-            ask(self)
+            request_messages(self)
 
     def can_take(self) -> bool:
         return self.credit > 0
 
-    def lacks_room(self) -> bool:
+    def is_output_blocked(self) -> bool:
         return False
 
     def deliver(self, entry: Entry) -> None:
@@ -96,7 +96,7 @@ class Taker(Consumer):
             self.given(self, entry)
         self.held.append(entry)
 
-    def show(self, payload: bytes, count: int, expires: float) -> bool:
+    def deliver_copy(self, payload: bytes, count: int, expires: float) -> bool:
         self.credit -= 1
         self.shown.append(payload.decode())
         return True
@@ -109,10 +109,10 @@ class Taker(Consumer):
 
     def flow(self, credit: int, *, drain: bool = False) -> None:
         self.credit = credit
-        ask(self, drain=drain)
+        request_messages(self, drain=drain)
 
     def leave(self) -> None:
-        leave(self)
+        remove_consumer(self)
 
     def bodies(self) -> str:
         """What it holds."""
@@ -129,7 +129,7 @@ class Taker(Consumer):
 
     def release(self, *bodies: str) -> None:
         for body in bodies:
-            self.queue.put_back(self._pop(body))
+            self.queue.requeue(self._pop(body))
 
     def fail(self, *bodies: str, undeliverable: bool = False) -> None:
         outcome = MODIFIED_FAILED_UNDELIVERABLE if undeliverable else MODIFIED_FAILED

@@ -7,17 +7,22 @@ from typing import Any
 import pytest
 
 from jmsish.broker.common import selectors
-from jmsish.broker.common.annotations import LEAST_WEIGHT, MOST_ADDED, MOST_DEFAULT_NOTES, MOST_WITH_DEFAULT_NOTES
+from jmsish.broker.common.annotations import (
+    MAX_ADDED_BYTES,
+    MAX_DEFAULT_ANNOTATION_BYTES,
+    MAX_UNSETTLED_WITH_ANNOTATIONS,
+    MIN_COST_BYTES,
+)
 from jmsish.broker.common.header_match import reader
-from jmsish.broker.common.selectors import MOST_OF_A_CONNECTION, MOST_STRUCTURE, structure_of
+from jmsish.broker.common.selectors import MAX_SELECTOR_SIZE, MAX_SIZE_PER_CONNECTION, selector_size
 from jmsish.broker.exchanges import tables
 from jmsish.broker.management import node as management_links
 from jmsish.broker.management.operations import LARGEST_REQUEST, MOST_COLUMNS
 from jmsish.broker.queues import choosing
-from jmsish.broker.queues.dead_letters import ERROR, LONGEST_ERROR
-from jmsish.broker.queues.dispatch import Turns
-from jmsish.broker.queues.parser import LONGEST_BEGINNING
-from jmsish.broker.server.broker import BURIALS_A_STEP, SEARCHES_A_STEP
+from jmsish.broker.queues.dead_letters import ERROR, MAX_ERROR_CHARS
+from jmsish.broker.queues.dispatch import Rotation
+from jmsish.broker.queues.parser import MAX_PREFIX_BYTES
+from jmsish.broker.server.broker import DEAD_LETTERS_PER_STEP, SCANS_PER_STEP
 from jmsish.codec import encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.message.selectors import MOST_PROPERTIES
@@ -60,7 +65,7 @@ def notes(size: int) -> Modified:
 def test_annotations_for_all_messages_of_a_session_at_once_end_it() -> None:
     """What is written anew for each of them would be a gigabyte for one frame; and none of them is lost."""
     world = World()
-    count = MOST_ADDED // LEAST_WEIGHT + 1
+    count = MAX_ADDED_BYTES // MIN_COST_BYTES + 1
     peer, receiver = filled(world, count)
     receiver.dispose(receiver.take(), notes(10))
     (error,) = peer.ended
@@ -72,7 +77,7 @@ def test_annotations_for_all_messages_of_a_session_at_once_end_it() -> None:
 @pytest.mark.parametrize("size", [10, 5_000])
 def test_as_many_as_may_be_get_theirs(size: int) -> None:
     world = World()
-    peer, receiver = filled(world, MOST_ADDED // max(LEAST_WEIGHT, size + 100))
+    peer, receiver = filled(world, MAX_ADDED_BYTES // max(MIN_COST_BYTES, size + 100))
     receiver.dispose(receiver.take(), notes(size))
     assert not peer.ended and all(b"x-note" in payload for payload in world.queue().payloads())
 
@@ -86,7 +91,7 @@ def test_one_message_may_have_any() -> None:
 
 def test_in_a_transaction_it_is_the_same() -> None:
     world = World()
-    count = MOST_ADDED // LEAST_WEIGHT + 1
+    count = MAX_ADDED_BYTES // MIN_COST_BYTES + 1
     peer, receiver = filled(world, count)
     txn_id = peer.controller(session=peer.begin()).declare()
     receiver.dispose(receiver.take(), in_transaction(txn_id, notes(10)))
@@ -96,7 +101,7 @@ def test_in_a_transaction_it_is_the_same() -> None:
 
 def test_a_default_outcome_adds_little_or_is_refused() -> None:
     peer = World().connect()
-    for size, refused in ((10, False), (MOST_DEFAULT_NOTES, True)):
+    for size, refused in ((10, False), (MAX_DEFAULT_ANNOTATION_BYTES, True)):
         receiver = peer.receiver(default_outcome=notes(size))
         assert receiver.detached is refused
         if refused:
@@ -105,10 +110,10 @@ def test_a_default_outcome_adds_little_or_is_refused() -> None:
 
 def test_with_such_a_default_outcome_a_link_gets_few_messages_at_a_time() -> None:
     world = World()
-    peer, receiver = filled(world, MOST_WITH_DEFAULT_NOTES + 10, default_outcome=notes(10))
-    assert world.depth() == (10, MOST_WITH_DEFAULT_NOTES)
+    peer, receiver = filled(world, MAX_UNSETTLED_WITH_ANNOTATIONS + 10, default_outcome=notes(10))
+    assert world.depth() == (10, MAX_UNSETTLED_WITH_ANNOTATIONS)
     peer.cut()
-    assert world.depth() == (MOST_WITH_DEFAULT_NOTES + 10, 0)
+    assert world.depth() == (MAX_UNSETTLED_WITH_ANNOTATIONS + 10, 0)
 
 
 # --- rejections
@@ -122,12 +127,12 @@ def test_of_an_error_the_dead_letters_keep_the_beginning() -> None:
     assert len(letters) == 3
     for letter in letters:
         said = message_annotations_at(letter, split_header(letter)[1])[0][ERROR]
-        assert said.startswith("x:y: zzz") and len(said) == LONGEST_ERROR
+        assert said.startswith("x:y: zzz") and len(said) == MAX_ERROR_CHARS
 
 
 def test_a_rejected_range_becomes_dead_letters_step_by_step() -> None:
     world = World()
-    count = 2 * BURIALS_A_STEP + 5
+    count = 2 * DEAD_LETTERS_PER_STEP + 5
     peer, receiver = filled(world, count)
     deliveries = receiver.take()
     for delivery in deliveries:
@@ -137,13 +142,13 @@ def test_a_rejected_range_becomes_dead_letters_step_by_step() -> None:
     while not depths or world.broker.unfinished:
         world.broker.step()
         depths.append(world.queue("DLQ").depth)
-    assert depths == [BURIALS_A_STEP, 2 * BURIALS_A_STEP, count]
+    assert depths == [DEAD_LETTERS_PER_STEP, 2 * DEAD_LETTERS_PER_STEP, count]
     assert world.queue().depth == 0
 
 
 def test_who_is_not_buried_yet_is_when_the_broker_stops() -> None:
     world = World()
-    count = BURIALS_A_STEP + 5
+    count = DEAD_LETTERS_PER_STEP + 5
     peer, receiver = filled(world, count)
     for delivery in receiver.take():
         receiver.session.disposition(delivery, Rejected(None), True)
@@ -165,13 +170,13 @@ def test_a_selector_of_many_words_is_refused(text: str) -> None:
     peer = World().connect()
     receiver = peer.receiver(filter=selector(text))
     assert receiver.error is not None and receiver.error.condition == "amqp:invalid-field"
-    assert f"the limit is {MOST_STRUCTURE}" in str(receiver.error)
+    assert f"the limit is {MAX_SELECTOR_SIZE}" in str(receiver.error)
 
 
 def test_a_long_list_of_texts_is_taken() -> None:
     world = World()
     text = "a IN (" + ", ".join(f"'text {number}'" for number in range(4000)) + ")"
-    assert structure_of(text) < MOST_STRUCTURE < len(text)
+    assert selector_size(text) < MAX_SELECTOR_SIZE < len(text)
     assert not world.connect(max_frame_size=1 << 20).receiver(filter=selector(text)).detached
 
 
@@ -182,16 +187,16 @@ def test_a_binding_by_such_a_selector_is_refused() -> None:
     status, description, _ = ask(
         world, "CREATE", "binding", {"exchange": "amq.topic", "queue": "q", "key": "k", "arguments": arguments}
     )
-    assert status == 400 and f"the limit is {MOST_STRUCTURE}" in description
+    assert status == 400 and f"the limit is {MAX_SELECTOR_SIZE}" in description
 
 
 def test_the_selectors_of_a_connection_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert MOST_OF_A_CONNECTION >= 1 << 19  # here less will do
-    monkeypatch.setattr(selectors, "MOST_OF_A_CONNECTION", 50_000)
+    assert MAX_SIZE_PER_CONNECTION >= 1 << 19  # here less will do
+    monkeypatch.setattr(selectors, "MAX_SIZE_PER_CONNECTION", 50_000)
     world = World()
     peer = world.connect()
     text = " OR ".join(["a=1"] * 1000)
-    most = 50_000 // structure_of(text)
+    most = 50_000 // selector_size(text)
     receivers = [peer.receiver(filter=selector(text)) for _ in range(most)]
     late = peer.receiver(filter=selector(text))
     assert late.error is not None and late.error.condition == LIMIT and "selectors of a connection" in str(late.error)
@@ -200,7 +205,7 @@ def test_the_selectors_of_a_connection_are_bounded_together(monkeypatch: pytest.
     assert not peer.receiver(filter=selector(text)).detached
     for receiver in receivers[1:]:
         receiver.detach()
-    assert peer.connection.selecting == structure_of(text)
+    assert peer.connection.selector_size == selector_size(text)
 
 
 def looking(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
@@ -230,7 +235,7 @@ def looks_a_step(world: World, text: str, body: bytes, monkeypatch: pytest.Monke
 
 
 def test_a_step_looks_at_so_many_messages_as_are_quickly_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert looks_a_step(World(), "a=1", message("m"), monkeypatch) == choosing.SLICE
+    assert looks_a_step(World(), "a=1", message("m"), monkeypatch) == choosing.SCAN_BUDGET
 
 
 def test_by_a_long_selector_a_step_looks_at_few(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -246,19 +251,19 @@ def test_of_large_messages_a_step_looks_at_few(monkeypatch: pytest.MonkeyPatch) 
 def test_many_queues_share_what_a_step_looks_at(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     peer = world.connect()
-    queues = 3 * SEARCHES_A_STEP
+    queues = 3 * SCANS_PER_STEP
     receivers = []
     for number in range(queues):
-        fill(world, choosing.SLICE, message("m"), f"q{number}")
+        fill(world, choosing.SCAN_BUDGET, message("m"), f"q{number}")
         receivers.append(peer.receiver(f"q{number}", filter=selector("a=1")))
     looked = looking(monkeypatch)
     for receiver in receivers:
         receiver.flow(1, run=False)
     peer.speak()
     world.broker.step()
-    assert len(looked) == SEARCHES_A_STEP * choosing.SLICE
+    assert len(looked) == SCANS_PER_STEP * choosing.SCAN_BUDGET
     world.run()
-    assert len(looked) == queues * choosing.SLICE
+    assert len(looked) == queues * choosing.SCAN_BUDGET
 
 
 def properties_of(octets: int) -> bytes:
@@ -291,10 +296,10 @@ def test_annotations_that_are_long_to_read_are_refused(address: str | None) -> N
     peer = world.connect()
     sender = peer.sender(address)
     bare = encode_described(0x73, encode(["m", None, "q"])) + message("m")
-    assert sender.send_octets(annotations_of(LONGEST_BEGINNING - 1000) + bare) == [ACCEPTED]
-    (answer,) = sender.send_octets(annotations_of(LONGEST_BEGINNING + 1000) + bare)
+    assert sender.send_octets(annotations_of(MAX_PREFIX_BYTES - 1000) + bare) == [ACCEPTED]
+    (answer,) = sender.send_octets(annotations_of(MAX_PREFIX_BYTES + 1000) + bare)
     assert isinstance(answer, Rejected) and answer.error is not None
-    assert answer.error.condition == "amqp:decode-error" and f"limit is {LONGEST_BEGINNING}" in str(answer.error)
+    assert answer.error.condition == "amqp:decode-error" and f"limit is {MAX_PREFIX_BYTES}" in str(answer.error)
     assert not sender.detached and world.queue().depth == 1
 
 
@@ -362,8 +367,8 @@ def test_priorities_that_nobody_has_any_more_are_not_kept() -> None:
     for number in range(200):
         receiver = peer.receiver(credit=1, properties={Symbol("priority"): Int(number)})
         receiver.detach()
-    turns = world.broker.router.queues["q"].turns
-    assert isinstance(turns, Turns) and len(turns.ranks) < 50
+    turns = world.broker.router.queues["q"].rotation
+    assert isinstance(turns, Rotation) and len(turns.ranks) < 50
 
 
 def test_priorities_are_served_by_rank_however_many_there_were() -> None:

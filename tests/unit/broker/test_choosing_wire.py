@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.queues.choosing import SLICE
-from jmsish.broker.server.broker import SEARCHES_A_STEP
+from jmsish.broker.queues.choosing import SCAN_BUDGET
+from jmsish.broker.server.broker import SCANS_PER_STEP
 from jmsish.codec import NULL, encode_described, encode_int, encode_map, encode_string, encode_uint
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED
 from jmsish.types import Described, Symbol, ULong
@@ -45,7 +45,7 @@ def test_a_drain_is_answered_after_a_long_search(world: World) -> None:
     """2.6.7: the credit is used up or given back once there is no more to be sent, and that takes some steps here."""
     peer = world.connect()
     sender = peer.sender()
-    for start in range(0, 3 * SLICE, 500):
+    for start in range(0, 3 * SCAN_BUDGET, 500):
         post(sender, *map(str, range(start, start + 500)), number=1)
     post(sender, "found", number=2)
     receiver = selecting(peer, "n = 2")
@@ -64,7 +64,7 @@ def test_a_drain_is_answered_after_a_long_search(world: World) -> None:
 def test_a_search_ends_with_its_link(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
-    for start in range(0, 3 * SLICE, 500):
+    for start in range(0, 3 * SCAN_BUDGET, 500):
         post(sender, *map(str, range(start, start + 500)), number=1)
     receiver = selecting(peer, "n = 2")
     receiver.flow(10, drain=True, run=False)
@@ -134,10 +134,10 @@ def test_a_high_priority_without_room_lets_others_have_their_turn(world: World) 
     low = quick.receiver(credit=100)
     slow.hear = lambda: False  # type: ignore[method-assign]
     quick.sender().send(*(f"{number:02}" + "x" * 200 for number in range(3)))
-    before = slow.connection.room
-    slow.connection.room = 0
+    before = slow.connection.output_space
+    slow.connection.output_space = 0
     quick.sender().send("later")
-    slow.connection.room = before
+    slow.connection.output_space = before
     assert low.receive() == ["later"] and not high.arrived
 
 
@@ -231,7 +231,7 @@ def test_many_searches_take_turns(world: World) -> None:
     readers = []
     for queue in range(10):
         sender = peer.sender(f"q{queue}")
-        for start in range(0, 2 * SLICE, 500):
+        for start in range(0, 2 * SCAN_BUDGET, 500):
             post(sender, *map(str, range(start, start + 500)), number=1)
         post(sender, f"found{queue}", number=2)
         readers.append(selecting(peer, "n = 2", address=f"q{queue}"))
@@ -245,4 +245,4 @@ def test_many_searches_take_turns(world: World) -> None:
         steps += 1
     world.run()
     assert [reader.receive() for reader in readers] == [[f"found{queue}"] for queue in range(10)]
-    assert steps >= 2 * 10 / SEARCHES_A_STEP
+    assert steps >= 2 * 10 / SCANS_PER_STEP

@@ -282,7 +282,7 @@ def test_purge_and_drop_head_reach_messages_of_groups() -> None:
     place.send("a2", "a3", group="a")
     assert place.taker(10, copies=True).shown == ["a2", "a3"] and place.queue.dropped == 2
     assert place.queue.purge() == 2
-    assert (place.queue.depth, place.queue.special) == (0, 0)
+    assert (place.queue.depth, place.queue.restrictions) == (0, 0)
     place.send("a4", group="a")
     assert place.taker(5).bodies() == "a4"
 
@@ -314,7 +314,7 @@ def test_many_groups_and_many_messages_cost_no_search(place: OneQueue) -> None:
 
 
 def test_idle_groups_are_forgotten_in_the_end(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MOST_IDLE", 100)
+    monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 100)
     taker = place.taker()
     for number in range(500):
         place.send(f"m{number}", group=f"g{number}")
@@ -429,13 +429,13 @@ def test_nothing_is_kept_of_consumers_that_have_gone(place: OneQueue) -> None:
         rest.leave()
     groups = place.queue.groups
     assert groups is not None and list(groups.owned) == [owner] and list(groups.by_id) == ["a"]
-    assert groups.by_id["a"].skippers == [] and set(groups._heads) <= {owner, None}
+    assert groups.by_id["a"].skipped_by == [] and set(groups._heads) <= {owner, None}
 
 
 def test_an_idle_group_that_its_owner_left_is_not_forgotten_twice(
     place: OneQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MOST_IDLE", 2)
+    monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
     for name in "abcdef":
         taker = place.taker(1)
         place.send(name, group=name)
@@ -447,7 +447,7 @@ def test_an_idle_group_that_its_owner_left_is_not_forgotten_twice(
 
 def test_a_group_with_messages_is_not_idle(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """It was idle for long, and then it is not: its owner keeps it."""
-    monkeypatch.setattr(module, "MOST_IDLE", 2)
+    monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
     taker = place.taker(5)
     place.send("a1", group="a")
     place.run()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jmsish.broker.queues.entries import RETURNED, SPAN, BlockNumbers, Entry, History, Level
+from jmsish.broker.queues.entries import BLOCK_SIZE, RETURNED, BlockNumbers, Entry, History, Level
 
 
 def _level(count: int) -> Level:
@@ -21,24 +21,24 @@ def _give_back(level: Level, entry: Entry) -> None:
 
 
 def test_first_in_first_out_over_many_blocks() -> None:
-    level = _level(5 * SPAN + 3)
-    assert [level.take().payload for _ in range(5 * SPAN + 3)] == [b"%d" % n for n in range(5 * SPAN + 3)]
+    level = _level(5 * BLOCK_SIZE + 3)
+    assert [level.take().payload for _ in range(5 * BLOCK_SIZE + 3)] == [b"%d" % n for n in range(5 * BLOCK_SIZE + 3)]
     assert level.free == 0
 
 
 def test_what_comes_back_stands_where_it_stood() -> None:
-    level = _level(3 * SPAN)
-    taken = [level.take() for _ in range(2 * SPAN)]
-    for index in (2 * SPAN - 1, 0, SPAN, 1):
+    level = _level(3 * BLOCK_SIZE)
+    taken = [level.take() for _ in range(2 * BLOCK_SIZE)]
+    for index in (2 * BLOCK_SIZE - 1, 0, BLOCK_SIZE, 1):
         _give_back(level, taken[index])
     assert [level.take().payload for _ in range(5)] == [
-        b"%d" % number for number in (0, 1, SPAN, 2 * SPAN - 1, 2 * SPAN)
+        b"%d" % number for number in (0, 1, BLOCK_SIZE, 2 * BLOCK_SIZE - 1, 2 * BLOCK_SIZE)
     ]
 
 
 def test_emptied_blocks_are_let_go() -> None:
     level = _level(0)
-    for _ in range(20 * SPAN):
+    for _ in range(20 * BLOCK_SIZE):
         level.append(b"x")
         entry = level.take()
         level.remove(entry.block, entry.index)

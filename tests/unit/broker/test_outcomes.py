@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.queues.settlement import LARGEST_ANNOTATIONS
+from jmsish.broker.queues.settlement import MAX_ANNOTATION_BYTES
 from jmsish.codec.encoder import encode_described, encode_map, encode_string
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.performatives import encode_disposition
@@ -234,7 +234,7 @@ def test_receivers_do_not_make_a_message_as_large_as_they_like(world: World) -> 
     (delivery,) = receiver.take()
     annotations = ReceivedMessage(delivery.payload).message_annotations()
     assert sorted(annotations) == sorted(f"x-opt-{number}" for number in range(6))
-    assert len(delivery.payload) < LARGEST_ANNOTATIONS and count_of(delivery.payload) == 20
+    assert len(delivery.payload) < MAX_ANNOTATION_BYTES and count_of(delivery.payload) == 20
     receiver.dispose([delivery], Modified(message_annotations={Symbol("x-opt-0"): "y"}))
     receiver.flow(1)
     (delivery,) = receiver.take()

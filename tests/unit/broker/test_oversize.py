@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.queues.choosing import SLICE
-from jmsish.broker.server.base_connection import FAREWELL
+from jmsish.broker.queues.choosing import SCAN_BUDGET
+from jmsish.broker.server.base_connection import CLOSE_TIMEOUT
 from jmsish.codec import NULL, encode_described, encode_string
 from jmsish.codec.transactions import (
     ACCEPTED,
@@ -177,7 +177,7 @@ def test_what_is_more_than_a_receiver_takes_holds_nobody_up_and_leaves_no_trace(
     world = limited()
     peer = world.connect()
     sender = peer.sender()
-    for _ in range(SLICE + 1):
+    for _ in range(SCAN_BUDGET + 1):
         if not sender.link.credit:
             world.run()
         sender.transfer(sized(LIMIT))
@@ -356,7 +356,7 @@ def test_who_does_not_answer_the_close_is_waited_for_no_longer_than_a_second() -
     world.broker.step()
     assert connection.take_output() and not connection.closed
     due = connection.tick(world.monotonic)
-    assert due == world.monotonic + FAREWELL
+    assert due == world.monotonic + CLOSE_TIMEOUT
     sender.transfer(sized(LIMIT))
     peer.speak()
     assert connection.tick(world.monotonic + 0.9) == due and not connection.closed

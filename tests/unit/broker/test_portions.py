@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.common.scheduler import LEAST
+from jmsish.broker.common.scheduler import MIN_BATCH
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.server import broker as broker_module
-from jmsish.broker.server.connection import AT_ONCE
+from jmsish.broker.server.connection import DISPOSITION_BATCH
 from jmsish.codec import encode_described, encode_long, encode_map, encode_symbol
 from jmsish.codec.transactions import (
     ACCEPTED,
@@ -88,7 +88,7 @@ def test_usual_numbers_are_worked_off_at_once() -> None:
     peer, receiver, held = holding(world)
     say(peer, receiver, held, RELEASED)
     assert world.depth() == (10, 0) and not world.broker.unfinished
-    assert AT_ONCE >= 1000
+    assert DISPOSITION_BATCH >= 1000
 
 
 def test_whatever_order_they_come_back_in_the_first_is_offered_first() -> None:
@@ -384,7 +384,7 @@ def test_many_queues_share_one_portion() -> None:
 
 
 def test_burials_are_few_in_a_step() -> None:
-    assert broker_module.BURIALS_A_STEP <= 200
+    assert broker_module.DEAD_LETTERS_PER_STEP <= 200
 
 
 def test_a_range_in_an_unknown_transaction_comes_back_once() -> None:
@@ -414,7 +414,7 @@ def test_who_gives_nothing_back_keeps_nobody_from_the_queue(state: DeliveryState
 
 
 def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
-    world = World(portion=4 * LEAST)
+    world = World(portion=4 * MIN_BATCH)
     done: list[str] = []
 
     class Endless:
@@ -428,7 +428,7 @@ def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
     for name in "abcd":
         world.broker.portions.add(Endless(name))
     world.broker.step()
-    assert [done.count(name) for name in "abcd"] == [LEAST] * 4
+    assert [done.count(name) for name in "abcd"] == [MIN_BATCH] * 4
     world.broker.portions.finish()
 
 

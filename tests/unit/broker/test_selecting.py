@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from jmsish.broker.queues.choosing import SLICE
+from jmsish.broker.queues.choosing import SCAN_BUDGET
 from jmsish.broker.queues.queue import Arrival, History
 from tests.support.broker.taking import OneQueue, Taker
 
@@ -119,7 +119,7 @@ def test_undeliverable_here_is_never_shown_here_again(place: OneQueue) -> None:
 
 
 def test_a_drain_is_answered_once_all_was_looked_at(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(3 * SLICE)), "red")
+    place.send(*(f"blue{number}" for number in range(3 * SCAN_BUDGET)), "red")
     red = place.taker(selects=Wanted("red"))
     red.flow(5, drain=True)
     place.home.step()
@@ -133,7 +133,7 @@ def test_a_drain_is_answered_once_all_was_looked_at(place: OneQueue) -> None:
 
 def test_no_step_looks_at_more_than_a_slice(place: OneQueue) -> None:
     wanted = Wanted("red")
-    place.send(*(f"blue{number}" for number in range(10 * SLICE)))
+    place.send(*(f"blue{number}" for number in range(10 * SCAN_BUDGET)))
     red = place.taker(selects=wanted)
     plain = place.taker()
     red.flow(1)
@@ -143,11 +143,11 @@ def test_no_step_looks_at_more_than_a_slice(place: OneQueue) -> None:
         place.home.step()
         assert plain.bodies().endswith(f"blue{number}"), "others are served between"
         looked.append(sum(wanted.asked.values()))
-    assert looked == [SLICE * (number + 1) for number in range(5)]
+    assert looked == [SCAN_BUDGET * (number + 1) for number in range(5)]
 
 
 def test_many_that_search_take_turns(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(2 * SLICE)), "red", "green")
+    place.send(*(f"blue{number}" for number in range(2 * SCAN_BUDGET)), "red", "green")
     red, green = Wanted("red"), Wanted("green")
     takers = [place.taker(selects=red), place.taker(selects=green)]
     for taker in takers:
@@ -169,7 +169,7 @@ def test_a_browser_with_a_selector(place: OneQueue) -> None:
 
 
 def test_a_browser_searches_in_slices_and_then_says_that_it_is_done(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(2 * SLICE + 1)), "red")
+    place.send(*(f"blue{number}" for number in range(2 * SCAN_BUDGET + 1)), "red")
     browser = place.taker(copies=True, selects=Wanted("red"))
     browser.flow(10, drain=True)
     place.home.step()
@@ -191,7 +191,7 @@ def test_one_that_has_gone_is_asked_nothing(place: OneQueue) -> None:
     red.leave()
     place.send("red")
     place.run()
-    assert not wanted.asked and place.queue.special == 0 and place.queue.available == 1
+    assert not wanted.asked and place.queue.restrictions == 0 and place.queue.available == 1
 
 
 def test_what_it_notes_stays_as_small_as_the_queue(place: OneQueue) -> None:
@@ -209,7 +209,7 @@ def test_what_it_notes_stays_as_small_as_the_queue(place: OneQueue) -> None:
         plain.accept(f"m{number}")
         plain.release(*plain.bodies().split())
     assert idle.search is not None
-    assert len(idle.search._again) < 200
+    assert len(idle.search._recheck) < 200
 
 
 @pytest.mark.parametrize("selects", [None, Wanted("m")])

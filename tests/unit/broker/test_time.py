@@ -186,7 +186,7 @@ def test_marks_of_consumed_messages_do_not_pile_up(world: World) -> None:
         receiver.accept(receiver.take())
     assert world.queue().depth == 0
     queue = world.broker.router.queues["q"]
-    assert queue.calendar is not None and len(queue.calendar) < 400
+    assert queue.schedule is not None and len(queue.schedule) < 400
 
 
 # --- what is waited for when nothing is left to wait for

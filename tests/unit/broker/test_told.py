@@ -6,29 +6,29 @@ import logging
 
 import pytest
 
-from jmsish.broker.common.log_limiter import MOST, WHILE, Told
+from jmsish.broker.common.log_limiter import MAX_RECORDS, WINDOW_SECONDS, Told
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import World, in_transaction
 
 
 def test_so_many_lines_in_a_while_and_the_next_one_says_how_many_had_none() -> None:
     told = Told()
-    assert [told.more("login", 5.0) for _ in range(MOST + 7)] == [""] * MOST + [None] * 7
-    assert told.more("login", 5.0 + WHILE - 1) is None
-    assert told.more("login", 5.0 + WHILE) == " (8 similar records suppressed)"
-    assert told.more("login", 5.0 + WHILE) == ""
+    assert [told.more("login", 5.0) for _ in range(MAX_RECORDS + 7)] == [""] * MAX_RECORDS + [None] * 7
+    assert told.more("login", 5.0 + WINDOW_SECONDS - 1) is None
+    assert told.more("login", 5.0 + WINDOW_SECONDS) == " (8 similar records suppressed)"
+    assert told.more("login", 5.0 + WINDOW_SECONDS) == ""
 
 
 def test_each_kind_counts_by_itself() -> None:
     told = Told()
-    for _ in range(MOST):
+    for _ in range(MAX_RECORDS):
         told.more("login", 0.0)
     assert told.more("login", 0.0) is None and told.more("rollback", 0.0) == ""
 
 
 def test_a_clock_that_is_set_back_silences_nothing() -> None:
     told = Told()
-    for _ in range(MOST):
+    for _ in range(MAX_RECORDS):
         told.more("login", 1000.0)
     assert told.more("login", 10.0) == ""
 
@@ -40,11 +40,11 @@ def lines(caplog: pytest.LogCaptureFixture, text: str) -> int:
 def test_logins_that_are_refused_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World({"users": {"alice": {"password": "secret"}}})
-    for number in range(MOST + 50):
+    for number in range(MAX_RECORDS + 50):
         wrong = SaslClient(("PLAIN",), username="alice", password="guess")
         world.connect(trusted=False, sasl=wrong, peer=f"10.0.{number // 250}.{number % 250}:5")
-    assert lines(caplog, "a login from") == MOST
-    world.advance(WHILE)
+    assert lines(caplog, "a login from") == MAX_RECORDS
+    world.advance(WINDOW_SECONDS)
     world.connect(trusted=False, sasl=SaslClient(("PLAIN",), username="alice", password="guess"), peer="10.9.9.9:5")
     assert "(50 similar records suppressed)" in caplog.records[-1].getMessage()
 
@@ -52,9 +52,9 @@ def test_logins_that_are_refused_do_not_fill_the_log(caplog: pytest.LogCaptureFi
 def test_connections_that_policy_denies_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World({"vhosts": {"$default": {"max_connections": 0}}})
-    for _ in range(MOST + 50):
+    for _ in range(MAX_RECORDS + 50):
         world.connect()
-    assert lines(caplog, "is denied") == MOST
+    assert lines(caplog, "is denied") == MAX_RECORDS
 
 
 def test_work_that_is_undone_again_and_again_does_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
@@ -62,8 +62,8 @@ def test_work_that_is_undone_again_and_again_does_not_fill_the_log(caplog: pytes
     world = World()
     peer = world.connect()
     sender = peer.sender()
-    for _ in range(MOST + 50):
+    for _ in range(MAX_RECORDS + 50):
         controller = peer.controller()
         sender.send("m", state=in_transaction(controller.declare()))
         controller.detach()
-    assert lines(caplog, "is rolled back") == MOST
+    assert lines(caplog, "is rolled back") == MAX_RECORDS

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from jmsish.broker.queues.parser import Intake, read
+from jmsish.broker.queues.parser import MessageParser, read
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import MessageTemplate, Reader, ReceivedMessage, encode_for_send
 from jmsish.codec.message.prefix_cache import LEARNING, SHORT_TEXT, likeness_of
@@ -93,7 +93,7 @@ KINDS = {
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_next_message_of_a_kind_is_read_as_if_it_were_the_first(kind):
-    reader, intake = Reader(), Intake(lambda: 0.0)
+    reader, intake = Reader(), MessageParser(lambda: 0.0)
     for number in (100, 101, 102, 999, 1000, 1001):
         payload = KINDS[kind](number)
         assert by(reader, payload) == afresh(payload)
@@ -107,7 +107,7 @@ def repr_of(arrival: object) -> object:
 
 
 def test_messages_of_all_kinds_in_turn_are_read_as_if_each_were_the_first():
-    reader, intake = Reader(), Intake(lambda: 0.0)
+    reader, intake = Reader(), MessageParser(lambda: 0.0)
     for first, second in itertools.product(KINDS, KINDS):
         for number in range(100, 103):
             for kind in (first, first, second):
@@ -132,7 +132,7 @@ def test_octets_that_are_broken_are_refused_after_whole_ones_of_the_same_kind(ki
             reader = Reader()
             by(reader, whole_one)
             assert by(reader, broken) == afresh(broken)
-            intake = Intake(lambda: 0.0)
+            intake = MessageParser(lambda: 0.0)
             intake.read(whole_one)
             assert asked(intake.read, broken) == asked(lambda octets: read(octets, 0.0), broken)
 
