@@ -43,8 +43,8 @@ class Play:
     def __init__(self, type: str, size: int) -> None:
         self.broker = Broker("exchanges", clock=time.time)
         self.broker.declare_exchange("x", type)
-        self.exchange: Exchange = self.broker.router.exchanges.named("x")
-        self.queues = [self.broker.router.declare(f"q{i}", {}) for i in range(QUEUES)]
+        self.exchange: Exchange = self.broker.nodes.exchanges.named("x")
+        self.queues = [self.broker.nodes.declare(f"q{i}", {}) for i in range(QUEUES)]
         self.size = size
         changes = self.exchange.changes()
         for number, pattern in enumerate(patterns(size) if type == "topic" else map(key_of, range(size))):

@@ -81,31 +81,31 @@ def check_gone(arena: Arena) -> None:
     must(not broker.transactions(), "transactions left")
     must(not broker.freezes._of, "freezes left")
     must(not broker.freezes.unfinished and not broker.unfinished, "work left undone")
-    for exchange in broker.router.exchanges:
+    for exchange in broker.nodes.exchanges:
         gate = exchange.gate
         must(not gate.closed and not gate.waiting, "a gate is closed or has a line")
-    for subscription in broker.router.subscriptions:
+    for subscription in broker.nodes.subscriptions:
         must(not subscription.is_active, "a subscription has a consumer left")
 
 
 def check_queues(arena: Arena) -> None:
     """Nobody but the client receives; what the queues count is what they have."""
     mine = arena.bystander.consumers()
-    for name, queue in arena.broker.router.queues.items():
+    for name, queue in arena.broker.nodes.queues.items():
         must(len(queue.consumers) == mine.get(name, 0), "consumers left on a queue")
         must(not queue.acquired, "messages are held by nobody")
         must(bool(queue.producers) is (name in arena.bystander.produces), "producers left on a queue")
-        places = [payload for payload, _ in queue.places(True)]
+        places = [payload for payload, _ in queue.messages(True)]
         delayed = queue.depth - queue.available
         must(queue.available == len(places), "a queue counts other messages than it has")
         if not delayed:
-            must(queue.octets == sum(map(len, places)), "a queue counts other octets than it has")
+            must(queue.size == sum(map(len, places)), "a queue counts other octets than it has")
 
 
 def restore(arena: Arena) -> None:
     """As it was in the beginning, but for the client's own."""
     broker = arena.broker
-    for name in list(broker.router.queues):
+    for name in list(broker.nodes.queues):
         if name not in QUIET:
             broker.delete_queue(name)
     for view in broker.exchanges():
@@ -129,10 +129,10 @@ def restore(arena: Arena) -> None:
 
 def check_restored(arena: Arena) -> None:
     """What is kept beside queues and exchanges is gone with them."""
-    broker, router = arena.broker, arena.broker.router
+    broker, router = arena.broker, arena.broker.nodes
     must(not list(router.subscriptions), "subscriptions left")
     must(not router.lifetimes._by_queue and not router.lifetimes._exchanges, "lifetimes of nodes left")
     must(not broker._unfinished and not broker._dirty, "queues left to be served")
-    must(not broker._timers._targets, f"timers left: {[type(each) for each in broker._timers._waiting.values()]}")
+    must(not broker._timers._targets, f"timers left: {[type(each) for each in broker._timers._targets.values()]}")
     must(not broker._timers._by_target, "timers left by what asked for them")
     must(set(router.queues) == set(QUEUES), "other queues than in the beginning")

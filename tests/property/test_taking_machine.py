@@ -260,7 +260,7 @@ class Taking(RuleBasedStateMachine):
             return
         queue = self.place.queue
         ready = sorted((each for each in self.letters.values() if each.state == READY), key=lambda each: each.key)
-        assert [payload.decode() for payload, _ in queue.places(False)] == [each.body for each in ready]
+        assert [payload.decode() for payload, _ in queue.messages(False)] == [each.body for each in ready]
         held = [each.body for each in self.letters.values() if each.state == HELD]
         assert sorted(entry.payload.decode() for _, entry in self._holdings()) == sorted(held)
         waiting = sum(each.state == DELAYED for each in self.letters.values())

@@ -39,7 +39,7 @@ class Special(Enum):
 class Criteria:
     """The conditions of one binding. A message must meet all of them or any of them."""
 
-    every: bool
+    match_all: bool
     entries: tuple[tuple[str, Any], ...]
     """Property names, sorted, with their comparable values."""
     shape: tuple[tuple[str, bool], ...] = field(compare=False)
@@ -48,7 +48,7 @@ class Criteria:
     """The values to compare, in the order of ``shape``."""
 
     @classmethod
-    def read(cls, arguments: Mapping[str, Any]) -> Criteria:
+    def parse(cls, arguments: Mapping[str, Any]) -> Criteria:
         """Parse binding arguments. Raise ``ValueError`` naming an invalid one."""
         modes = [value for name, value in arguments.items() if name.lower() == X_MATCH]
         if len(modes) != 1:

@@ -33,7 +33,7 @@ class Told:
     def __init__(self) -> None:
         self._windows: dict[str, _Window] = {}
 
-    def more(self, category: str, now: float) -> str | None:
+    def admit(self, category: str, now: float) -> str | None:
         """Return the suffix (often empty) to append to a record, or None if the record must be suppressed."""
         window = self._windows.get(category)
         if window is None:

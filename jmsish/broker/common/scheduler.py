@@ -25,11 +25,11 @@ DEAD_LETTER_COST: Final = 10
 class Job(Protocol):
     """Work that can be done in batches."""
 
-    def go_on(self, budget: int) -> int:
+    def run_batch(self, budget: int) -> int:
         """Process about ``budget`` messages and return the actual cost. Return 0 when the job is complete."""
 
 
-class Portions:
+class JobScheduler:
     """Runs the jobs of one broker round-robin, within a budget per step."""
 
     __slots__ = ("_budget", "_jobs", "size")
@@ -45,13 +45,13 @@ class Portions:
         """Queue a job to start in the next step."""
         self._jobs.append(job)
 
-    def begin(self, job: Job) -> None:
+    def start(self, job: Job) -> None:
         """Start a job now. Unfinished work continues in later steps."""
         self._jobs.append(job)  # queued first, so that it continues after an exception
         if self._run(job, self._budget):
             self._jobs.remove(job)
 
-    def go_on(self) -> None:
+    def run_batch(self) -> None:
         """Run the batch for a new step."""
         self._budget = self.size
         while self._jobs and self._budget > 0:
@@ -64,13 +64,13 @@ class Portions:
     def finish(self) -> None:
         """Run all jobs to completion, for shutdown."""
         while self._jobs:
-            self.go_on()
+            self.run_batch()
 
     def _run(self, job: Job, budget: int) -> bool:
         """Run a job within a budget and return whether it is complete."""
         end = self._budget - budget
         while self._budget > end:
-            cost = job.go_on(self._budget - end)
+            cost = job.run_batch(self._budget - end)
             if not cost:
                 return True
             self._budget -= cost

@@ -32,7 +32,7 @@ def selector_cost(size: int) -> int:
     return 1 + size // _CHARS_PER_COST_UNIT
 
 
-def read_selector(text: str | None) -> Selector | None:
+def parse_selector(text: str | None) -> Selector | None:
     """Parse a selector; None selects everything. Raise ``InvalidSelectorError`` if it is invalid or too large."""
     size = selector_size(text)
     if size > MAX_SELECTOR_SIZE:

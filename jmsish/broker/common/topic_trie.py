@@ -125,7 +125,7 @@ def _rehashed(buckets: tuple[dict[Any, V], ...], count: int) -> tuple[dict[Any, 
 class Node(Generic[T]):
     """An immutable trie node: the items whose pattern ends here, and the children for words, ``*`` and ``#``."""
 
-    __slots__ = ("any", "here", "one", "words")
+    __slots__ = ("any", "items", "one", "words")
 
     def __init__(
         self,
@@ -134,14 +134,14 @@ class Node(Generic[T]):
         one: Node[T] | None = None,
         any: Node[T] | None = None,
     ) -> None:
-        self.here = items_here
+        self.items = items_here
         self.words = words
         self.one = one
         self.any = any
 
     @property
-    def is_bare(self) -> bool:
-        return not (self.here or self.words or self.one or self.any)
+    def is_empty(self) -> bool:
+        return not (self.items or self.words or self.one or self.any)
 
     def child(self, word: str) -> Node[T] | None:
         if word == ONE:
@@ -153,39 +153,39 @@ class Node(Generic[T]):
     def with_child(self, word: str, child: Node[T] | None) -> Node[T]:
         """Return a copy with the child for ``word`` replaced, or removed if ``child`` is None."""
         if word == ONE:
-            return Node(self.here, self.words, child, self.any)
+            return Node(self.items, self.words, child, self.any)
         if word == ANY:
-            return Node(self.here, self.words, self.one, child)
+            return Node(self.items, self.words, self.one, child)
         words = self.words
         if child is not None:
             words = (PersistentMap() if words is None else words).put(word, child)
         elif words is not None:
             words = words.without(word)
-        return Node(self.here, words if words is not None and words.size else None, self.one, self.any)
+        return Node(self.items, words if words is not None and words.size else None, self.one, self.any)
 
     def with_items(self, items_here: tuple[T, ...]) -> Node[T]:
         return Node(items_here, self.words, self.one, self.any)
 
 
-def added(root: Node[T], pattern: str, item: T) -> Node[T]:
+def with_item(root: Node[T], pattern: str, item: T) -> Node[T]:
     """Return the trie with an item added under a normalised pattern."""
     path, node = _path(root, words_of(pattern))
-    return _rebuild_path(path, node.with_items((*node.here, item)))
+    return _rebuild_path(path, node.with_items((*node.items, item)))
 
 
-def removed(root: Node[T], pattern: str, item: T) -> Node[T]:
+def without_item(root: Node[T], pattern: str, item: T) -> Node[T]:
     """Return the trie without an item under a normalised pattern, pruning empty branches."""
     return _removed(root, words_of(pattern), item)
 
 
 def _removed(root: Node[T], words: list[str], item: T) -> Node[T]:
     path, node = _path(root, words)
-    items_here = node.here
+    items_here = node.items
     position = items_here.index(item)
     return _rebuild_path(path, node.with_items(items_here[:position] + items_here[position + 1 :]))
 
 
-def removed_all(root: Node[T], items: Iterable[tuple[str, T]]) -> Node[T]:
+def without_items(root: Node[T], items: Iterable[tuple[str, T]]) -> Node[T]:
     """Return the trie without the given (normalised pattern, item) pairs, copying each node once."""
     return _without(root, [(words_of(pattern), item) for pattern, item in items], 0)
 
@@ -201,13 +201,13 @@ def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Nod
             removed_ids.add(id(item))
         else:
             by_word.setdefault(words[depth], []).append((words, item))
-    items_here = tuple(item for item in node.here if id(item) not in removed_ids) if removed_ids else node.here
+    items_here = tuple(item for item in node.items if id(item) not in removed_ids) if removed_ids else node.items
     children: dict[str, Node[T] | None] = {}
     for word, group in by_word.items():
         child = node.child(word)
         assert child is not None
         child = _without(child, group, depth + 1)
-        children[word] = None if child.is_bare else child
+        children[word] = None if child.is_empty else child
     one, any = children.pop(ONE, node.one), children.pop(ANY, node.any)
     remaining = node.words if node.words is None or not children else node.words.changed(children)
     return Node(items_here, remaining if remaining is not None and remaining.size else None, one, any)
@@ -224,11 +224,11 @@ def _path(root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], N
 
 def _rebuild_path(path: list[tuple[Node[T], str]], node: Node[T]) -> Node[T]:
     for parent, word in reversed(path):
-        node = parent.with_child(word, None if node.is_bare else node)
+        node = parent.with_child(word, None if node.is_empty else node)
     return node
 
 
-def found(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key that is not cached
+def find_matches(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key that is not cached
     """Return each item whose pattern matches the key, once.
 
     A node has one parent, so ordinary nodes cannot be reached twice in a step. A ``#`` node is reached whenever its
@@ -260,19 +260,19 @@ def found(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key t
         if not current and not hash_nodes:
             return []
     if not hash_nodes and len(current) == 1:
-        return list(current[0].here)
-    return [item for node in current + hash_nodes for item in node.here]
+        return list(current[0].items)
+    return [item for node in current + hash_nodes for item in node.items]
 
 
-def is_endless(key: str) -> bool:
+def has_too_many_words(key: str) -> bool:
     """Return whether a key exceeds the word limit. Such keys are never looked up."""
     return len(key) >= MAX_WORDS and key.count(".") >= MAX_WORDS
 
 
 def matcher(pattern: str) -> Callable[[str], bool]:
     """Return a predicate for one pattern. Overlong keys never match. Raise ``ValueError`` for an invalid pattern."""
-    root: Node[bool] = added(Node(), normalised(pattern), True)
-    return lambda key: not is_endless(key) and bool(found(root, key))
+    root: Node[bool] = with_item(Node(), normalised(pattern), True)
+    return lambda key: not has_too_many_words(key) and bool(find_matches(root, key))
 
 
 def matches(pattern: str, key: str) -> bool:

@@ -20,12 +20,12 @@ from jmsish.broker.common.topic_trie import (
     ANY,
     ONE,
     Node,
-    added,
     covers,
-    found,
+    find_matches,
+    has_too_many_words,
     has_wildcard,
-    is_endless,
     normalised,
+    with_item,
     words_of,
 )
 from jmsish.broker.config.remote_hosts import (
@@ -131,14 +131,14 @@ def _pattern_predicate(patterns: Iterable[str], user: str) -> Decision:
             index = words.index(USER)
             words[index : index + 1] = user_words
         expanded.append(normalised(".".join(words)))
-        root = added(root, expanded[-1], expanded[-1])
+        root = with_item(root, expanded[-1], expanded[-1])
 
     def is_allowed(address: str) -> bool:
-        if not address or is_endless(address := address.replace("/", ".")):
+        if not address or has_too_many_words(address := address.replace("/", ".")):
             return False
         if has_wildcard(address):
             return any(covers(pattern, normalised(address)) for pattern in expanded)
-        return bool(found(root, address))
+        return bool(find_matches(root, address))
 
     return is_allowed
 

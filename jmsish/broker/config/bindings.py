@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from jmsish.broker.common.header_match import Criteria
-from jmsish.broker.common.selectors import read_selector
+from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.common.topic_trie import normalised
 from jmsish.broker.config.settings import LARGEST_LONG, near_miss
 from jmsish.codec.encoder import encode
@@ -89,7 +89,7 @@ def _parse_arguments(type: str, arguments: Mapping[str, Any]) -> Asked:
     selector = _parse_selector(arguments.get(SELECTOR))
     if type == HEADERS:
         headers = {name: value for name, value in arguments.items() if name != SELECTOR}
-        criteria, exclusive = Criteria.read(headers), False
+        criteria, exclusive = Criteria.parse(headers), False
     else:
         criteria, exclusive = None, type == DIRECT and _parse_exclusive(arguments.get(EXCLUSIVE, False))
         known = (SELECTOR, EXCLUSIVE) if type == DIRECT else (SELECTOR,)
@@ -126,7 +126,7 @@ def _parse_selector(text: object) -> Selector | None:
     if text is not None and not isinstance(text, str):
         raise TypeError(f"{SELECTOR} must be a str, not {_type_name(text)}")
     try:
-        return read_selector(text)
+        return parse_selector(text)
     except InvalidSelectorError as error:
         raise InvalidSelectorError(f"{SELECTOR}: {error}", position=error.position) from None
 

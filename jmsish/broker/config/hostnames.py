@@ -13,11 +13,11 @@ from jmsish.broker.common.topic_trie import (
     ANY,
     ONE,
     Node,
-    added,
-    found,
+    find_matches,
+    has_too_many_words,
     has_wildcard,
-    is_endless,
     normalised,
+    with_item,
     words_of,
 )
 
@@ -63,7 +63,7 @@ class Hostnames:
             if pattern in self._patterns:
                 return [f"{label} conflicts with the virtual host {self._patterns[pattern]!r}: {pattern!r}"]
             self._patterns[pattern] = vhost
-            self._tree = added(self._tree, pattern, pattern)
+            self._tree = with_item(self._tree, pattern, pattern)
             return []
         if key in self._exact:
             return [f"{label} is already a name of the virtual host {self._exact[key]!r}"]
@@ -76,9 +76,9 @@ class Hostnames:
             return None
         key = _normalise_hostname(hostname)
         exact = self._exact.get(key)
-        if exact is not None or not self._patterns or is_endless(key):
+        if exact is not None or not self._patterns or has_too_many_words(key):
             return exact
-        matches = found(self._tree, key)
+        matches = find_matches(self._tree, key)
         return self._patterns[min(matches, key=_rank)] if matches else None
 
 

@@ -88,7 +88,7 @@ class ImitatingConnection(ServerConnection):
             self.refuse(link, why)
             return
         self._adapt(link)
-        router = self.broker.router
+        router = self.broker.nodes
         assert isinstance(router, ImitatingRouter)
         router.reading = link.is_sender
         try:

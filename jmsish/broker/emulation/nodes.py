@@ -11,24 +11,24 @@ from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, Refusal
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
-from jmsish.broker.nodes.registry import QUEUE, Router, Topic
+from jmsish.broker.nodes.registry import QUEUE, NodeRegistry, Topic
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 
 if TYPE_CHECKING:
     from jmsish.broker.config import BrokerConfig
     from jmsish.broker.emulation.profiles import Imitation
-    from jmsish.broker.nodes.subscriptions import Home
+    from jmsish.broker.nodes.subscriptions import NodeHost
     from jmsish.broker.queues.dispatch import Consumer
     from jmsish.broker.queues.entries import Entry
     from jmsish.broker.queues.queue import Queue
     from jmsish.codec.transactions import DeliveryState
 
 
-class ImitatingRouter(Router):
+class ImitatingRouter(NodeRegistry):
     """What addresses mean, and what a queue is for which nothing was declared."""
 
-    def __init__(self, config: BrokerConfig, home: Home, imitation: Imitation) -> None:
+    def __init__(self, config: BrokerConfig, home: NodeHost, imitation: Imitation) -> None:
         self._imitation = imitation
         self.reading = False
         """The address is that of a source."""
@@ -84,18 +84,18 @@ class ImitatingRouter(Router):
             raise Refusal(NOT_FOUND, f"no exchange '{name}' in vhost '/'")
         return Topic(exchange, key)
 
-    def _make(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
+    def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
         if settings == DEFAULT_SETTINGS and owner is None and not name.startswith((TEMPORARY, SUBSCRIPTION)):
-            settings = self._usual(name)
-        return super()._make(name, settings, owner)
+            settings = self._default_settings(name)
+        return super()._create(name, settings, owner)
 
     def declare(self, name: str, settings: Mapping[str, Any]) -> Queue:
         """What is not said is as the imitated broker has it."""
         if isinstance(name, str) and name not in self.queues:
-            settings = {**asdict(self._usual(name)), **settings}
+            settings = {**asdict(self._default_settings(name)), **settings}
         return super().declare(name, settings)
 
-    def _usual(self, name: str) -> QueueSettings:
+    def _default_settings(self, name: str) -> QueueSettings:
         usual = self._imitation.queue
         end = usual.dead_letter.removeprefix("{}")
         is_last = end != usual.dead_letter and name.endswith(end)

@@ -102,11 +102,11 @@ class Routed:
             if not queue.deleted:
                 queue.add(arrival.copy())
 
-    def refusal(self, messages: int, size: int) -> str | None:
+    def capacity_error(self, messages: int, size: int) -> str | None:
         """Return why one of the queues has no room, or None. Delivery is to all queues or none."""
         for queue in self.queues:
             if queue.limited and not queue.deleted:
-                reason = queue.refusal(messages, size)
+                reason = queue.capacity_error(messages, size)
                 if reason is not None:
                     return reason
         return None

@@ -184,7 +184,7 @@ class Exchange:
         binding.counted += 1
         if binding.exchange is not None:
             Initial(binding.exchange, key, arrival, count).go()
-        elif binding.queue is not None and binding.queue.refusal(1, len(payload)) is None:
+        elif binding.queue is not None and binding.queue.capacity_error(1, len(payload)) is None:
             binding.queue.add(arrival.copy())
 
     # --- bindings
@@ -305,7 +305,7 @@ class Initial(Waiter):
         except GateClosed as closed:
             closed.gate.come(self)
             return
-        if routed.refusal(1, len(arrival.payload)) is None:
+        if routed.capacity_error(1, len(arrival.payload)) is None:
             routed.add(arrival)
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeVar
 
 from jmsish.broker.common.header_match import Criteria, Reader, Special, reader
-from jmsish.broker.common.topic_trie import Node, PersistentMap, added, found, removed, removed_all
+from jmsish.broker.common.topic_trie import Node, PersistentMap, find_matches, with_item, without_item, without_items
 from jmsish.broker.config.bindings import DIRECT, FANOUT, HEADERS, TOPIC
 from jmsish.broker.exchanges.bindings import Bound, Match
 
@@ -179,19 +179,19 @@ class TopicTable(Table):
         self._root: Node[Bound] = Node()
 
     def _index_into(self, table: TopicTable, binding: Bound, add: bool) -> None:
-        change = added if add else removed
+        change = with_item if add else without_item
         table._root = change(self._root, binding.binding.key, binding)
 
     def _index_without(self, table: TopicTable, bindings: list[Bound]) -> None:
-        table._root = removed_all(self._root, ((binding.binding.key, binding) for binding in bindings))
+        table._root = without_items(self._root, ((binding.binding.key, binding) for binding in bindings))
 
     def _matching(self, key: str) -> Iterable[Bound]:
-        return found(self._root, key)
+        return find_matches(self._root, key)
 
     @property
     def is_bare(self) -> bool:
         """Whether the index is empty."""
-        return self._root.is_bare
+        return self._root.is_empty
 
 
 class FanoutTable(Table):
@@ -232,7 +232,7 @@ class HeadersTable(Table):
         criteria = binding.asked.criteria
         assert criteria is not None
         table._every, table._any = self._every, self._any
-        if criteria.every:
+        if criteria.match_all:
             by_values: PersistentMap[_Bindings] = self._every.get(criteria.shape) or PersistentMap()
             by_values = _update_index(by_values, criteria.values, binding, add)
             match_all = self._every
@@ -252,7 +252,7 @@ class HeadersTable(Table):
             criteria = binding.asked.criteria
             assert criteria is not None
             all_criteria.append(criteria)
-            if criteria.every:
+            if criteria.match_all:
                 match_all.setdefault(criteria.shape, []).append((criteria.values, binding))
             else:
                 match_any.extend((entry, binding) for entry in criteria.entries)

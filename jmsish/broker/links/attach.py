@@ -257,7 +257,7 @@ def _attach_responses(
     previous = connection.temporaries.created_by(link)
     if previous is not None:
         connection.temporaries.release(previous[0])  # the link is reused for another purpose
-    queue = connection.broker.router.create_unlisted(connection)
+    queue = connection.broker.nodes.create_unlisted(connection)
     request_node.receives(connection, link, queue)
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
@@ -279,7 +279,7 @@ def _check_reader(connection: LinkHost, queue: Queue, copies: bool) -> Subscript
     """Enforce exclusive access to temporary queues and unshared subscriptions. Return the queue's subscription."""
     if queue.owner is not None and queue.owner is not connection:
         raise Refusal(RESOURCE_LOCKED, f"only the connection that created {queue.name!r} may receive from it")
-    subscription = connection.broker.router.subscriptions.of(queue)
+    subscription = connection.broker.nodes.subscriptions.of(queue)
     if subscription is not None and subscription.is_active and not (subscription.shared or copies):
         raise Refusal(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer, and is not shared")
     return subscription
@@ -301,7 +301,7 @@ def _subscribe(
     exchange = content.exchange
     if exchange.owner is not None and exchange.owner is not connection:
         raise Refusal(RESOURCE_LOCKED, f"only the connection that created {exchange.name!r} may subscribe to it")
-    subscriptions = connection.broker.router.subscriptions
+    subscriptions = connection.broker.nodes.subscriptions
     check_replace = partial(check_superseded, connection)
     return subscriptions.subscribe(connection, link, source, content, filters.selects, check_replace)
 
@@ -323,7 +323,7 @@ def _granted_source(connection: LinkHost, source: Source, filters: Filters, reso
 
 def _look_up(connection: LinkHost, link: Link) -> LookupLink:
     """Answer an attach without a source, which JMS clients use to look up a subscription and unsubscribe."""
-    subscriptions = connection.broker.router.subscriptions
+    subscriptions = connection.broker.nodes.subscriptions
     subscription = subscriptions.find(link.name, connection.container_id, link.remote_desired_capabilities)
     if subscription is None:
         raise Refusal(NOT_FOUND, f"there is no subscription {link.name.partition('|')[0]!r}")
@@ -406,7 +406,7 @@ class _ResolvedTerminus:
 
 def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: str) -> _ResolvedTerminus:
     kind = kind_of(terminus.capabilities)
-    router = connection.broker.router
+    router = connection.broker.nodes
     if terminus.dynamic:
         if terminus.address is not None:
             # The address of a dynamic terminus "MUST NOT be set" (AMQP 3.5.3, 3.5.4).

@@ -21,7 +21,7 @@ from jmsish.broker.common.errors import (
     Refusal,
     Unroutable,
 )
-from jmsish.broker.common.topic_trie import MAX_WORDS, is_endless
+from jmsish.broker.common.topic_trie import MAX_WORDS, has_too_many_words
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
 from jmsish.broker.exchanges.registry import DISCARD, RELEASE, Exchange, Routed
 from jmsish.broker.links.authorization import may_send
@@ -286,7 +286,7 @@ class IncomingLink:
         if request_node is not None:
             return request_node.requests(self._connection)
         try:
-            node = self._connection.broker.router.resolve(address, kind, self._connection.grant)
+            node = self._connection.broker.nodes.resolve(address, kind, self._connection.grant)
         except Refusal as refusal:
             error = refusal.error
             raise Refusal(error.condition, error.description or "", {"delivery-tag": delivery.tag}) from None
@@ -314,7 +314,7 @@ class IncomingLink:
                 raise GateClosed(first, exchange)
         history = None if isinstance(arrival, int) else arrival.history
         key = subject_of(payload) if topic.key is None else topic.key
-        if is_endless(key):
+        if has_too_many_words(key):
             raise Refusal(PRECONDITION_FAILED, f"the key of the message has more than {MAX_WORDS} words: {key[:40]!r}…")
         unroutable = self.unroutable or (topic.unroutable if topic.published else exchange.unroutable)
         routed = exchange.route(key, payload, 0 if history is None else history.count, self._connection, unroutable)
@@ -323,7 +323,7 @@ class IncomingLink:
         if not routed.queues and unroutable != DISCARD:
             description = f"no binding of the exchange {exchange.name!r} matches the message with the key {key!r}"
             raise Unroutable(description, released=unroutable == RELEASE)
-        reason = routed.refusal(1, len(payload))
+        reason = routed.capacity_error(1, len(payload))
         if reason is not None:
             exchange.refuse()
             raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
@@ -332,7 +332,7 @@ class IncomingLink:
         return routed
 
     def _check_capacity(self, queue: Sink, delivery: Delivery, arrival: int | Arrival) -> None:
-        reason = queue.refusal(1, len(delivery.payload))
+        reason = queue.capacity_error(1, len(delivery.payload))
         if reason is not None:
             deleted = isinstance(queue, Queue) and queue.deleted
             condition = RESOURCE_DELETED if deleted else RESOURCE_LIMIT_EXCEEDED
@@ -559,7 +559,7 @@ class IncomingLink:
             queue.producers.pop(self, None)
             if not queue.producers:
                 queue.producers = EMPTY
-            self._connection.broker.router.lifetimes.link_ended(queue)
+            self._connection.broker.nodes.lifetimes.link_ended(queue)
         self._stop_waiting()
         if self.topic is not None:
             self.topic.exchange.leave(self)

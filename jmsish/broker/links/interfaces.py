@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from jmsish.broker.common.log_limiter import Told
-from jmsish.broker.common.scheduler import Portions, Timed
+from jmsish.broker.common.scheduler import JobScheduler, Timed
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.exchanges.freeze import Freezes
 from jmsish.broker.nodes.filters import Filters
-from jmsish.broker.nodes.registry import Router
+from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.parser import MessageParser
@@ -81,8 +81,8 @@ class BrokerContext(PolicyContext, Protocol):
     """The broker-wide services that links use."""
 
     freezes: Freezes
-    portions: Portions
-    router: Router
+    portions: JobScheduler
+    nodes: NodeRegistry
     settlement: Settlement
     told: Told
 

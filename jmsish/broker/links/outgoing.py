@@ -283,8 +283,8 @@ class OutgoingLink(Consumer):
             return  # the peer gets the connection's close, with no detach for its temporary nodes
         subscription = self.subscription
         node = f"the queue {self.queue.name!r}"
-        if subscription is not None and subscription.content.exchange.deleted:
-            node = f"the exchange {subscription.content.exchange.name!r}"
+        if subscription is not None and subscription.spec.exchange.deleted:
+            node = f"the exchange {subscription.spec.exchange.name!r}"
         error = AmqpError("amqp:resource-deleted", f"{node} was deleted")
         self.link.detach(closed=True, error=error)
         self.connection.touched()
@@ -312,7 +312,7 @@ class OutgoingLink(Consumer):
         remove_consumer(self)
         self.connection.selector_size -= self._selector_size
         self._selector_size = 0
-        self.connection.broker.router.lifetimes.link_ended(self.queue)
+        self.connection.broker.nodes.lifetimes.link_ended(self.queue)
         if self.transaction is not None:
             self.transaction.acquirers.remove(self)
             self.transaction = None
@@ -325,7 +325,7 @@ class OutgoingLink(Consumer):
         self.ended = True
         self.requeue_unsent()
         broker = self.connection.broker
-        broker.portions.begin(AbandonJob(broker.settlement, deliveries, {self.link: self}, session))
+        broker.portions.start(AbandonJob(broker.settlement, deliveries, {self.link: self}, session))
 
     def _unsettled(self) -> list[Delivery]:
         """Return the link's unsettled deliveries, without scanning the session's older ones, which can be many."""
@@ -372,7 +372,7 @@ class ResponseLink(OutgoingLink):
     def leave_queue(self) -> None:
         super().leave_queue()
         if not self.queue.deleted:
-            self.connection.broker.router.delete(self.queue)
+            self.connection.broker.nodes.delete(self.queue)
 
 
 class AbandonJob:
@@ -396,7 +396,7 @@ class AbandonJob:
         self._session = session
         self._pause = DispatchPause(consumer.queue for consumer in consumers.values())
 
-    def go_on(self, budget: int) -> int:
+    def run_batch(self, budget: int) -> int:
         settlement, session, deliveries = self._settlement, self._session, self._deliveries
         count = min(budget, len(deliveries))
         for _ in range(count):

@@ -44,7 +44,7 @@ class VirtualSink(Protocol):
     def add(self, arrival: Arrival) -> None:
         """Accept a message with delivery options."""
 
-    def refusal(self, messages: int, size: int) -> str | None:
+    def capacity_error(self, messages: int, size: int) -> str | None:
         """Return why this many messages and bytes do not fit, or None."""
 
 
@@ -178,7 +178,7 @@ class Transaction:
                 total = by_queue.setdefault(queue, [0, 0])
                 total[0] += messages
                 total[1] += size
-        return next(filter(None, (queue.refusal(*total) for queue, total in by_queue.items())), None)
+        return next(filter(None, (queue.capacity_error(*total) for queue, total in by_queue.items())), None)
 
     def commit(self, settlement: Settlement) -> None:
         """Apply all work, which cannot fail at this point. Posts become visible last."""
@@ -219,7 +219,7 @@ class Transaction:
         if not (self.posts or self.work):
             return
         broker = self.connection.broker
-        suffix = broker.told.more("rollback", broker.now())
+        suffix = broker.told.admit("rollback", broker.now())
         if suffix is not None:
             _log.warning(
                 "transaction %s of %r is rolled back: %s (%d sent, %d received)%s",

@@ -52,7 +52,7 @@ class QueueKind(Kind["ManagedBroker"]):
     settings = frozenset({*SETTING_NAMES, *_BROKER_J_SETTINGS})
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        if name in broker.router.queues:
+        if name in broker.nodes.queues:
             raise Refused(CONFLICT, f"the queue {name!r} already exists")
         broker.declare_queue(name, **_queue_settings(attributes))
         return self.read(broker, name)
@@ -91,7 +91,7 @@ class QueueKind(Kind["ManagedBroker"]):
         return attributes
 
     def _find(self, broker: ManagedBroker, name: str) -> QueueView:
-        if name not in broker.router.queues:
+        if name not in broker.nodes.queues:
             raise Refused(NOT_FOUND, f"there is no queue {name!r}")
         return broker.queue(name)
 
@@ -143,7 +143,7 @@ class TopicKind(Kind["ManagedBroker"]):
     attributes = ("name", "identity", "type", "temporary", "bindings", "received", "routed", "dropped")
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        if broker.router.exchanges.get(name) is not None:
+        if broker.nodes.exchanges.get(name) is not None:
             raise Refused(CONFLICT, f"the exchange {name!r} already exists")
         if attributes:
             raise Refused(BAD_REQUEST, f"a topic has no setting {next(iter(attributes))!r}")
@@ -160,7 +160,7 @@ class TopicKind(Kind["ManagedBroker"]):
         return self._find(broker, name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
-        return (exchange for exchange in broker.router.exchanges if exchange.type == self.name)
+        return (exchange for exchange in broker.nodes.exchanges if exchange.type == self.name)
 
     def describe(self, entity: Exchange) -> dict[str, Any]:
         return {
@@ -175,7 +175,7 @@ class TopicKind(Kind["ManagedBroker"]):
         }
 
     def _find(self, broker: ManagedBroker, name: str) -> Exchange:
-        exchange = broker.router.exchanges.get(name)
+        exchange = broker.nodes.exchanges.get(name)
         if exchange is None or exchange.type != self.name:
             raise Refused(NOT_FOUND, f"there is no topic {name!r}")
         return exchange
@@ -199,7 +199,7 @@ class SubscriptionKind(Kind["ManagedBroker"]):
         broker.delete_queue(self._find(broker, name).queue.name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Subscription]:
-        return broker.router.subscriptions
+        return broker.nodes.subscriptions
 
     def describe(self, entity: Subscription) -> dict[str, Any]:
         attributes = asdict(SubscriptionView(entity))
@@ -207,8 +207,8 @@ class SubscriptionKind(Kind["ManagedBroker"]):
         return {"type": self.name, **attributes}
 
     def _find(self, broker: ManagedBroker, name: str) -> Subscription:
-        queue = broker.router.queues.get(name)
-        subscription = None if queue is None else broker.router.subscriptions.of(queue)
+        queue = broker.nodes.queues.get(name)
+        subscription = None if queue is None else broker.nodes.subscriptions.of(queue)
         if subscription is None:
             raise Refused(NOT_FOUND, f"there is no subscription with the queue {name!r}")
         return subscription
@@ -230,7 +230,7 @@ class BrokerKind(Kind["ManagedBroker"]):
         return (broker,)
 
     def describe(self, entity: ManagedBroker) -> dict[str, Any]:
-        broker, queues = entity, entity.router.queues.values()
+        broker, queues = entity, entity.nodes.queues.values()
         return {
             "name": broker.name,
             "identity": broker.name,

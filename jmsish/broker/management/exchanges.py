@@ -53,7 +53,7 @@ class ExchangeKind(Kind["ManagedBroker"]):
     settings = frozenset({"type", _TYPE, *EXCHANGE_SETTING_NAMES, *_BROKER_J_SETTINGS})
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        if broker.router.exchanges.get(name) is not None:
+        if broker.nodes.exchanges.get(name) is not None:
             raise Refused(CONFLICT, f"the exchange {name!r} already exists")
         type, settings = self._parse_attributes(attributes)
         if type is None:
@@ -97,7 +97,7 @@ class ExchangeKind(Kind["ManagedBroker"]):
         return self.find(broker, name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
-        return broker.router.exchanges
+        return broker.nodes.exchanges
 
     def describe(self, entity: Exchange) -> dict[str, Any]:
         attributes: dict[str, Any] = {
@@ -116,7 +116,7 @@ class ExchangeKind(Kind["ManagedBroker"]):
 
     def find(self, broker: ManagedBroker, name: str) -> Exchange:
         """Return an exchange, or fail with status 404."""
-        exchange = broker.router.exchanges.get(name)
+        exchange = broker.nodes.exchanges.get(name)
         if exchange is None:
             raise Refused(NOT_FOUND, f"there is no exchange {name!r}")
         return exchange
@@ -170,7 +170,7 @@ class BindingKind(Kind["ManagedBroker"]):
         return self.describe(self.find(broker, name))
 
     def entities(self, broker: ManagedBroker) -> Iterable[tuple[Exchange, Bound]]:
-        for exchange in broker.router.exchanges:
+        for exchange in broker.nodes.exchanges:
             exchange.table.count()
             for active in exchange.table:
                 yield exchange, active
@@ -221,7 +221,7 @@ def places_of(broker: ManagedBroker, name: str) -> tuple[Exchange, list[tuple[st
     exchange_name, slash, rest = name.partition("/")
     if not slash or not rest:
         raise Refused(BAD_REQUEST, f"a binding name must be exchange/queue/key or exchange/queue, not {name!r}")
-    exchange = broker.router.exchanges.get(exchange_name)
+    exchange = broker.nodes.exchanges.get(exchange_name)
     if exchange is None:
         raise Refused(NOT_FOUND, f"there is no exchange {exchange_name!r}")
     candidates = []

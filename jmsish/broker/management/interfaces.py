@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from jmsish.broker.exchanges.freeze import Freezes
 from jmsish.broker.links.interfaces import AddressSubject
 from jmsish.broker.management.views import ExchangeView, QueueView, ViewableConnection
-from jmsish.broker.nodes.registry import Router
+from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.admission import Denials
 from jmsish.codec.transactions import AmqpError
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class ManagedConnection(AddressSubject, ViewableConnection, Protocol):
     """A connection that sends management requests or is the subject of one."""
 
-    answers: dict[str, Queue]
+    reply_queues: dict[str, Queue]
     ended: bool
     leases: Leases
     number: int
@@ -36,7 +36,7 @@ class ManagedBroker(Protocol):
     name: str
     denials: Denials
     freezes: Freezes
-    router: Router
+    nodes: NodeRegistry
 
     def next_number(self) -> int: ...
     def opened_connections(self) -> Sequence[ManagedConnection]: ...

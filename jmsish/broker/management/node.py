@@ -43,10 +43,12 @@ class ManagementNode:
 
     def receives(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
         """Register a reply link's private queue under the link's target address."""
-        connection.answers = {name: replies for name, replies in connection.answers.items() if not replies.deleted}
+        connection.reply_queues = {
+            name: replies for name, replies in connection.reply_queues.items() if not replies.deleted
+        }
         address = getattr(link.remote_target, "address", None)
         if isinstance(address, str):
-            connection.answers[address] = queue
+            connection.reply_queues[address] = queue
 
     def do(self, connection: ManagedConnection, payload: bytes) -> None:
         """Execute a request and send the response when it is ready."""
@@ -63,10 +65,10 @@ class ManagementNode:
         return answer(self._broker, payload, connection)
 
     def _send(self, connection: ManagedConnection, reply_to: str, response: bytes) -> None:
-        queue = connection.answers.get(reply_to)
+        queue = connection.reply_queues.get(reply_to)
         if (queue is None or queue.deleted) and may_send(connection, reply_to):
-            queue = self._broker.router.queues.get(reply_to)
-        if queue is None or queue.octets > MOST_UNREAD or queue.refusal(1, len(response)) is not None:
+            queue = self._broker.nodes.queues.get(reply_to)
+        if queue is None or queue.size > MOST_UNREAD or queue.capacity_error(1, len(response)) is not None:
             _log.info(
                 "management response dropped: the reply address %r is missing, full or not allowed", shortened(reply_to)
             )
@@ -96,6 +98,6 @@ class Requests:
         """Execute a request, ignoring its delivery time and expiry."""
         self._node.do(self._connection, arrival.payload)
 
-    def refusal(self, messages: int, size: int) -> str | None:
+    def capacity_error(self, messages: int, size: int) -> str | None:
         """Return None: the node is never full."""
         return None

@@ -17,7 +17,7 @@ from jmsish.broker.management.request import FAULT, OK, Answer
 from jmsish.codec.encoder import Encoded, encode, encode_list
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import Portions
+    from jmsish.broker.common.scheduler import JobScheduler
     from jmsish.broker.management.interfaces import ManagedConnection
     from jmsish.broker.management.request import Kind
 
@@ -42,10 +42,10 @@ class Query:
     def run(self) -> Answer:
         """Run the query to completion."""
         while not self.done.done():
-            self.go_on(ROW)
+            self.run_batch(ROW)
         return self.done.result()
 
-    def go_on(self, budget: int) -> int:
+    def run_batch(self, budget: int) -> int:
         """Write a batch of rows and return its cost. Complete ``done`` after the last row."""
         before = len(self._rows)
         try:
@@ -82,7 +82,7 @@ class Queries:
 
     __slots__ = ("_pending", "_scheduler")
 
-    def __init__(self, scheduler: Portions) -> None:
+    def __init__(self, scheduler: JobScheduler) -> None:
         self._scheduler = scheduler
         self._pending: deque[tuple[Query, ManagedConnection | None]] = deque()
 
@@ -92,14 +92,14 @@ class Queries:
         if connection is not None:
             connection.begin_waiting()
         if len(self._pending) == 1:
-            self._scheduler.begin(self)
+            self._scheduler.start(self)
 
-    def go_on(self, budget: int) -> int:
+    def run_batch(self, budget: int) -> int:
         if not self._pending:
             return 0
         query, connection = self._pending[0]
         is_connected = connection is None or not connection.ended
-        cost = query.go_on(budget) if is_connected else 1
+        cost = query.run_batch(budget) if is_connected else 1
         if not is_connected or query.done.done():
             self._pending.popleft()
             if connection is not None:

@@ -64,7 +64,7 @@ class QueueView:
 
     @property
     def octets(self) -> int:
-        return self._queue.octets
+        return self._queue.size
 
     @property
     def consumer_count(self) -> int:
@@ -96,8 +96,8 @@ class QueueView:
 
     def payloads(self, acquired: bool = False) -> Iterator[bytes]:
         """Yield the encoded messages in queue order, optionally including acquired ones."""
-        now = self._queue.home.now()
-        for payload, history in list(self._queue.places(acquired)):
+        now = self._queue.host.now()
+        for payload, history in list(self._queue.messages(acquired)):
             yield payload if history is None else for_delivery(payload, history.count, history.expires, now)
 
     def purge(self) -> int:
@@ -233,7 +233,7 @@ class SubscriptionView:
         set_field = object.__setattr__
         for name in ("name", "client_id", "durable", "shared"):
             set_field(self, name, getattr(subscription, name))
-        content, queue = subscription.content, subscription.queue
+        content, queue = subscription.spec, subscription.queue
         set_field(self, "topic", content.topic)
         set_field(self, "selector", content.selector)
         set_field(self, "no_local", content.no_local)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from jmsish.broker.common.errors import INVALID_FIELD, Refusal
 from jmsish.broker.common.header_match import X_MATCH, Criteria
-from jmsish.broker.common.selectors import read_selector, selector_size
+from jmsish.broker.common.selectors import parse_selector, selector_size
 from jmsish.broker.common.topic_trie import ANY, matcher, normalised
 from jmsish.broker.exchanges.bindings import DIRECT, FANOUT, HEADERS, TOPIC
 from jmsish.broker.exchanges.bindings import SELECTOR as SELECTOR_ARGUMENT
@@ -101,7 +101,7 @@ class Filters:
     """Filters that depend on the node. :meth:`at_queue` and :meth:`at_exchange` resolve them."""
 
     @classmethod
-    def read(cls, requested: Mapping[Any, Any] | None) -> Filters:
+    def parse(cls, requested: Mapping[Any, Any] | None) -> Filters:
         """Parse a filter set, rejecting invalid selectors and bindings. Of two filters of one kind, the first wins."""
         granted: dict[Any, Any] = {}
         binding_filters: list[BindingFilter] = []
@@ -165,7 +165,7 @@ class Filters:
             arguments = _EVERYTHING if binding_filter is None else binding_filter.value
             if binding_filter is None:
                 granted[_DEFAULT_HEADERS] = Described(_NAMES[HEADERS], dict(arguments))
-            return replace(self, granted=granted), (BindingSpec(key or "", Criteria.read(arguments), arguments),)
+            return replace(self, granted=granted), (BindingSpec(key or "", Criteria.parse(arguments), arguments),)
         keys = [] if key is None else [_key_of_address(type, key)]
         if binding_filter is not None:
             keys.append(normalised(binding_filter.value) if type == TOPIC else binding_filter.value)
@@ -212,7 +212,7 @@ def _arguments(name: Any, value: Any) -> Mapping[str, Any]:
     # Selectors have their own filter. Here the argument is ignored, like all others that begin with "x-".
     arguments = {str(key): expected for key, expected in value.items() if key != SELECTOR_ARGUMENT}
     try:
-        Criteria.read(arguments)
+        Criteria.parse(arguments)
     except ValueError as error:
         raise Refusal(INVALID_FIELD, f"the filter {name!s}: {error}", _FILTER) from None
     return arguments
@@ -262,6 +262,6 @@ def _selector_text(value: object) -> str:
 
 def _parse_selector(text: str | None) -> Selector | None:
     try:
-        return read_selector(text)
+        return parse_selector(text)
     except InvalidSelectorError as error:
         raise Refusal(INVALID_FIELD, str(error), _FILTER) from None

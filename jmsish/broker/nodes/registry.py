@@ -14,7 +14,7 @@ from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.exchanges.freeze import Freezes
 from jmsish.broker.exchanges.registry import DISCARD, TOPIC, Exchange, Exchanges
 from jmsish.broker.nodes.dynamic import Lifetimes, NodeOptions
-from jmsish.broker.nodes.subscriptions import Home, Subscriptions
+from jmsish.broker.nodes.subscriptions import NodeHost, Subscriptions
 from jmsish.broker.queues.dead_letters import EXPIRED, dead_letter
 from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Queue
@@ -49,10 +49,10 @@ def kind_of(capabilities: Iterable[str]) -> str | None:
     return kinds.pop() if len(kinds) == 1 else None
 
 
-class Router:
+class NodeRegistry:
     """All queues by name, and the exchanges and subscriptions that lead to them."""
 
-    def __init__(self, config: BrokerConfig, host: Home) -> None:
+    def __init__(self, config: BrokerConfig, host: NodeHost) -> None:
         self.queues: dict[str, Queue] = {}
         self.exchanges = Exchanges(self.queues)
         self.freezes = Freezes(self.exchanges, host, self.exchange_of)
@@ -61,7 +61,7 @@ class Router:
         self.config = config
         self._host = host
         for name, settings in config.queues.items():
-            self._make(name, settings)
+            self._create(name, settings)
         config.declare_exchanges(self.exchanges)
 
     def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
@@ -90,7 +90,7 @@ class Router:
         if not grant.may_create:
             raise Refusal(UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and it may not be created (may_create)")
         self.check_queue_limit()
-        return self._make(address, self._usual(address))
+        return self._create(address, self._default_settings(address))
 
     def check_queue_limit(self) -> None:
         """Reject a new queue if ``max_queues`` is reached. Dead-letter queues are created without this check."""
@@ -127,7 +127,7 @@ class Router:
                 self.check_queue_limit()
             except Refusal as refusal:
                 raise ResourceAllocationError(f"cannot create the queue {name!r}: {refusal}") from None
-            return self._make(name, checked)
+            return self._create(name, checked)
         queue.change(checked)
         return queue
 
@@ -139,7 +139,7 @@ class Router:
             node = self.exchanges.make(name, options.type, options.exchange_settings, owner)
         else:
             self.check_queue_limit()
-            node = self._make(name, options.queue_settings, owner)
+            node = self._create(name, options.queue_settings, owner)
         self.lifetimes.register(node, options.lifetime)
         return node
 
@@ -149,7 +149,7 @@ class Router:
 
     def create_reserved(self, name: str) -> Queue:
         """Create the queue of a subscription. The caller has checked ``max_queues``."""
-        return self._make(name, DEFAULT_SETTINGS)
+        return self._create(name, DEFAULT_SETTINGS)
 
     def delete(self, queue: Queue) -> None:
         """Delete a queue and its messages, and notify its consumers and producers."""
@@ -179,14 +179,14 @@ class Router:
         self.freezes.deleted(exchange)
         for queue in queues:
             subscription = self.subscriptions.of(queue)
-            if subscription is not None and subscription.content.exchange is exchange:
+            if subscription is not None and subscription.spec.exchange is exchange:
                 self.delete(queue)
 
-    def _usual(self, name: str) -> QueueSettings:
+    def _default_settings(self, name: str) -> QueueSettings:
         """Return the settings for an auto-created queue. Configured settings still apply after a deletion."""
         return self.config.queues.get(name, DEFAULT_SETTINGS)
 
-    def _make(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
+    def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
         queue = self.queues[name] = Queue(name, settings, self._host, owner)
         return queue
 
@@ -206,9 +206,9 @@ class Router:
     def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | None) -> None:
         if not name or name == queue.name or queue.deleted:
             return
-        target = self.queues.get(name) or self._make(name, self._usual(name))
+        target = self.queues.get(name) or self._create(name, self._default_settings(name))
         subscription = self.subscriptions.of(queue)
         temporary = queue.name.startswith(TEMPORARY)
         kind = "subscription" if subscription is not None else "temporary-queue" if temporary else "queue"
-        topic = None if subscription is None else (subscription.content.topic, subscription.content.exchange.name)
+        topic = None if subscription is None else (subscription.spec.topic, subscription.spec.exchange.name)
         target.add(dead_letter(queue.name, entry, reason, error, self._host.now(), kind, topic))

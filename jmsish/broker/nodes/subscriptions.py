@@ -26,7 +26,7 @@ from jmsish.codec.transactions import AmqpError, Source
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
-    from jmsish.broker.nodes.registry import Router
+    from jmsish.broker.nodes.registry import NodeRegistry
     from jmsish.broker.security.permissions import Grant
     from jmsish.engine.native.link import Link
 
@@ -35,7 +35,7 @@ SESSION_END: Final = "session-end"
 CONNECTION_CLOSE: Final = "connection-close"
 
 
-class Home(QueueHost, Protocol):
+class NodeHost(QueueHost, Protocol):
     """What nodes need from the broker."""
 
     def remind(self, due: float, target: Timed) -> None:
@@ -85,8 +85,8 @@ class Subscription:
     """One subscription and its queue."""
 
     __slots__ = (
-        "client_id", "content", "due", "durable", "holder", "name", "origin", "queue", "registry", "selects", "shared",
-        "source", "timeout",
+        "client_id", "due", "durable", "holder", "name", "origin", "queue", "registry", "selects", "shared", "source",
+        "spec", "timeout",
     )  # fmt: skip
 
     def __init__(
@@ -96,7 +96,7 @@ class Subscription:
         self.name = name
         self.client_id = client_id
         """None for a global subscription."""
-        self.content = content
+        self.spec = content
         self.queue = queue
         self.durable = self.shared = False
         self.selects: MessageFilter | None = None
@@ -113,7 +113,7 @@ class Subscription:
 
     def accepts(self, payload: bytes, count: int, origin: object) -> bool:
         """Return whether to enqueue a message. JMS applies a subscription's selector on arrival."""
-        if self.content.no_local and self._is_local(origin):
+        if self.spec.no_local and self._is_local(origin):
             return False
         return self.selects is None or self.selects(payload, count)
 
@@ -153,7 +153,7 @@ class Subscription:
 class Subscriptions:
     """All subscriptions, by the names of their queues."""
 
-    def __init__(self, registry: Router, host: Home) -> None:
+    def __init__(self, registry: NodeRegistry, host: NodeHost) -> None:
         self._registry = registry
         self._host = host
         self._by_queue: dict[str, Subscription] = {}
@@ -198,7 +198,7 @@ class Subscriptions:
             subscription = None
         if subscription is None:
             if superseded is not None:
-                check_replace(name, superseded.content)
+                check_replace(name, superseded.spec)
             self._check_can_create(connection, name, durable, superseded)
             if content.exchange.gate.closed:
                 raise GateClosed(content.exchange.gate, content.exchange)
@@ -249,11 +249,11 @@ class Subscriptions:
             raise Refusal(PRECONDITION_FAILED, f"the subscription {existing.name!r} already exists and is {kind}")
         if existing.is_active and not shared:
             raise Refusal(RESOURCE_LOCKED, f"the subscription {existing.name!r} has a consumer, and is not shared")
-        if existing.content == content:
+        if existing.spec == content:
             return True
         if existing.is_active:
             # JMS forbids changing a subscription that has a consumer.
-            description = f"the subscription {existing.name!r} is in use for {existing.content}, not for {content}"
+            description = f"the subscription {existing.name!r} is in use for {existing.spec}, not for {content}"
             raise Refusal(PRECONDITION_FAILED, description)
         return False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from jmsish.broker.common.names import TEMPORARY
 from jmsish.broker.exchanges.registry import Exchange
 from jmsish.broker.nodes.dynamic import NodeOptions
-from jmsish.broker.nodes.registry import Router
+from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.queue import Queue
 from jmsish.engine.native.link import Link
 
@@ -19,7 +19,7 @@ class TemporaryNodes:
 
     __slots__ = ("_by_link", "_creators", "_registry")
 
-    def __init__(self, registry: Router) -> None:
+    def __init__(self, registry: NodeRegistry) -> None:
         self._registry = registry
         self._creators: dict[Node, _LinkKey] = {}
         self._by_link: dict[_LinkKey, tuple[Node, NodeOptions]] = {}

@@ -302,7 +302,7 @@ def _serve_consumers(queue: Queue, rotation: Rotation, ready: deque[Consumer], n
         # The first one used up this step's budget, so another goes first next time.
         ready.extend(unfinished[1:])
         ready.append(unfinished[0])
-        queue.home.resume(queue)
+        queue.host.resume(queue)
 
 
 def _serve_browsers(queue: Queue, now: float) -> None:
@@ -317,7 +317,7 @@ def _serve_browsers(queue: Queue, now: float) -> None:
             browser.in_rotation = False
             queue.waiting_consumers -= 1
         if browser.searching:
-            queue.home.resume(queue)
+            queue.host.resume(queue)
     if not browsers:
         queue.browsers = None
 

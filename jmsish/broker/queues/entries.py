@@ -76,7 +76,7 @@ class Entry:
         self.enlistment: object = None
         """Its enlistment in a transaction, if any."""
 
-    def past(self) -> History:
+    def ensure_history(self) -> History:
         """Return the history, creating it if necessary."""
         if self.history is None:
             self.history = History()
@@ -84,7 +84,7 @@ class Entry:
 
     def bar(self, consumer: int, live_consumers: Collection[int]) -> None:
         """Prevent redelivery to a consumer. Ids of departed consumers are pruned now and then to bound the set."""
-        history = self.past()
+        history = self.ensure_history()
         if history.barred is None:
             history.barred = set()
         elif len(history.barred) > len(live_consumers) + _STALE_BAR_SLACK:

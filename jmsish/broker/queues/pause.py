@@ -33,4 +33,4 @@ class DispatchPause:
         for queue in queues:
             queue.pauses -= 1
             if queue.dirty and not queue.pauses:
-                queue.home.wake(queue)
+                queue.host.wake(queue)

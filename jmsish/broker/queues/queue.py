@@ -48,7 +48,7 @@ class QueueHost(Protocol):
     def resume(self, queue: Queue) -> None:
         """Dispatch from the queue again in the next step, and request that step soon."""
 
-    def begin(self, job: Job) -> None:
+    def start_job(self, job: Job) -> None:
         """Start the job. Unfinished work continues in later steps."""
 
     def schedule(self, due: float, queue: Queue) -> None:
@@ -79,9 +79,9 @@ class Queue:
     __slots__ = (
         "acquired", "barred", "blocked_producers", "browsers", "consumers", "dead_lettered", "deleted", "depth",
         "dequeued", "dirty", "draining", "dropped", "drops_head", "enqueued", "expired_count", "group_of", "groups",
-        "handover_from", "has_new_messages", "home", "levels", "limited", "name", "octets", "owner", "pauses", "peer",
-        "plain", "producers", "redelivered", "restrictions", "rotation", "scan_budget", "schedule", "searches",
-        "settings", "waiting_consumers",
+        "handover_from", "has_new_messages", "host", "levels", "limited", "name", "owner", "pauses", "peer", "plain",
+        "producers", "redelivered", "restrictions", "rotation", "scan_budget", "schedule", "searches", "settings",
+        "size", "waiting_consumers",
     )  # fmt: skip
 
     def __init__(self, name: str, settings: QueueSettings, host: QueueHost, owner: object = None) -> None:
@@ -89,11 +89,11 @@ class Queue:
         self.peer: Queue | None = None
         """The queue to which new messages are redirected."""
         self._apply_settings(settings)
-        self.home = host
+        self.host = host
         self.owner = owner
         """The connection a temporary queue belongs to."""
         self.levels: list[Level] = []
-        self.depth = self.acquired = self.octets = self.barred = self.pauses = 0
+        self.depth = self.acquired = self.size = self.barred = self.pauses = 0
         self.restrictions = 0
         """Barred or grouped messages plus consumers with selectors. At 0, dispatch takes the fast path."""
         self.waiting_consumers = 0
@@ -147,7 +147,7 @@ class Queue:
             level = self._new_level(priority)
         level.append(payload)
         self.depth += 1
-        self.octets += len(payload)
+        self.size += len(payload)
         self.enqueued += 1
         if self.waiting_consumers:
             self.wake_idle()
@@ -157,9 +157,9 @@ class Queue:
     def add(self, arrival: Arrival) -> None:
         """Enqueue a message now, or schedule it if it is delayed."""
         if arrival.due > 0.0:
-            if arrival.due > self.home.now():
+            if arrival.due > self.host.now():
                 self.depth += 1
-                self.octets += len(arrival.payload)
+                self.size += len(arrival.payload)
                 self.enqueued += 1
                 self._ensure_schedule().delay(arrival.due, arrival, arrival.history)
                 if self.drops_head:
@@ -182,7 +182,7 @@ class Queue:
                 return
             history = History()
         self.depth += 1
-        self.octets += len(arrival.payload)
+        self.size += len(arrival.payload)
         self.enqueued += 1
         self._place(arrival.payload, arrival.priority, history)
         if self.drops_head:
@@ -191,7 +191,7 @@ class Queue:
     def _drop_overflow(self) -> None:
         """Drop messages until the queue is within its limits. Acquired messages are never dropped."""
         settings = self.settings
-        while 0 < settings.max_messages < self.depth or 0 < settings.max_octets < self.octets:
+        while 0 < settings.max_messages < self.depth or 0 < settings.max_octets < self.size:
             if not self._drop_one():
                 return
             self.dropped += 1
@@ -219,7 +219,7 @@ class Queue:
         history.group = self.groups.get_or_create(name)
         return history
 
-    def refusal(self, messages: int, size: int) -> str | None:
+    def capacity_error(self, messages: int, size: int) -> str | None:
         """Return why the queue cannot accept this many more messages and bytes, or None."""
         if self.deleted:
             return f"the queue {self.name!r} was deleted"
@@ -236,8 +236,8 @@ class Queue:
             detail = (
                 f"it has {self.depth} messages, and {messages} more would exceed the limit of {settings.max_messages}"
             )
-        elif settings.max_octets and self.octets + size > settings.max_octets:
-            detail = f"it has {self.octets} bytes, and {size} more would exceed the limit of {settings.max_octets}"
+        elif settings.max_octets and self.size + size > settings.max_octets:
+            detail = f"it has {self.size} bytes, and {size} more would exceed the limit of {settings.max_octets}"
         else:
             return None
         return f"the queue {self.name!r} is full: {detail}"
@@ -248,7 +248,7 @@ class Queue:
         settings = self.settings
         return bool(
             (settings.max_messages and self.depth >= settings.max_messages)
-            or (settings.max_octets and self.octets >= settings.max_octets)
+            or (settings.max_octets and self.size >= settings.max_octets)
         )
 
     def _new_level(self, priority: int) -> Level:
@@ -273,14 +273,14 @@ class Queue:
         """Request a dispatch at the end of this step."""
         if not self.dirty:
             self.dirty = True
-            self.home.wake(self)
+            self.host.wake(self)
 
     def wake_idle(self) -> None:
         """Request a dispatch that includes idle consumers."""
         self.has_new_messages = True
         if not self.dirty:
             self.dirty = True
-            self.home.wake(self)
+            self.host.wake(self)
 
     def wake_if_waiting(self) -> None:
         """Request such a dispatch if any consumer is waiting."""
@@ -372,7 +372,7 @@ class Queue:
     def _requeue_with_history(self, entry: Entry, history: History) -> None:
         """Requeue an entry, expire it, or start its redelivery delay, during which its group waits."""
         group = history.group
-        now = self.home.now() if history.expires or history.due else 0.0
+        now = self.host.now() if history.expires or history.due else 0.0
         due, history.due = history.due, 0.0
         if history.expires and history.expires <= now:
             self._expire(entry)
@@ -425,7 +425,7 @@ class Queue:
         if self.deleted:
             return
         self.depth -= 1
-        self.octets -= len(entry.payload)
+        self.size -= len(entry.payload)
         block = entry.block
         block.level.remove(block, entry.index)
         self.dequeued += 1
@@ -449,7 +449,7 @@ class Queue:
     def replace_payload(self, entry: Entry, payload: bytes) -> None:
         """Replace the bytes of an acquired message whose annotations have changed."""
         if not self.deleted:
-            self.octets += len(payload) - len(entry.payload)
+            self.size += len(payload) - len(entry.payload)
         entry.payload = payload
 
     def unbar(self, entries: list[Entry], consumer: Consumer) -> None:
@@ -473,7 +473,7 @@ class Queue:
         swept = [level.purge_plain() for level in self.levels]
         removed, size = sum(messages for messages, _ in swept), sum(size for _, size in swept)
         self.depth -= removed
-        self.octets -= size
+        self.size -= size
         self.dequeued += removed
         while (entry := self.take_any()) is not None:
             self.archive(entry)
@@ -482,7 +482,7 @@ class Queue:
             self._unblock_producers()
         return removed
 
-    def places(self, acquired: bool) -> Iterator[tuple[bytes, History | None]]:
+    def messages(self, acquired: bool) -> Iterator[tuple[bytes, History | None]]:
         """Yield the available messages in order, and with ``acquired`` also the others that occupy a slot."""
         for level in self.levels:
             for number in sorted(level.blocks):
@@ -502,7 +502,7 @@ class Queue:
     def release_delayed(self, arrival: Arrival) -> None:
         """Enqueue a delayed message that has become due."""
         self.depth -= 1
-        self.octets -= len(arrival.payload)
+        self.size -= len(arrival.payload)
         self.enqueued -= 1
         arrival.due = 0.0
         self.add(arrival)
@@ -523,7 +523,7 @@ class Queue:
         self._remove(entry)
         self.dequeued -= 1
         self.expired_count += 1
-        self.home.expired(self, entry)
+        self.host.expired(self, entry)
 
     def _ensure_schedule(self) -> DeliverySchedule:
         if self.schedule is None:

@@ -85,7 +85,7 @@ class Redirects:
             _set_peer(queue, None)
         for destination, entries in diverted:
             for entry in entries:
-                destination.enqueue(_as_arrival(entry, destination.home.now()))
+                destination.enqueue(_as_arrival(entry, destination.host.now()))
         return sum(len(entries) for _, entries in diverted)
 
 

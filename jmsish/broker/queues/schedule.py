@@ -60,7 +60,7 @@ class DeliverySchedule:
         if now < self._next_due:
             return  # a stale timer
         self._next_due = NEVER
-        self.queue.home.begin(_DueJob(self, now))
+        self.queue.host.start_job(_DueJob(self, now))
 
     def process_next(self, now: float) -> int:
         """Process one due event and return its cost in messages, or 0 if nothing is due."""
@@ -95,7 +95,7 @@ class DeliverySchedule:
             item = heappop(delayed)[2]
             if not isinstance(item, Entry):
                 queue.depth -= 1
-                queue.octets -= len(item.payload)
+                queue.size -= len(item.payload)
                 queue.dequeued += 1
                 return True
             if item.state == RETURNED:
@@ -130,7 +130,7 @@ class DeliverySchedule:
     def _set_timer(self, due: float) -> None:
         if due < self._next_due:
             self._next_due = due
-            self.queue.home.schedule(due, self.queue)
+            self.queue.host.schedule(due, self.queue)
 
 
 class _DueJob:
@@ -143,7 +143,7 @@ class _DueJob:
         self._pause = DispatchPause((schedule.queue,))
         self._now = now
 
-    def go_on(self, budget: int) -> int:
+    def run_batch(self, budget: int) -> int:
         schedule = self._schedule
         total = 0
         while total < budget and not schedule.queue.deleted:

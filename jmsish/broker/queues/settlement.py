@@ -49,7 +49,7 @@ class Settlement:
             self._modify(consumer, entry, outcome, attempt=True)
         elif isinstance(outcome, Rejected):
             # "cause the delivery-count to be incremented in the header of the rejected message" (3.4.3).
-            history = entry.past()
+            history = entry.ensure_history()
             history.count += 1
             history.attempts += 1
             self._mark_dead(queue, entry, REJECTED, outcome.error)
@@ -113,7 +113,7 @@ class Settlement:
             queue.requeue(entry)
 
     def _fail(self, queue: Queue, entry: Entry, *, attempt: bool) -> None:
-        history = entry.past()
+        history = entry.ensure_history()
         history.count += 1
         queue.redelivered += 1
         settings = queue.settings
@@ -122,9 +122,9 @@ class Settlement:
             # The last allowed attempt dead-letters the message, unless it has expired. Clients report an expired
             # message with this same outcome, and it must count as expired.
             exhausted = settings.max_delivery_attempts and history.attempts >= settings.max_delivery_attempts
-            if exhausted and not (history.expires and history.expires <= queue.home.now()):
+            if exhausted and not (history.expires and history.expires <= queue.host.now()):
                 self._mark_dead(queue, entry, TOO_MANY_ATTEMPTS, None)
                 return
         if settings.redelivery_delay:
-            history.due = queue.home.now() + settings.delay_after(history.attempts)
+            history.due = queue.host.now() + settings.delay_after(history.attempts)
         queue.requeue(entry)

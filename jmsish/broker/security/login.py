@@ -74,7 +74,7 @@ class Login:
             due = broker.slowing.judged(self.crowd, verdict.identity is not None, now)
         if verdict.identity is None:
             # Do not log the user name: people type passwords there by mistake.
-            suffix = broker.told.more("login", now)
+            suffix = broker.told.admit("login", now)
             if suffix is not None:
                 _log.warning("a login from %s is refused: %s%s", connection.peer, verdict.reason, suffix)
         if due > now:

@@ -18,13 +18,13 @@ from typing import Any
 
 from jmsish._version import VERSION
 from jmsish.broker.common.log_limiter import Told
-from jmsish.broker.common.scheduler import Job, Portions, Timed, Timers
+from jmsish.broker.common.scheduler import Job, JobScheduler, Timed, Timers
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.exchanges.registry import NAMELESS, Exchange
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.management.query import Queries
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
-from jmsish.broker.nodes.registry import Router
+from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.choosing import SCAN_BUDGET
 from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry
@@ -88,16 +88,16 @@ class Broker:
         """Connections that may have output."""
         self._timers = Timers()
         self._numbers = count(1)
-        self.portions = Portions()
+        self.portions = JobScheduler()
         self.queries = Queries(self.portions)
         self._engine_limits = replace(self.config.caps.of_engine(), most_disposed=DISPOSITION_BATCH)
-        self.router = self._create_nodes()
-        self.freezes = self.router.freezes
-        self._redirects = Redirects(self.router.queues)
+        self.nodes = self._create_nodes()
+        self.freezes = self.nodes.freezes
+        self._redirects = Redirects(self.nodes.queues)
         self.management = ManagementNode(self)
 
-    def _create_nodes(self) -> Router:
-        return Router(self.config, self)
+    def _create_nodes(self) -> NodeRegistry:
+        return NodeRegistry(self.config, self)
 
     # --- called by the driver
 
@@ -157,7 +157,7 @@ class Broker:
     def step(self) -> list[ServerConnection]:
         """Dispatch from every woken queue and return the connections that have output."""
         now = self.now()
-        self.portions.go_on()
+        self.portions.run_batch()
         if self._unfinished:
             for queue in list(islice(self._unfinished, SCANS_PER_STEP)):
                 del self._unfinished[queue]
@@ -192,7 +192,7 @@ class Broker:
 
     def interrupted(self) -> None:
         """Rebuild the dispatch state, which a ``KeyboardInterrupt`` may have left inconsistent."""
-        for queue in list(self.router.queues.values()):
+        for queue in list(self.nodes.queues.values()):
             reset_dispatch(queue)
 
     @property
@@ -204,7 +204,7 @@ class Broker:
         """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
         dead = self.settlement.take_dead(limit)
         for queue, entry, reason, error in dead:
-            self.router.dead_letter(queue, entry, reason, error)
+            self.nodes.dead_letter(queue, entry, reason, error)
         return limit - len(dead)
 
     def tick(self, now: float) -> float | None:
@@ -224,26 +224,26 @@ class Broker:
 
     def queue(self, name: str) -> QueueView:
         """Return a view of an existing queue."""
-        queue = self.router.queues.get(name)
+        queue = self.nodes.queues.get(name)
         if queue is None:
             raise InvalidDestinationError(f"there is no queue {name!r}")
         return QueueView(queue)
 
     def queues(self) -> list[QueueView]:
         """Return views of all queues, including temporary ones."""
-        return [QueueView(queue) for queue in self.router.queues.values()]
+        return [QueueView(queue) for queue in self.nodes.queues.values()]
 
     def declare_queue(self, name: str, **settings: Any) -> QueueView:
         """Create a queue, or replace the settings of an existing one."""
-        return QueueView(self.router.declare(name, settings))
+        return QueueView(self.nodes.declare(name, settings))
 
     def delete_queue(self, name: str) -> None:
         """Delete a queue and its messages, and detach its links."""
-        queue = self.router.queues.get(name)
+        queue = self.nodes.queues.get(name)
         if queue is None:
             raise InvalidDestinationError(f"there is no queue {name!r}")
         self._redirects.forget(queue)
-        self.router.delete(queue)
+        self.nodes.delete(queue)
 
     def redirect(self, source: str, target: str) -> None:
         """Pair two queues so that messages sent to either go to the other (see QPID-4650)."""
@@ -259,30 +259,30 @@ class Broker:
 
     def exchanges(self) -> list[ExchangeView]:
         """Return views of all exchanges, including temporary topics."""
-        return [ExchangeView(exchange) for exchange in self.router.exchanges]
+        return [ExchangeView(exchange) for exchange in self.nodes.exchanges]
 
     def declare_exchange(self, name: str, type: str, **settings: Any) -> ExchangeView:
         """Create an exchange, or replace the settings of an existing one."""
-        return ExchangeView(self.router.exchanges.declare(name, type, settings))
+        return ExchangeView(self.nodes.exchanges.declare(name, type, settings))
 
     def delete_exchange(self, name: str) -> None:
         """Delete an exchange with its bindings and subscriptions, and detach its links."""
         exchange = self._exchange(name)
-        self.router.exchanges.check_deletable(exchange)
-        self.router.delete_exchange(exchange)
+        self.nodes.exchanges.check_deletable(exchange)
+        self.nodes.delete_exchange(exchange)
 
     def _exchange(self, name: str) -> Exchange:
-        exchanges = self.router.exchanges
+        exchanges = self.nodes.exchanges
         return exchanges.nameless if name == NAMELESS else exchanges.named(name)
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
         """Change ``[policy]`` settings for future use. Raise ``ValueError`` listing all invalid ones."""
         config = replace(self.config, **self.admission.change(settings))
-        self.config = self.admission.config = self.router.config = config
+        self.config = self.admission.config = self.nodes.config = config
 
     def subscriptions(self) -> list[SubscriptionView]:
         """Return a snapshot of the topic subscriptions."""
-        return [SubscriptionView(subscription) for subscription in self.router.subscriptions]
+        return [SubscriptionView(subscription) for subscription in self.nodes.subscriptions]
 
     def transactions(self) -> list[TransactionView]:
         """Return a snapshot of the open transactions."""
@@ -299,7 +299,7 @@ class Broker:
 
     def explained(self) -> int:
         """Estimate how many allocator blocks the broker's contents need."""
-        return blocks_of(self._connections, self.router.queues.values())
+        return blocks_of(self._connections, self.nodes.queues.values())
 
     # --- called by queues, nodes, links and connections
 
@@ -309,14 +309,14 @@ class Broker:
     def resume(self, queue: Queue) -> None:
         self._unfinished[queue] = None
 
-    def begin(self, job: Job) -> None:
-        self.portions.begin(job)
+    def start_job(self, job: Job) -> None:
+        self.portions.start(job)
 
     def schedule(self, due: float, queue: Queue) -> None:
         self._timers.add(due, queue)
 
     def expired(self, queue: Queue, entry: Entry) -> None:
-        self.router.forward_expired(queue, entry)
+        self.nodes.forward_expired(queue, entry)
 
     def remind(self, due: float, target: Timed) -> None:
         """Call the target at time ``due``."""

@@ -73,7 +73,7 @@ class _DispositionJob:
             if isinstance(link.context, OutgoingLink):
                 self._pause.add(link.context.queue)
 
-    def go_on(self, budget: int) -> int:
+    def run_batch(self, budget: int) -> int:
         connection = self._connection
         rest = connection.engine.rest
         if rest is None:
@@ -157,7 +157,7 @@ class ServerConnection(Guest):
     def __init__(self, broker: Broker, engine: Engine, number: int, identity: str | None, peer: str) -> None:
         super().__init__(engine, number, identity, peer)
         self.broker = broker
-        self.temporaries = TemporaryNodes(broker.router)
+        self.temporaries = TemporaryNodes(broker.nodes)
         self.sole: int | None = None
         """``REFUSE_NEW`` or ``CLOSE_EXISTING`` if the peer asked to be its container's only connection."""
         self.output_space = OUTPUT_LIMIT
@@ -172,7 +172,7 @@ class ServerConnection(Guest):
         self.needs_credit: list[IncomingLink] = []
         """Links that received messages in this batch and may need more credit."""
         self.transactions: dict[bytes, Transaction] = {}
-        self.answers: dict[str, Queue] = {}
+        self.reply_queues: dict[str, Queue] = {}
         """The queues of links that receive management responses, by reply address."""
         self.leases = Leases()
         """Freezes requested through management. They end with the connection."""
@@ -320,7 +320,7 @@ class ServerConnection(Guest):
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         """Parse the filters of a source."""
-        return Filters.read(requested)
+        return Filters.parse(requested)
 
     def create_parser(self) -> MessageParser:
         """Return the message parser for a new incoming link."""
@@ -472,14 +472,14 @@ class ServerConnection(Guest):
             if not isinstance(handler, ControlLink) and handler.created_node is not None:
                 self.temporaries.release(handler.created_node)
         handlers.clear()
-        self.broker.router.subscriptions.ended(session)
+        self.broker.nodes.subscriptions.ended(session)
         self._parting.ended(session)
 
     def _abandon_all(self, deliveries: list[Delivery]) -> None:
         """Apply the default outcomes. The job keeps its own map of consumers, since links are freed before it ends."""
         links = ((link, link.context) for link in {delivery.link for delivery in deliveries})
         consumers = {link: consumer for link, consumer in links if isinstance(consumer, OutgoingLink)}
-        self.broker.portions.begin(AbandonJob(self.broker.settlement, deliveries, consumers))
+        self.broker.portions.start(AbandonJob(self.broker.settlement, deliveries, consumers))
 
     def end(self, reason: str = "the connection was lost") -> None:
         """End all sessions and delete the temporary nodes."""
@@ -497,10 +497,10 @@ class ServerConnection(Guest):
         for session in self._sessions:
             self._clean_up_session(session)
         self._sessions.clear()
-        self.broker.router.subscriptions.ended(self)
+        self.broker.nodes.subscriptions.ended(self)
         self.broker.freezes.lost(self)
         self.temporaries.close()
-        self.answers.clear()
+        self.reply_queues.clear()
         self.leases = Leases()
         self.stalled.clear()
         self.half_sent.clear()

@@ -24,7 +24,7 @@ class Play(World):
 
     def exchange(self, name: str = "x", type: str = "direct", **settings: Any) -> Exchange:
         self.broker.declare_exchange(name, type, **settings)
-        return self.broker.router.exchanges.named(name)
+        return self.broker.nodes.exchanges.named(name)
 
     def queues(self, *names: str) -> None:
         for name in names:
@@ -36,7 +36,7 @@ class Play(World):
         return view.bind(queue, key, arguments, **options)
 
     def gate(self, name: str = "x") -> Gate:
-        return self.broker.router.exchanges.named(name).gate
+        return self.broker.nodes.exchanges.named(name).gate
 
     def freeze(self, *names: str, owner: object = "holder", **options: Any) -> Freeze:
         return self.freezes.acquire(names or ("x",), owner, **options)
@@ -49,7 +49,7 @@ class Play(World):
 
     def stage(self, freeze: Freeze, queue: str, key: str = "k", *, exchange: str = "x", remove: bool = False) -> None:
         changes = freeze.hold_of(exchange).changes
-        target = self.broker.router.exchanges.queue(queue)
+        target = self.broker.nodes.exchanges.queue(queue)
         if remove:
             assert changes.unbind(target, key)
         else:
@@ -68,7 +68,7 @@ class Play(World):
 
     def write(self, action: Any, *, exchange: str = "x", owner: object = "other", timeout: float | None = None) -> Any:
         """A change of bindings by somebody; its future."""
-        named = self.broker.router.exchanges.named(exchange)
+        named = self.broker.nodes.exchanges.named(exchange)
         return self.freezes.write(named, action, owner, timeout=timeout).done
 
     def binds(self, queue: str, key: str = "k", **options: Any) -> Any:
@@ -85,7 +85,7 @@ class Play(World):
         self.run()
 
     def all_open(self) -> bool:
-        return not any(exchange.gate.closed for exchange in self.broker.router.exchanges)
+        return not any(exchange.gate.closed for exchange in self.broker.nodes.exchanges)
 
 
 def partly(peer: Peer, octets: int) -> bytes:

@@ -35,8 +35,8 @@ class Home:
     def resume(self, queue: Queue) -> None:
         self.unfinished.append(queue)
 
-    def begin(self, job: Job) -> None:
-        while job.go_on(1):
+    def start_job(self, job: Job) -> None:
+        while job.run_batch(1):
             pass
 
     def schedule(self, due: float, queue: Queue) -> None:
@@ -138,7 +138,7 @@ class Taker(Consumer):
 
     @property
     def _home(self) -> Home:
-        home = self.queue.home
+        home = self.queue.host
         assert isinstance(home, Home)
         return home
 

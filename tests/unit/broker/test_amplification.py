@@ -347,11 +347,11 @@ def test_answers_that_nobody_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     sender = peer.sender("$management")
     for _ in range(100):
         sender.send_octets(request("QUERY", "org.amqp.management", {"attributeNames": []}), settled=True)
-    queue = peer.connection.answers["back"]
-    assert 10_000 < queue.octets < 20_000
+    queue = peer.connection.reply_queues["back"]
+    assert 10_000 < queue.size < 20_000
     answers.flow(1000)
     answers.accept(answers.take())
-    assert queue.octets == 0
+    assert queue.size == 0
     sender.send_octets(request("QUERY", "org.amqp.management", {"attributeNames": []}), settled=True)
     assert answers.take()
 
@@ -367,7 +367,7 @@ def test_priorities_that_nobody_has_any_more_are_not_kept() -> None:
     for number in range(200):
         receiver = peer.receiver(credit=1, properties={Symbol("priority"): Int(number)})
         receiver.detach()
-    turns = world.broker.router.queues["q"].rotation
+    turns = world.broker.nodes.queues["q"].rotation
     assert isinstance(turns, Rotation) and len(turns.ranks) < 50
 
 

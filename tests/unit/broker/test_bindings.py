@@ -248,7 +248,7 @@ def test_artemis_211_nothing_is_left_of_what_was_bound(wiring: Wiring, type: str
         wiring.unbind(exchange, f"q{number % 10}", f"k.{number}.*")
     table = exchange.table
     assert table.size == 0 and not table.cache and list(table) == [] and not table._targets.size
-    assert getattr(table, "is_empty", True) and wiring.exchanges._where_bound == {}
+    assert getattr(table, "is_bare", True) and wiring.exchanges._where_bound == {}
 
 
 def test_seventeen_patterns_are_bound_and_unbound_until_the_tree_is_empty(wiring: Wiring) -> None:
@@ -600,7 +600,7 @@ def test_any_sequence_of_changes_routes_as_the_model_says(
         for bound in exchange.table:
             changes.remove(bound.binding)
         changes.put_in_force()
-        assert exchange.table.size == 0 and getattr(exchange.table, "is_empty", True)
+        assert exchange.table.size == 0 and getattr(exchange.table, "is_bare", True)
     assert both.wiring.exchanges._where_bound == {}
 
 

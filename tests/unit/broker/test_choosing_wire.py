@@ -212,7 +212,7 @@ def test_an_empty_group_id_is_none(world: World) -> None:
     for body in "12":
         sender.transfer(message(body, properties=properties(*[NULL] * 10, encode_string(""))))
     world.run()
-    assert world.broker.router.queues["q"].groups is None and world.depth() == (2, 0)
+    assert world.broker.nodes.queues["q"].groups is None and world.depth() == (2, 0)
 
 
 def test_an_exclusive_queue_passes_on_when_its_consumer_is_lost(world: World) -> None:

@@ -752,7 +752,7 @@ def test_each_queue_has_the_number_of_the_exchange_it_is_bound_to(wiring: Wiring
     put(outer, "m1")
     put(outer, "m2")
     found = {
-        name: [number_of(payload) for payload, _ in wiring.queues[name].places(False)] for name in ("q0", "q1", "q2")
+        name: [number_of(payload) for payload, _ in wiring.queues[name].messages(False)] for name in ("q0", "q1", "q2")
     }
     assert found == {"q0": [1, 2], "q1": [1, 2, 3], "q2": [1, 2]}
 
@@ -784,7 +784,7 @@ def test_in_any_order_of_steps_the_order_in_a_queue_is_that_of_the_numbers(steps
         elif step == "unbind":
             wiring.unbind(wiring.exchanges.named(what[0]), f"q{what[1]}")
     for name, queue in wiring.queues.items():
-        found = [number_of(payload) for payload, _ in queue.places(False)]
+        found = [number_of(payload) for payload, _ in queue.messages(False)]
         assert found == sorted(set(found)) and 0 not in found
         assert not found or found[-1] <= wiring.exchanges.named(homes[name]).sequence
 

@@ -10,7 +10,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsish.broker.common.scheduler import Job
-from jmsish.broker.common.topic_trie import Node, PersistentMap, added, found, matches, normalised, removed, removed_all
+from jmsish.broker.common.topic_trie import (
+    Node,
+    PersistentMap,
+    find_matches,
+    matches,
+    normalised,
+    with_item,
+    without_item,
+    without_items,
+)
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
@@ -120,28 +129,28 @@ def test_the_tree_finds_what_the_plain_matcher_finds(patterns: list[str], key: s
     """And each once; and a tree from which some were removed is the tree of the others."""
     root: Node[str] = Node()
     for pattern in patterns:
-        root = added(root, normalised(pattern), pattern)
+        root = with_item(root, normalised(pattern), pattern)
     expected = {pattern for pattern in patterns if plainly(pattern.split("."), key.split("."))}
-    result = found(root, key)
+    result = find_matches(root, key)
     assert len(result) == len(set(result)) and set(result) == expected
     gone = data.draw(st.lists(st.sampled_from(patterns), unique=True)) if patterns else []
     before = root
     for pattern in gone:
-        root = removed(root, normalised(pattern), pattern)
-    assert set(found(root, key)) == expected - set(gone)
-    assert set(found(before, key)) == expected
-    assert root.is_bare == (set(gone) == set(patterns))
+        root = without_item(root, normalised(pattern), pattern)
+    assert set(find_matches(root, key)) == expected - set(gone)
+    assert set(find_matches(before, key)) == expected
+    assert root.is_empty == (set(gone) == set(patterns))
 
 
 @given(st.lists(words, max_size=30, unique_by=normalised), words, st.data())
 def test_many_removed_in_one_go_are_as_many_removed(patterns: list[str], key: str, data: st.DataObject) -> None:
     root: Node[str] = Node()
     for pattern in patterns:
-        root = added(root, normalised(pattern), pattern)
+        root = with_item(root, normalised(pattern), pattern)
     gone = data.draw(st.lists(st.sampled_from(patterns), unique=True)) if patterns else []
-    rest = removed_all(root, [(normalised(pattern), pattern) for pattern in gone])
-    assert set(found(rest, key)) == set(found(root, key)) - set(gone)
-    assert rest.is_bare == (set(gone) == set(patterns))
+    rest = without_items(root, [(normalised(pattern), pattern) for pattern in gone])
+    assert set(find_matches(rest, key)) == set(find_matches(root, key)) - set(gone)
+    assert rest.is_empty == (set(gone) == set(patterns))
 
 
 # The patterns of a broker's well-known test of its tree, in our words: everything that meets at a fork.
@@ -154,18 +163,18 @@ FORKS = [
 def test_seventeen_patterns_at_the_same_forks() -> None:
     root: Node[str] = Node()
     for pattern in FORKS:
-        root = added(root, pattern, pattern)
+        root = with_item(root, pattern, pattern)
     assert len(FORKS) == 17
-    assert set(found(root, "a.b.c.d")) == set(FORKS) - {"*", "a", "d.#.a"}
-    assert set(found(root, "a")) == {"#", "*", "a"}
-    assert set(found(root, "d")) == {"#.d", "#", "*"}
-    assert set(found(root, "d.a")) == {"#", "d.#.a"}
+    assert set(find_matches(root, "a.b.c.d")) == set(FORKS) - {"*", "a", "d.#.a"}
+    assert set(find_matches(root, "a")) == {"#", "*", "a"}
+    assert set(find_matches(root, "d")) == {"#.d", "#", "*"}
+    assert set(find_matches(root, "d.a")) == {"#", "d.#.a"}
     shuffled = FORKS[:]
     random.Random(17).shuffle(shuffled)
     for pattern in shuffled:
-        assert pattern in found(root, pattern.replace("*", "x").replace("#", "y"))
-        root = removed(root, pattern, pattern)
-    assert root.is_bare
+        assert pattern in find_matches(root, pattern.replace("*", "x").replace("#", "y"))
+        root = without_item(root, pattern, pattern)
+    assert root.is_empty
 
 
 def test_a_malicious_pattern_costs_its_length_for_each_word() -> None:
@@ -192,13 +201,13 @@ def test_a_malicious_pattern_costs_its_length_for_each_word() -> None:
         if node.words is not None:
             children = {word: counted(child) for word, child in node.words.items()}
             inner = Counting(PersistentMap(({k: v for k, v in children.items() if v is not None},), len(children)))
-        return Node(node.here, inner, counted(node.one), counted(node.any))
+        return Node(node.items, inner, counted(node.one), counted(node.any))
 
     depth = 64
-    root = counted(added(Node(), normalised(".".join(["#", "a"] * depth + ["b"])), "p"))
+    root = counted(with_item(Node(), normalised(".".join(["#", "a"] * depth + ["b"])), "p"))
     assert root is not None
     entered = 0
-    assert found(root, ".".join("a" * 200)) == []
+    assert find_matches(root, ".".join("a" * 200)) == []
     assert 0 < entered <= 2 * (depth + 1) * 200
 
 
@@ -258,7 +267,7 @@ class Home:
 
     def wake(self, queue: Queue) -> None: ...
 
-    def begin(self, job: Job) -> None: ...
+    def start_job(self, job: Job) -> None: ...
 
     def schedule(self, due: float, queue: Queue) -> None: ...
 
@@ -349,8 +358,8 @@ def test_each_queue_has_its_own_history(exchange: Exchange) -> None:
     exchange.route("a", b"m", 2, None).add(Arrival(b"m", 4, History(2, 2000.0)))
     first, second = q1.take(), q2.take()
     assert first is not None and second is not None and first.history is not second.history
-    first.past().count += 1
-    assert second.past().count == 2 and second.past().expires == 2000.0
+    first.ensure_history().count += 1
+    assert second.ensure_history().count == 2 and second.ensure_history().expires == 2000.0
 
 
 def test_all_or_none(exchange: Exchange) -> None:
@@ -358,11 +367,11 @@ def test_all_or_none(exchange: Exchange) -> None:
     exchange.bind(q1, "#")
     exchange.bind(q2, "#")
     routed = exchange.route("a", b"m", 0, None)
-    assert routed.refusal(1, 1) is None
+    assert routed.capacity_error(1, 1) is None
     routed.append(b"m", 4)
-    assert "q2" in (routed.refusal(1, 1) or "")
+    assert "q2" in (routed.capacity_error(1, 1) or "")
     q2.deleted = True
-    assert routed.refusal(1, 1) is None and routed.present == (q1,)
+    assert routed.capacity_error(1, 1) is None and routed.present == (q1,)
 
 
 def test_counters(exchange: Exchange) -> None:
@@ -427,9 +436,9 @@ def test_declared_by_the_configuration() -> None:
 
 def test_a_deleted_queue_takes_its_bindings_along(world: World) -> None:
     world.broker.declare_queue("q")
-    exchange = world.broker.router.exchanges.declare("prices", "topic")
-    exchange.bind(world.broker.router.queues["q"], "a.#")
-    exchange.bind(world.broker.router.queues["q"], "b")
+    exchange = world.broker.nodes.exchanges.declare("prices", "topic")
+    exchange.bind(world.broker.nodes.queues["q"], "a.#")
+    exchange.bind(world.broker.nodes.queues["q"], "b")
     assert len(world.broker.exchange("prices").bindings()) == 2
     world.broker.delete_queue("q")
     assert world.broker.exchange("prices").bindings() == []

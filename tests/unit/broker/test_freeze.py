@@ -544,7 +544,7 @@ def test_d4_a_subscriber_that_goes_is_gone_at_once(end: str) -> None:
     peer = play.connect("c")
     receiver = durable(peer, topic="news") if end == "unsubscribed" else subscriber(peer, topic="news")
     (view,) = play.broker.subscriptions()
-    queue = play.broker.router.queues[view.queue]
+    queue = play.broker.nodes.queues[view.queue]
     freeze = play.held("news")
     (parked,) = play.publisher("news").send("m")
     if end == "session":

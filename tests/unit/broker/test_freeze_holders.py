@@ -626,7 +626,7 @@ def test_h3_a_message_that_nobody_takes_at_the_thaw_keeps_its_transaction_from_t
 
 def test_h4_counts_change_once_at_the_thaw() -> None:
     play = fanout()
-    exchange = play.broker.router.exchanges.named("x")
+    exchange = play.broker.nodes.exchanges.named("x")
     play.queues("r", "s")
     freeze = play.held()
     tables = {id(exchange.table): exchange.table}

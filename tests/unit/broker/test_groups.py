@@ -74,7 +74,7 @@ def test_s160_a_closed_consumer(place: OneQueue) -> None:
     first.fail("1")
     place.run()
     assert second.bodies() == "3 1 2 4"
-    assert [entry.past().count for entry in second.held] == [0, 1, 0, 0]
+    assert [entry.ensure_history().count for entry in second.held] == [0, 1, 0, 0]
 
 
 def test_rolled_back_messages_precede_later_ones(place: OneQueue) -> None:

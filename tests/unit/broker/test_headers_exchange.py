@@ -377,6 +377,6 @@ def test_what_is_compared_is_equal_exactly_if_the_values_are(one: Any, other: An
 
 
 def test_criteria_that_ask_the_same_are_equal() -> None:
-    first = Criteria.read({"x-match": "all", "b": Int(1), "a": None})
-    assert first == Criteria.read({"a": None, "b": 1.0, "X-MATCH": "ALL"})
-    assert first != Criteria.read({"a": None, "b": 1, "x-match": "any"})
+    first = Criteria.parse({"x-match": "all", "b": Int(1), "a": None})
+    assert first == Criteria.parse({"a": None, "b": 1.0, "X-MATCH": "ALL"})
+    assert first != Criteria.parse({"a": None, "b": 1, "x-match": "any"})

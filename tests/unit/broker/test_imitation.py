@@ -35,7 +35,7 @@ WITH_TRANSACTIONS = ["artemis", "activemq", "broker-j"]
 
 def world_of(profile: str) -> World:
     world = World(profile=profile)
-    if not world.broker.router.config.auto_create:
+    if not world.broker.nodes.config.auto_create:
         world.broker.declare_queue("q")
     return world
 

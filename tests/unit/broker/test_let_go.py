@@ -188,7 +188,7 @@ def test_a_connection_with_all_it_had(said: str, end: Callable[[Room, ServerConn
         end(room, connection)
         connection.receive_eof()
         room.say(connection, b"")
-        if "q" in room.broker.router.queues:
+        if "q" in room.broker.nodes.queues:
             room.broker.queue("q").purge()
         assert connection.closed and connection.ended
 
@@ -335,11 +335,11 @@ def test_exchanges_and_bindings_that_go() -> None:
         nonlocal number
         exchange = room.broker.declare_exchange("x", "topic").exchange
         for key in ("a.*", "b.*"):
-            exchange.bind(room.broker.router.queues["q"], key)
+            exchange.bind(room.broker.nodes.queues["q"], key)
         for key in ("a.b", "b.a"):  # which lead to one binding each
             room.say(connection, sender(f"x/{key}") + transfer(number, settled=True) + detach(0))
             number += 1
-        exchange.unbind(room.broker.router.queues["q"], "a.*")
+        exchange.unbind(room.broker.nodes.queues["q"], "a.*")
         del exchange
         room.broker.delete_exchange("x")
         room.broker.queue("q").purge()

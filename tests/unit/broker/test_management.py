@@ -359,7 +359,7 @@ def test_requests_that_cannot_be_read_hurt_nobody(world: World) -> None:
     world.run()
     (delivery,) = answers.take()
     assert ReceivedMessage(delivery.payload).application_properties()["statusCode"] == 400
-    assert not sender.detached and not peer.failed and "qqqq" not in world.broker.router.queues
+    assert not sender.detached and not peer.failed and "qqqq" not in world.broker.nodes.queues
 
 
 def test_an_unreadable_request_in_a_transaction_leaves_the_rest_of_the_commit_whole(world: World) -> None:

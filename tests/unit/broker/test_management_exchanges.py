@@ -39,9 +39,9 @@ class Client:
     def __init__(self, world: World, peer: Peer | None = None) -> None:
         self.world = world
         self.peer = peer or world.connect()
-        self.answers = self.peer.receiver(None, dynamic=True, credit=1000)
+        self.reply_queues = self.peer.receiver(None, dynamic=True, credit=1000)
         self.sender = self.peer.sender("$management")
-        self.address = self.answers.link.remote_source.address
+        self.address = self.reply_queues.link.remote_source.address
         self.number = 0
 
     def post(self, operation: str, kind: str = EXCHANGE, body: Any = None, **named: Any) -> str:
@@ -56,7 +56,7 @@ class Client:
     def heard(self) -> list[tuple[str, int, Any]]:
         """The answers since the last time: id of the request, status, and body or else what is wrong."""
         found = []
-        for delivery in self.answers.take():
+        for delivery in self.reply_queues.take():
             said = ReceivedMessage(delivery.payload)
             properties = said.application_properties()
             status = int(properties["statusCode"])

@@ -87,7 +87,7 @@ def test_a_target_too_large_for_the_peers_frames_leaves_no_producer() -> None:
     target = composite("target", address="t" * 500)
     said = odd.say(write("begin", **BEGIN), attach(role=SENDER, target=target, initial_delivery_count=0))
     assert names(said) == ["begin", "attach", "detach"] and said[2].condition == "amqp:frame-size-too-small"
-    assert not odd.broker.router.queues["t" * 500].producers
+    assert not odd.broker.nodes.queues["t" * 500].producers
 
 
 def test_a_link_refused_in_a_session_that_has_ended_on_a_connection_that_closed() -> None:

@@ -70,7 +70,7 @@ def test_links_that_come_and_go_leave_no_marks_on_what_they_would_not_have(world
             receiver.dispose(receiver.take(), outcome)
         assert receiver.drain() == []
         receiver.detach()
-    [(_, history)] = world.broker.router.queues["q"].places(False)
+    [(_, history)] = world.broker.nodes.queues["q"].messages(False)
     assert history is not None and history.barred is not None and len(history.barred) <= 10
     assert patient.receive(1) == ["m1"]
 

@@ -191,8 +191,8 @@ def test_what_is_more_than_a_receiver_takes_holds_nobody_up_and_leaves_no_trace(
     assert receiver.arrived == []
     world.run()
     assert [len(delivery.payload) for delivery in receiver.take()] == [300]
-    queue = world.broker.router.queues["q"]
-    assert queue.barred == 0 and all(history is None for _, history in queue.places(False))
+    queue = world.broker.nodes.queues["q"]
+    assert queue.barred == 0 and all(history is None for _, history in queue.messages(False))
 
 
 def test_a_header_that_a_message_got_here_counts_for_its_receiver() -> None:

@@ -671,7 +671,7 @@ def test_nothing_is_left_of_a_thousand_subscriptions(world: World) -> None:
         attach(peer, f"link{number}", address=f"amq.topic/{number}").detach(closed=False)
     peer.session.end()
     world.run()
-    router = world.broker.router
+    router = world.broker.nodes
     assert world.broker.queues() == [] and world.broker.subscriptions() == []
     assert router.exchanges.topic.table.size == 0 and not router.subscriptions._held
     assert not router.exchanges._where_bound

@@ -185,7 +185,7 @@ def test_marks_of_consumed_messages_do_not_pile_up(world: World) -> None:
         receiver.flow(100)
         receiver.accept(receiver.take())
     assert world.queue().depth == 0
-    queue = world.broker.router.queues["q"]
+    queue = world.broker.nodes.queues["q"]
     assert queue.schedule is not None and len(queue.schedule) < 400
 
 
@@ -206,7 +206,7 @@ def test_who_has_gone_is_not_waited_for(world: World) -> None:
         for closed in (False, True):
             attach(peer, name, address="news", capabilities=("topic",), timeout=86_400, credit=0).detach(closed=closed)
     gc.collect()
-    assert [each for each in gc.get_objects() if isinstance(each, Queue) and each.home is world.broker] == []
+    assert [each for each in gc.get_objects() if isinstance(each, Queue) and each.host is world.broker] == []
     assert len(world.broker._timers) < 200
     world.advance(90_000)
     assert len(world.broker._timers) == 0 and not world.broker.subscriptions()

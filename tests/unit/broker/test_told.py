@@ -13,24 +13,24 @@ from tests.support.broker.world import World, in_transaction
 
 def test_so_many_lines_in_a_while_and_the_next_one_says_how_many_had_none() -> None:
     told = Told()
-    assert [told.more("login", 5.0) for _ in range(MAX_RECORDS + 7)] == [""] * MAX_RECORDS + [None] * 7
-    assert told.more("login", 5.0 + WINDOW_SECONDS - 1) is None
-    assert told.more("login", 5.0 + WINDOW_SECONDS) == " (8 similar records suppressed)"
-    assert told.more("login", 5.0 + WINDOW_SECONDS) == ""
+    assert [told.admit("login", 5.0) for _ in range(MAX_RECORDS + 7)] == [""] * MAX_RECORDS + [None] * 7
+    assert told.admit("login", 5.0 + WINDOW_SECONDS - 1) is None
+    assert told.admit("login", 5.0 + WINDOW_SECONDS) == " (8 similar records suppressed)"
+    assert told.admit("login", 5.0 + WINDOW_SECONDS) == ""
 
 
 def test_each_kind_counts_by_itself() -> None:
     told = Told()
     for _ in range(MAX_RECORDS):
-        told.more("login", 0.0)
-    assert told.more("login", 0.0) is None and told.more("rollback", 0.0) == ""
+        told.admit("login", 0.0)
+    assert told.admit("login", 0.0) is None and told.admit("rollback", 0.0) == ""
 
 
 def test_a_clock_that_is_set_back_silences_nothing() -> None:
     told = Told()
     for _ in range(MAX_RECORDS):
-        told.more("login", 1000.0)
-    assert told.more("login", 10.0) == ""
+        told.admit("login", 1000.0)
+    assert told.admit("login", 10.0) == ""
 
 
 def lines(caplog: pytest.LogCaptureFixture, text: str) -> int:

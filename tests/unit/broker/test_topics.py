@@ -449,8 +449,8 @@ def test_copies_count_for_the_size_of_a_transaction() -> None:
 def test_a_commit_counts_what_comes_to_a_queue_by_all_its_ways(prices: World) -> None:
     peer = prices.connect()
     prices.broker.declare_queue("q", max_messages=2)
-    queue = prices.broker.router.queues["q"]
-    prices.broker.router.exchanges.declare("prices", "topic").bind(queue, "#")
+    queue = prices.broker.nodes.queues["q"]
+    prices.broker.nodes.exchanges.declare("prices", "topic").bind(queue, "#")
     controller = peer.controller()
     for count, answer in ((1, None), (2, "amqp:transaction:rollback")):
         txn = controller.declare()
