@@ -1,4 +1,7 @@
-"""AMQP 1.0 values and their octets: one door to :mod:`~jmsish.codec.encoder` and :mod:`~jmsish.codec.decoder`."""
+"""The AMQP 1.0 wire format: primitive types, frames, performatives and message sections.
+
+Here and in the engine, "Part N" cites the OASIS AMQP 1.0 specification.
+"""
 
 from __future__ import annotations
 

@@ -1,15 +1,6 @@
-"""The error conditions of Part 2, 2.8.15 to 2.8.18, and the faults that carry them inside the engine.
-
-A fault is raised where the frame that shows it is read, and caught in one place, which closes, ends or detaches the
-endpoint the fault speaks of. Faults never leave the engine.
-"""
+"""AMQP error conditions (Part 2, 2.8.15 to 2.8.18) and the exceptions that carry them."""
 
 from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from jmsish.engine.native.link import Link
 
 INTERNAL_ERROR = "amqp:internal-error"
 NOT_FOUND = "amqp:not-found"
@@ -41,7 +32,7 @@ class EngineStateError(RuntimeError):
 
 
 class PeerLimitError(EngineStateError):
-    """What was to be written goes beyond what the peer takes: its frames, its channels, its handles."""
+    """An operation would exceed the peer's maximum frame size, channel number or handle."""
 
     def __init__(self, condition: str, description: str) -> None:
         super().__init__(f"{condition}: {description}")
@@ -50,7 +41,7 @@ class PeerLimitError(EngineStateError):
 
 
 class Fault(Exception):
-    """What the peer did wrong: a condition and a sentence. A bare fault closes the connection."""
+    """An error caused by the peer. The engine catches it and closes the connection with its condition."""
 
     def __init__(self, condition: str, description: str) -> None:
         super().__init__(description)
@@ -59,12 +50,4 @@ class Fault(Exception):
 
 
 class SessionFault(Fault):
-    """Ends the session whose frame shows it."""
-
-
-class LinkFault(Fault):
-    """Detaches one link."""
-
-    def __init__(self, condition: str, description: str, link: Link) -> None:
-        super().__init__(condition, description)
-        self.link = link
+    """A protocol violation that ends only the session."""

@@ -1,11 +1,7 @@
-"""Octets to AMQP 1.0 values.
+"""Decodes AMQP 1.0 values.
 
-:func:`decode` keeps each width, by the classes of :mod:`jmsish.types`, so that what was decoded is encoded as the
-same type again. :func:`decode_plain` gives numbers, symbols and arrays as plain ``int``, ``float``, ``str`` and
-``list``, for performatives, whose fields have one type each.
-
-Decoding is strict: unknown codes, sizes that do not add up, text that is not UTF-8 and maps with a key twice raise
-:class:`DecodeError`, whatever the octets are; no input makes it allocate more than in proportion to its length.
+Decoding is strict: unknown format codes, inconsistent sizes, invalid text and duplicate map keys raise
+:class:`DecodeError`. Memory use is proportional to the size of the input.
 """
 
 from __future__ import annotations
@@ -47,25 +43,25 @@ _DOUBLE = Struct(">d")
 
 
 class DecodeError(ValueError):
-    """Octets that are not what AMQP says; ``position`` is the offset at which that showed."""
+    """The data is not valid AMQP. ``position`` is the offset at which the error was detected."""
 
     def __init__(self, message: str, position: int) -> None:
-        super().__init__(f"{message} (at octet {position})")
+        super().__init__(f"{message} (at byte {position})")
         self.position = position
 
 
-# A decoder is called with the offset behind the format code; it gives the value and the offset behind it.
+# Takes the buffer, the offset after the format code and the nesting depth. Returns the value and its end offset.
 _Decoder = Callable[[bytes, int, int], "tuple[Any, int]"]
 _Table = list[_Decoder]
 
 
 def decode(buf: bytes, pos: int = 0) -> tuple[Any, int]:
-    """The value at ``pos``, each number and symbol in its own class, and the offset behind it."""
+    """Return the value at ``pos`` and its end offset. Classes from :mod:`jmsish.types` preserve the AMQP types."""
     return _decode(_TYPED, buf, pos)
 
 
 def decode_plain(buf: bytes, pos: int = 0) -> tuple[Any, int]:
-    """The value at ``pos``, in plain Python types (arrays as lists), and the offset behind it."""
+    """Like :func:`decode`, but return numbers, symbols and arrays as built-in Python types."""
     return _decode(_PLAIN, buf, pos)
 
 
@@ -73,12 +69,12 @@ def _decode(table: _Table, buf: bytes, pos: int) -> tuple[Any, int]:
     try:
         return table[buf[pos]](buf, pos + 1, 0)
     except (IndexError, struct_error):
-        raise DecodeError("the octets end inside a value", len(buf)) from None
+        raise DecodeError("truncated value", len(buf)) from None
 
 
 def _unknown(code: int) -> _Decoder:
     def unknown(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
-        raise DecodeError(f"{code:#04x} is no format code", pos - 1)
+        raise DecodeError(f"unknown format code {code:#04x}", pos - 1)
 
     return unknown
 
@@ -87,43 +83,43 @@ def _constant(value: Any) -> _Decoder:
     return lambda buf, pos, depth: (value, pos)
 
 
-def _fixed(layout: Struct, kind: type | None) -> _Decoder:
-    """A number of fixed width; ``kind`` is built without the range check of its constructor, it fits by nature."""
+def _fixed(layout: Struct, value_type: type | None) -> _Decoder:
+    """Build a decoder for a fixed-width number. It skips the constructor's range check, which cannot fail."""
     unpack, width = layout.unpack_from, layout.size
-    if kind is None:
+    if value_type is None:
         return lambda buf, pos, depth: (unpack(buf, pos)[0], pos + width)
-    new: Callable[..., Any] = float.__new__ if issubclass(kind, float) else int.__new__
-    return lambda buf, pos, depth: (new(kind, unpack(buf, pos)[0]), pos + width)
+    new: Callable[..., Any] = float.__new__ if issubclass(value_type, float) else int.__new__
+    return lambda buf, pos, depth: (new(value_type, unpack(buf, pos)[0]), pos + width)
 
 
 def _boolean(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
-    octet = buf[pos]
-    if octet > 1:
-        raise DecodeError(f"a boolean of {octet:#04x}", pos)
-    return octet == 1, pos + 1
+    byte = buf[pos]
+    if byte > 1:
+        raise DecodeError(f"invalid boolean {byte:#04x}", pos)
+    return byte == 1, pos + 1
 
 
 def _char(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
-    (point,) = _UINT.unpack_from(buf, pos)
-    if point > 0x10FFFF or 0xD800 <= point <= 0xDFFF:
-        raise DecodeError(f"{point:#x} is no character", pos)
-    return Char(chr(point)), pos + 4
+    (code_point,) = _UINT.unpack_from(buf, pos)
+    if code_point > 0x10FFFF or 0xD800 <= code_point <= 0xDFFF:
+        raise DecodeError(f"invalid character {code_point:#x}", pos)
+    return Char(chr(code_point)), pos + 4
 
 
-def _octets(kind: Callable[[bytes], Any], width: int) -> _Decoder:
-    def octets(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
+def _fixed_bytes(value_type: Callable[[bytes], Any], width: int) -> _Decoder:
+    def decode_bytes(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
         end = pos + width
         if end > len(buf):
             raise IndexError
-        return kind(bytes(buf[pos:end])), end
+        return value_type(bytes(buf[pos:end])), end
 
-    return octets
+    return decode_bytes
 
 
-def _text(of: Callable[[bytes], Any], wide: bool) -> _Decoder:
-    """Text or binary with its size in front; ``of`` makes the value of the octets."""
+def _variable_width(convert: Callable[[bytes], Any], wide: bool) -> _Decoder:
+    """Build a decoder for a length-prefixed string, symbol or binary value."""
 
-    def text(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
+    def decode_variable(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
         if wide:
             start = pos + 4
             end = start + _UINT.unpack_from(buf, pos)[0]
@@ -133,27 +129,27 @@ def _text(of: Callable[[bytes], Any], wide: bool) -> _Decoder:
         if end > len(buf):
             raise IndexError
         try:
-            return of(buf[start:end]), end
-        except UnicodeDecodeError as fault:
-            raise DecodeError(f"text that is not {fault.encoding}", start + fault.start) from None
+            return convert(buf[start:end]), end
+        except UnicodeDecodeError as error:
+            raise DecodeError(f"text is not valid {error.encoding}", start + error.start) from None
 
-    return text
-
-
-def _string_of(octets: bytes) -> str:
-    return str(octets, "utf-8")
+    return decode_variable
 
 
-def _symbol_of(octets: bytes) -> Symbol:
-    return Symbol(str(octets, "ascii"))
+def _to_string(data: bytes) -> str:
+    return str(data, "utf-8")
 
 
-def _plain_symbol_of(octets: bytes) -> str:
-    return str(octets, "ascii")
+def _to_symbol(data: bytes) -> Symbol:
+    return Symbol(str(data, "ascii"))
+
+
+def _to_ascii(data: bytes) -> str:
+    return str(data, "ascii")
 
 
 def _extent(buf: bytes, pos: int, depth: int, wide: bool) -> tuple[int, int, int]:
-    """Where the items of a compound value begin, where they end, and how many there are."""
+    """Return the start offset, end offset and item count of a list, map or array."""
     if depth >= DEPTH_LIMIT:
         raise DecodeError(f"values nested deeper than {DEPTH_LIMIT} levels", pos)
     if wide:
@@ -165,7 +161,7 @@ def _extent(buf: bytes, pos: int, depth: int, wide: bool) -> tuple[int, int, int
     if end > len(buf):
         raise IndexError
     if start > end:
-        raise DecodeError("a size too small for its count", pos)
+        raise DecodeError("compound size is too small to hold its count", pos)
     return start, end, count
 
 
@@ -173,7 +169,7 @@ def _list(table: _Table, wide: bool) -> _Decoder:
     def decode_list(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
         pos, end, count = _extent(buf, pos, depth, wide)
         if count > end - pos:
-            raise DecodeError(f"a list of {count} items in {end - pos} octets", pos)
+            raise DecodeError(f"a list of {count} items cannot fit in {end - pos} bytes", pos)
         items = []
         for _ in range(count):
             item, pos = table[buf[pos]](buf, pos + 1, depth + 1)
@@ -185,37 +181,39 @@ def _list(table: _Table, wide: bool) -> _Decoder:
     return decode_list
 
 
-_PLENTY = 512
-"""A map of more keys and values than this has keys of few types only."""
-_SCATTERED = frozenset(range(0x40, 0x45)) | frozenset((
+_LARGE_MAP = 512
+"""Maps with more keys and values than this may use only collision-resistant key types."""
+_SAFE_KEY_CODES = frozenset(range(0x40, 0x45)) | frozenset((
     0x50, 0x51, 0x52, 0x53, 0x54, 0x55, 0x56, 0x60, 0x61, 0x70, 0x71, 0x73, 0x80, 0x81, 0x83,
     0xA0, 0xA1, 0xA3, 0xB0, 0xB1, 0xB3,
 ))  # fmt: skip
-"""Format codes of keys that cannot be chosen so that they meet in a dict: text and binaries are hashed with a secret of
-this process, and of whole numbers of 64 bits no more than 16 hash alike. A UUID, a decimal or a described value is
-hashed as its maker likes: a frame full of them would take seconds."""
+"""Key types that a peer cannot make collide in a dict. Text and binary hashes are randomized, and at most 16 64-bit
+integers share a hash. A frame full of colliding UUIDs, decimals or described values would take seconds to decode.
+"""
 
 
 def _map(table: _Table, wide: bool) -> _Decoder:
     def decode_map(buf: bytes, pos: int, depth: int) -> tuple[Any, int]:
         pos, end, count = _extent(buf, pos, depth, wide)
         if count > end - pos or count & 1:
-            raise DecodeError(f"a map of {count} keys and values in {end - pos} octets", pos)
+            raise DecodeError(f"invalid map of {count} keys and values in {end - pos} bytes", pos)
         items: dict[Any, Any] = {}
-        is_large = count > _PLENTY
+        is_large = count > _LARGE_MAP
         for _ in range(count >> 1):
-            at = pos
+            key_pos = pos
             code = buf[pos]
-            if is_large and code not in _SCATTERED:
-                raise DecodeError(f"a map of {count >> 1} pairs with a key of the format code {code:#04x}", at)
+            if is_large and code not in _SAFE_KEY_CODES:
+                raise DecodeError(
+                    f"a map of {count >> 1} pairs is too large for keys of format code {code:#04x}", key_pos
+                )
             key, pos = table[code](buf, pos + 1, depth + 1)
             value, pos = table[buf[pos]](buf, pos + 1, depth + 1)
             try:
                 if key in items:
-                    raise DecodeError(f"the key {key!r} twice in a map", at)
+                    raise DecodeError(f"the key {key!r} appears twice in a map", key_pos)
                 items[key] = value
             except TypeError:
-                raise DecodeError("a map key that is a list or a map", at) from None
+                raise DecodeError("a map key cannot be a list or a map", key_pos) from None
         if pos != end:
             raise DecodeError("the size of a map does not match its items", pos)
         return items, end
@@ -224,9 +222,9 @@ def _map(table: _Table, wide: bool) -> _Decoder:
 
 
 _CODES: set[int] = set()
-"""The format codes that there are."""
+"""All valid format codes."""
 
-# Elements of these codes take no octets.
+# Elements of these codes take no bytes.
 _ZERO_WIDTH = frozenset({0x40, 0x41, 0x42, 0x43, 0x44, 0x45})
 
 
@@ -240,10 +238,10 @@ def _array(table: _Table, wide: bool, typed: bool) -> _Decoder:
             code = buf[pos]
         pos += 1
         if count > (ZERO_WIDTH_LIMIT if code in _ZERO_WIDTH else end - pos):
-            raise DecodeError(f"an array of {count} elements in {end - pos} octets", pos)
+            raise DecodeError(f"an array of {count} elements is too long for {end - pos} bytes", pos)
         element = table[code]
         if not count and code not in _CODES:
-            element(buf, pos, depth)  # raises: nothing could be of that type, even where nothing is
+            element(buf, pos, depth)  # Raises: even an empty array needs a valid element type.
         items = []
         for _ in range(count):
             item, pos = element(buf, pos, depth + 1)
@@ -269,39 +267,39 @@ def _described(table: _Table) -> _Decoder:
 
 
 def _number_decoders(typed: bool) -> dict[int, _Decoder]:
-    def kind(of: type) -> type | None:
-        return of if typed else None
+    def value_type(convert: type) -> type | None:
+        return convert if typed else None
 
-    octet, signed_octet = Struct(">B"), Struct(">b")
+    byte, signed_byte = Struct(">B"), Struct(">b")
     return {
         0x43: _constant(UInt(0) if typed else 0),
         0x44: _constant(ULong(0) if typed else 0),
-        0x50: _fixed(octet, kind(UByte)),
-        0x51: _fixed(signed_octet, kind(Byte)),
-        0x52: _fixed(octet, kind(UInt)),
-        0x53: _fixed(octet, kind(ULong)),
-        # A plain int is written as int when it fits 32 bits, which an int always does: no class is needed.
-        0x54: _fixed(signed_octet, None),
-        0x55: _fixed(signed_octet, kind(Long)),
-        0x60: _fixed(_USHORT, kind(UShort)),
-        0x61: _fixed(_SHORT, kind(Short)),
-        0x70: _fixed(_UINT, kind(UInt)),
+        0x50: _fixed(byte, value_type(UByte)),
+        0x51: _fixed(signed_byte, value_type(Byte)),
+        0x52: _fixed(byte, value_type(UInt)),
+        0x53: _fixed(byte, value_type(ULong)),
+        # An AMQP int needs no wrapper class, because a Python int of that size is encoded as one.
+        0x54: _fixed(signed_byte, None),
+        0x55: _fixed(signed_byte, value_type(Long)),
+        0x60: _fixed(_USHORT, value_type(UShort)),
+        0x61: _fixed(_SHORT, value_type(Short)),
+        0x70: _fixed(_UINT, value_type(UInt)),
         0x71: _fixed(_INT, None),
-        0x72: _fixed(_FLOAT, kind(Float)),
-        0x80: _fixed(_ULONG, kind(ULong)),
-        0x81: _fixed(_LONG, kind(Long)),
+        0x72: _fixed(_FLOAT, value_type(Float)),
+        0x80: _fixed(_ULONG, value_type(ULong)),
+        0x81: _fixed(_LONG, value_type(Long)),
         0x82: _fixed(_DOUBLE, None),
-        0x83: _fixed(_LONG, kind(Timestamp)),
+        0x83: _fixed(_LONG, value_type(Timestamp)),
     }
 
 
 def _table(typed: bool) -> _Table:
     table: _Table = [_unknown(code) for code in range(256)]
     decoders = _number_decoders(typed)
-    symbol_of: Callable[[bytes], Any] = _symbol_of if typed else _plain_symbol_of
-    for code, of in ((0xA0, bytes), (0xA1, _string_of), (0xA3, symbol_of)):
-        decoders[code] = _text(of, wide=False)
-        decoders[code + 0x10] = _text(of, wide=True)
+    to_symbol: Callable[[bytes], Any] = _to_symbol if typed else _to_ascii
+    for code, convert in ((0xA0, bytes), (0xA1, _to_string), (0xA3, to_symbol)):
+        decoders[code] = _variable_width(convert, wide=False)
+        decoders[code + 0x10] = _variable_width(convert, wide=True)
     for wide in (False, True):
         shift = 0x10 if wide else 0
         decoders[0xC0 + shift] = _list(table, wide)
@@ -315,10 +313,10 @@ def _table(typed: bool) -> _Table:
         0x45: lambda buf, pos, depth: ([], pos),
         0x56: _boolean,
         0x73: _char,
-        0x74: _octets(Decimal32, 4),
-        0x84: _octets(Decimal64, 8),
-        0x94: _octets(Decimal128, 16),
-        0x98: _octets(lambda octets: UUID(bytes=octets), 16),
+        0x74: _fixed_bytes(Decimal32, 4),
+        0x84: _fixed_bytes(Decimal64, 8),
+        0x94: _fixed_bytes(Decimal128, 16),
+        0x98: _fixed_bytes(lambda data: UUID(bytes=data), 16),
     }
     for code, decoder in decoders.items():
         table[code] = decoder

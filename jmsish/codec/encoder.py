@@ -1,4 +1,4 @@
-"""AMQP 1.0 values to octets: every primitive type, described values and arrays."""
+"""Encodes AMQP 1.0 values. Integers use their shortest encoding."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ from jmsish.types import (
 )
 
 DEPTH_LIMIT = 64
-"""How deep values may be nested, in both directions."""
+"""Maximum nesting depth, for both encoding and decoding."""
 
 ZERO_WIDTH_LIMIT = 16
-"""The most elements of an array whose elements take no octets: its count alone would otherwise fill the memory. An
-array takes five octets, so many arrays of many such elements would, too."""
+"""Maximum length of an array of zero-width elements. Without it, a few bytes could decode to enough objects to
+exhaust memory.
+"""
 
 _SHORT = Struct(">h")
 _USHORT = Struct(">H")
@@ -61,50 +62,43 @@ _pack_compound32 = Struct(">BII").pack
 
 
 def encode_boolean(value: Any) -> bytes:
-    """A boolean, in its one-octet form."""
     return TRUE if value else FALSE
 
 
 def encode_ubyte(value: int) -> bytes:
-    """An unsigned octet."""
     return bytes((0x50, value))
 
 
 def encode_ushort(value: int) -> bytes:
-    """An unsigned 16-bit integer."""
     return b"\x60" + _USHORT.pack(value)
 
 
 def encode_uint(value: int) -> bytes:
-    """An unsigned 32-bit integer, in its shortest form."""
     if value > 0xFF:
         return _pack_wide_uint(0x70, value)
     return b"\x52%c" % value if value else b"\x43"
 
 
 def encode_ulong(value: int) -> bytes:
-    """An unsigned 64-bit integer, in its shortest form."""
     if value > 0xFF:
         return _pack_wide_ulong(0x80, value)
     return b"\x53%c" % value if value else b"\x44"
 
 
 def encode_int(value: int) -> bytes:
-    """A signed 32-bit integer, in its shortest form."""
     if -128 <= value <= 127:
         return b"\x54%c" % (value & 0xFF)
     return _pack_wide_int(0x71, value)
 
 
 def encode_long(value: int) -> bytes:
-    """A signed 64-bit integer, in its shortest form."""
     if -128 <= value <= 127:
         return b"\x55%c" % (value & 0xFF)
     return _pack_wide_long(0x81, value)
 
 
 def encode_timestamp(value: int) -> bytes:
-    """Milliseconds since the epoch."""
+    """Encode milliseconds since the Unix epoch."""
     return _pack_wide_long(0x83, value)
 
 
@@ -116,39 +110,38 @@ def _variable(code8: int, data: bytes) -> bytes:
 
 
 def encode_binary(value: bytes) -> bytes:
-    """Octets; any object with the buffer protocol will do."""
+    """Encode any object that supports the buffer protocol."""
     return _variable(0xA0, value if isinstance(value, bytes) else bytes(value))
 
 
 def encode_string(value: str) -> bytes:
-    """Text, as UTF-8."""
     return _variable(0xA1, value.encode())
 
 
 def encode_symbol(value: str) -> bytes:
-    """A symbol; text beyond ASCII raises ``ValueError``."""
+    """Encode a symbol. Raise ValueError if it is not ASCII."""
     return _variable(0xA3, value.encode("ascii"))
 
 
 def encode_list(parts: Sequence[bytes]) -> bytes:
-    """A list of values that are encoded already."""
+    """Build a list from encoded items."""
     if not parts:
         return EMPTY_LIST
     return _compound(0xC0, len(parts), b"".join(parts))
 
 
 def encode_map(parts: Sequence[bytes]) -> bytes:
-    """A map of keys and values, in turn, that are encoded already."""
+    """Build a map from alternating encoded keys and values."""
     return _compound(0xC1, len(parts), b"".join(parts))
 
 
 def encode_symbols(values: Sequence[str]) -> bytes:
-    """An array of symbols, the form of fields with several values; ``null`` when there are none."""
+    """Encode a ``multiple`` symbol field: an array, or null if empty (Part 1, 1.4)."""
     return _encode_array(Array(values, 0xA3), 0) if values else NULL
 
 
 def encode_described(code: int, value: bytes) -> bytes:
-    """A described value: the descriptor is the number ``code``, the value is encoded already."""
+    """Prefix an encoded value with a numeric descriptor."""
     return b"\x00" + encode_ulong(code) + value
 
 
@@ -160,17 +153,20 @@ def _compound(code8: int, count: int, body: bytes) -> bytes:
 
 
 class Encoded(bytes):
-    """A value that is encoded already, to stand inside of one that is not."""
+    """An encoded value that :func:`encode` includes unchanged."""
 
     __slots__ = ()
 
 
 def encode(value: Any) -> bytes:
-    """The octets of a value.
+    """Encode a Python value.
 
-    ``int`` becomes int when it fits 32 bits, else long; ``float`` double; ``str`` string; ``bytes`` binary; ``UUID``
-    uuid; ``datetime`` timestamp; ``dict`` map; ``list`` and ``tuple`` list. The classes of :mod:`jmsish.types` fix a
-    width. What has no AMQP form raises ``TypeError``; a number too large, ``ValueError``.
+    An ``int`` becomes an AMQP int if it fits 32 bits and a long otherwise, a ``float`` a double, a ``datetime`` a
+    timestamp, and a ``tuple`` a list. Use the classes of :mod:`jmsish.types` to select another AMQP type.
+
+    Raises:
+        TypeError: The type has no AMQP equivalent.
+        ValueError: A number is out of range, or the value is nested too deeply.
     """
     return _encode(value, 0)
 
@@ -178,12 +174,12 @@ def encode(value: Any) -> bytes:
 def _encode(value: Any, depth: int) -> bytes:
     encoder = _ENCODERS.get(type(value))
     if encoder is None:
-        encoder = _encoder_of_kin(value)
+        encoder = _inherited_encoder(value)
     return encoder(value, depth)
 
 
-def _encoder_of_kin(value: Any) -> Callable[[Any, int], bytes]:
-    """The encoder of the nearest base class: enumerations, named tuples, other mappings travel as what they are."""
+def _inherited_encoder(value: Any) -> Callable[[Any, int], bytes]:
+    """Find the encoder for a subclass, such as an enum or named tuple, or for any other mapping."""
     for base in type(value).__mro__:
         if base in _ENCODERS:
             return _ENCODERS[base]
@@ -250,8 +246,8 @@ def _packed(pack: Callable[[Any], bytes]) -> Callable[[Any, int], bytes]:
     return lambda value, depth: pack(value)
 
 
-# Elements of an array share one constructor, so each type is written in its widest form:
-# format code -> (code written, encoder of the element's octets alone). Text and binary: see _array_body.
+# Array elements share one constructor, so each type uses its widest form. Maps a format code to the code written and an
+# encoder that omits it. Text and binary are handled in _array_body.
 _WIDE: Mapping[int, tuple[int, Callable[[Any, int], bytes]]] = {
     **dict.fromkeys((0x41, 0x42, 0x56), (0x56, _packed(lambda value: b"\x01" if value else b"\x00"))),
     **dict.fromkeys((0x43, 0x52, 0x70), (0x70, _packed(_UINT.pack))),
@@ -276,7 +272,7 @@ _WIDE: Mapping[int, tuple[int, Callable[[Any, int], bytes]]] = {
     0x98: (0x98, _packed(lambda value: value.bytes)),
 }
 
-_TEXT_OF: Mapping[int, Callable[[Any], bytes]] = {
+_TO_BYTES: Mapping[int, Callable[[Any], bytes]] = {
     0xA0: bytes,
     0xA1: lambda value: value.encode(),
     0xA3: lambda value: value.encode("ascii"),
@@ -284,25 +280,25 @@ _TEXT_OF: Mapping[int, Callable[[Any], bytes]] = {
 
 
 def _array_body(array: Array, depth: int) -> bytes:
-    """Constructor and elements of an array, without its size and count."""
+    """Encode an array's constructor and elements, without its size and count."""
     depth = _descend(depth)
     prefix = b"" if array.descriptor is None else b"\x00" + _encode(array.descriptor, depth)
     code8 = array.code - 0x10 if array.code in (0xB0, 0xB1, 0xB3) else array.code
     try:
-        if code8 in _TEXT_OF:
-            octets = [_TEXT_OF[code8](item) for item in array.items]
-            short = all(len(item) <= 0xFF for item in octets)
+        if code8 in _TO_BYTES:
+            elements = [_TO_BYTES[code8](item) for item in array.items]
+            short = all(len(item) <= 0xFF for item in elements)
             size = Struct(">B" if short else ">I").pack
             code = code8 if short else code8 + 0x10
-            return prefix + bytes((code,)) + b"".join([size(len(item)) + item for item in octets])
+            return prefix + bytes((code,)) + b"".join([size(len(item)) + item for item in elements])
         code, element = _WIDE[array.code]
         if code == 0x40 and len(array.items) > ZERO_WIDTH_LIMIT:
-            raise ValueError(f"an array of more than {ZERO_WIDTH_LIMIT} nulls")
+            raise ValueError(f"an array cannot hold more than {ZERO_WIDTH_LIMIT} nulls")
         return prefix + bytes((code,)) + b"".join([element(item, depth) for item in array.items])
     except KeyError:
-        raise ValueError(f"{array.code:#x} is no format code of an array's elements") from None
-    except (struct_error, AttributeError, TypeError) as fault:
-        raise ValueError(f"an element does not fit an array of type {array.code:#x}: {fault}") from fault
+        raise ValueError(f"invalid format code {array.code:#x} for array elements") from None
+    except (struct_error, AttributeError, TypeError) as error:
+        raise ValueError(f"an element does not fit an array of type {array.code:#x}: {error}") from error
 
 
 def _encode_array(array: Array, depth: int) -> bytes:

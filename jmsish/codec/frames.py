@@ -1,13 +1,7 @@
-"""Serial numbers of 32 bits: delivery-ids, transfer-ids, delivery-counts (Part 2, 2.8.10: RFC 1982).
+"""Protocol headers, frame headers and fast field parsing (Part 2, 2.2 and 2.3).
 
-Frames: their header, and the fields of the three performatives that come by the thousand.
-
-Part 2, 2.3.1: size (4 octets, itself included), data offset in words of 4 (1), type (1), channel (2), then an extended
-header that is passed over, then the body: one described list and, for a transfer, the payload.
-
-Transfers, flows and dispositions are read by :func:`read_fields`, which knows the encodings that peers choose for
-their fields and leaves everything else to the general decoder. All other performatives are decoded whole, in
-:mod:`~jmsish.codec.performatives`.
+A frame consists of its size (4 bytes), data offset in 4-byte words (1), type (1), channel (2), an ignored extended
+header, and a body: one performative and, for a transfer, the payload.
 """
 
 from __future__ import annotations
@@ -43,7 +37,7 @@ AMQP_FRAME = 0
 SASL_FRAME = 1
 
 MIN_MAX_FRAME_SIZE = 512
-"""What every peer can take, and the limit until it says otherwise in its open (Part 2, 2.3.1)."""
+"""The frame size that every peer must accept, and the limit until its open arrives (Part 2, 2.4.1)."""
 
 HEADER = Struct(">IBBH")
 _pack_header = HEADER.pack
@@ -51,15 +45,13 @@ _uint = Struct(">I").unpack_from
 _two_uints = Struct(">II").unpack_from
 
 EMPTY_FRAME = _pack_header(8, 2, AMQP_FRAME, 0)
-"""A frame without a body: it says only that we live."""
+"""A heartbeat."""
 
 
-def frame(channel: int, body: bytes, kind: int = AMQP_FRAME) -> bytes:
-    """The octets of a frame."""
-    return _pack_header(len(body) + 8, 2, kind, channel) + body
+def frame(channel: int, body: bytes, frame_type: int = AMQP_FRAME) -> bytes:
+    """Prefix a body with its frame header."""
+    return _pack_header(len(body) + 8, 2, frame_type, channel) + body
 
-
-# -- protocols that are not AMQP 1.0 -----------------------------------------------------------------------------------
 
 _OTHER_HEADERS = {
     b"AMQP\x00\x00\x09\x01": "AMQP 0-9-1",
@@ -69,43 +61,39 @@ _OTHER_HEADERS = {
     b"AMQP\x02\x01\x00\x00": "AMQP 1.0 with its own TLS layer",
 }
 
-_HTTP_WORDS = (b"HTTP", b"GET ", b"POST", b"PUT ", b"HEAD", b"OPTI", b"DELE", b"PATC", b"CONN", b"TRAC", b"PRI ")
+_HTTP_PREFIXES = (b"HTTP", b"GET ", b"POST", b"PUT ", b"HEAD", b"OPTI", b"DELE", b"PATC", b"CONN", b"TRAC", b"PRI ")
 
 
-def name_foreign_protocol(octets: bytes) -> str:
-    """What the peer speaks, by the first octets it sent, where they are not an AMQP 1.0 header."""
-    if octets[:4] == b"AMQP":
-        known = _OTHER_HEADERS.get(octets[:8])
+def name_foreign_protocol(data: bytes) -> str:
+    """Name the protocol of a peer whose first bytes are not an AMQP 1.0 header."""
+    if data[:4] == b"AMQP":
+        known = _OTHER_HEADERS.get(data[:8])
         if known is not None:
             return known
-        numbers = ".".join(str(octet) for octet in octets[5:8])
-        return f"AMQP protocol id {octets[4]}, version {numbers}" if len(octets) >= 8 else "a cut off AMQP header"
-    if octets[:4].startswith(_HTTP_WORDS):
+        numbers = ".".join(str(byte) for byte in data[5:8])
+        return f"AMQP protocol id {data[4]}, version {numbers}" if len(data) >= 8 else "a truncated AMQP header"
+    if data[:4].startswith(_HTTP_PREFIXES):
         return "HTTP"
     # A TLS record: type (change cipher spec, alert, handshake, data), then the major version 3.
-    if octets[:1] and 0x14 <= octets[0] <= 0x17 and octets[1:2] in (b"\x03", b""):
+    if data[:1] and 0x14 <= data[0] <= 0x17 and data[1:2] in (b"\x03", b""):
         return "TLS"
-    return f"octets that are no AMQP header ({octets[:8]!r})"
-
-
-# -- bodies ------------------------------------------------------------------------------------------------------------
+    return f"an unknown protocol ({data[:8]!r})"
 
 
 def read_descriptor(buf: bytes, pos: int) -> tuple[Any, int]:
-    """The descriptor of the described value at ``pos``, and where its value begins."""
+    """Return the descriptor at ``pos`` and the offset of the value that it describes."""
     if buf[pos] != 0:
-        raise DecodeError("a frame body that is no described value", pos)
+        raise DecodeError("the frame body is not a described value", pos)
     if buf[pos + 1] == 0x53:
         return buf[pos + 2], pos + 3
     return decode(buf, pos + 1)
 
 
-# hot: one loop, for a call for each field would cost more than the fields themselves.
+# Hot path: common encodings are inlined, because a call per field would cost more than decoding it.
 def read_fields(buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
-    """The fields of the list at ``pos``, which ends at ``end`` at the latest, and the offset behind it.
+    """Return the fields of a transfer, flow or disposition and their end offset, which must not exceed ``end``.
 
-    Numbers, booleans and binaries come as plain values, described values as delivery states, all else as
-    :func:`~jmsish.codec.decode` gives it.
+    Numbers, booleans and binaries are returned as built-in types, and described values as delivery states.
     """
     code = buf[pos]
     if code == 0xC0:
@@ -118,11 +106,11 @@ def read_fields(buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
     elif code == 0x45:
         return [], pos + 1
     else:
-        raise DecodeError(f"a performative with {code:#04x} where its list should be", pos)
+        raise DecodeError(f"expected a field list, got format code {code:#04x}", pos)
     if stop > end:
-        raise DecodeError("a performative longer than its frame", pos)
+        raise DecodeError("the performative is longer than its frame", pos)
     if count > stop - pos:
-        raise DecodeError(f"a list of {count} fields in {stop - pos} octets", pos)
+        raise DecodeError(f"a list of {count} fields cannot fit in {stop - pos} bytes", pos)
     fields: list[Any] = []
     append = fields.append
     for _ in range(count):
@@ -155,24 +143,24 @@ def read_fields(buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
         else:
             value, pos = decode(buf, pos)
             if type(value) is int:
-                raise DecodeError("a signed number in a performative that has none", pos)
+                raise DecodeError("unexpected signed number in a performative", pos)
             append(value)
     if pos != stop:
         raise DecodeError("the size of a performative does not match its fields", pos)
     return fields, pos
 
 
-def check_frame(size: int, offset: int, kind: int, limit: int, opened: bool) -> None:
-    """Refuse the head of a frame that is too large, that does not add up, or that is of another type than AMQP's."""
+def check_frame(size: int, offset: int, frame_type: int, limit: int, opened: bool) -> None:
+    """Raise ProtocolError unless a frame header has a valid size, data offset and type."""
     if size > limit:
         when = "" if opened else " before open"
-        raise Fault(FRAMING_ERROR, f"a frame of {size} octets{when}, where {limit} are the most")
+        raise Fault(FRAMING_ERROR, f"frame of {size} bytes exceeds the limit of {limit}{when}")
     if size < 8 or offset < 2 or offset * 4 > size:
-        raise Fault(FRAMING_ERROR, f"a frame of {size} octets with a data offset of {offset} words")
-    if kind != AMQP_FRAME:
-        raise Fault(FRAMING_ERROR, f"a frame of type {kind}, where type 0 is AMQP's")
+        raise Fault(FRAMING_ERROR, f"invalid frame of {size} bytes with a data offset of {offset} words")
+    if frame_type != AMQP_FRAME:
+        raise Fault(FRAMING_ERROR, f"unexpected frame of type {frame_type}, expected type 0 (AMQP)")
 
 
 def serial_difference(later: int, earlier: int) -> int:
-    """``later - earlier``, between -2^31 and 2^31 - 1."""
+    """Return ``later - earlier`` in 32-bit serial number arithmetic (RFC 1982)."""
     return ((later - earlier + 0x80000000) & 0xFFFFFFFF) - 0x80000000

@@ -1,15 +1,14 @@
-"""Performatives as octets, and the rare ones read whole (Part 2, 2.7).
+"""Encodes and validates performatives (Part 2, 2.7).
 
-The encoders give the body of a frame. The decoders take the fields after the descriptor, check that each has the type
-the standard gives it and that no mandatory one is missing, and give records of plain values. What is wrong raises
-:class:`~jmsish.codec.DecodeError` with a sentence that names performative and field.
+The ``encode_*`` functions return a frame body. The ``read_*`` functions take a decoded field list, and raise
+:class:`~jmsish.codec.DecodeError` if a field has the wrong type or a mandatory one is missing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from jmsish.codec import (
     NULL,
@@ -19,13 +18,23 @@ from jmsish.codec import (
     encode_boolean,
     encode_map,
     encode_string,
+    encode_symbols,
     encode_ubyte,
     encode_uint,
     encode_ulong,
     encode_ushort,
 )
-from jmsish.codec.states import UINT_MAX, AmqpError, composite, encode_fields, error_of, number_field, typed_field
-from jmsish.codec.termini import Terminus, encode_names, names_of, terminus_of
+from jmsish.codec.states import (
+    UINT_MAX,
+    AmqpError,
+    DeliveryState,
+    composite,
+    encode_fields,
+    error_of,
+    number_field,
+    typed_field,
+)
+from jmsish.codec.termini import Terminus, names_of, terminus_of
 from jmsish.types import Symbol
 
 OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x10, 0x19)
@@ -40,7 +49,7 @@ SYMBOLS = {f"amqp:{name}:list": code for code, name in NAMES.items()}
 
 
 def performative_code(descriptor: Any) -> int:
-    """The number of a descriptor, which may be a symbol; -1 where it is neither."""
+    """Return the numeric form of a descriptor, or -1 if it has none."""
     if isinstance(descriptor, str):
         return SYMBOLS.get(descriptor, -1)
     return descriptor if isinstance(descriptor, int) else -1
@@ -48,7 +57,7 @@ def performative_code(descriptor: Any) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """What the peer's open said."""
+    """The fields of an open frame."""
 
     container_id: str
     hostname: str | None = None
@@ -62,7 +71,7 @@ class Open:
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """What the peer's begin said."""
+    """The fields of a begin frame."""
 
     remote_channel: int | None
     next_outgoing_id: int
@@ -70,10 +79,20 @@ class Begin:
     outgoing_window: int
     handle_max: int = UINT_MAX
 
+    def encode(self) -> bytes:
+        return composite(
+            BEGIN,
+            NULL if self.remote_channel is None else encode_ushort(self.remote_channel),
+            encode_uint(self.next_outgoing_id),
+            encode_uint(self.incoming_window),
+            encode_uint(self.outgoing_window),
+            encode_uint(self.handle_max),
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class Attach:
-    """What the peer's attach said."""
+    """The fields of an attach frame."""
 
     name: str
     handle: int
@@ -91,7 +110,29 @@ class Attach:
     properties: Mapping[Any, Any] | None
 
 
-# -- encoders ----------------------------------------------------------------------------------------------------------
+class Flow(NamedTuple):
+    """The fields of a flow frame."""
+
+    next_incoming_id: int | None
+    incoming_window: int
+    next_outgoing_id: int
+    outgoing_window: int
+    handle: int | None = None
+    delivery_count: int | None = None
+    link_credit: int | None = None
+    available: int | None = None
+    drain: bool | None = None
+    echo: bool | None = None
+    properties: Mapping[Any, Any] | None = None
+
+    def encode(self) -> bytes:
+        return composite(
+            FLOW,
+            *[NULL if number is None else encode_uint(number) for number in self[:8]],
+            TRUE if self.drain else NULL,
+            NULL if self.echo is None else encode_boolean(self.echo),
+            _properties(self.properties),
+        )
 
 
 def _properties(properties: Mapping[Any, Any] | None) -> bytes:
@@ -109,7 +150,6 @@ def encode_open(
     desired_capabilities: Sequence[str],
     properties: Mapping[Any, Any] | None,
 ) -> bytes:
-    """The body of an open frame."""
     return composite(
         OPEN,
         encode_string(container_id),
@@ -119,23 +159,9 @@ def encode_open(
         NULL if idle_time_out is None else encode_uint(idle_time_out),
         NULL,
         NULL,
-        encode_names(offered_capabilities),
-        encode_names(desired_capabilities),
+        encode_symbols(offered_capabilities),
+        encode_symbols(desired_capabilities),
         _properties(properties),
-    )
-
-
-def encode_begin(
-    remote_channel: int | None, next_outgoing_id: int, incoming_window: int, outgoing_window: int, handle_max: int
-) -> bytes:
-    """The body of a begin frame."""
-    return composite(
-        BEGIN,
-        NULL if remote_channel is None else encode_ushort(remote_channel),
-        encode_uint(next_outgoing_id),
-        encode_uint(incoming_window),
-        encode_uint(outgoing_window),
-        encode_uint(handle_max),
     )
 
 
@@ -155,7 +181,7 @@ def encode_attach(
     desired_capabilities: Sequence[str],
     properties: Mapping[Any, Any] | None,
 ) -> bytes:
-    """The body of an attach frame; source and target are encoded already."""
+    """Encode an attach. ``source`` and ``target`` are already encoded."""
     return composite(
         ATTACH,
         encode_string(name),
@@ -165,57 +191,23 @@ def encode_attach(
         encode_ubyte(rcv_settle_mode),
         source,
         target,
-        # An empty map says that nothing is unsettled, null that nothing is known (Part 2, 2.7.3).
+        # An empty map means that nothing is unsettled; null means that this is unknown (Part 2, 2.7.3).
         NULL if unsettled is None else encode_map(()),
         NULL,
         NULL if initial_delivery_count is None else encode_uint(initial_delivery_count),
         encode_ulong(max_message_size) if max_message_size else NULL,
-        encode_names(offered_capabilities),
-        encode_names(desired_capabilities),
-        _properties(properties),
-    )
-
-
-def encode_flow(
-    next_incoming_id: int | None,
-    incoming_window: int,
-    next_outgoing_id: int,
-    outgoing_window: int,
-    link: tuple[int, int | None, int, int | None, bool] | None = None,
-    *,
-    echo: bool | None = None,
-    properties: Mapping[Any, Any] | None = None,
-) -> bytes:
-    """The body of a flow frame; ``link`` is handle, delivery-count, credit, available and drain."""
-    state: tuple[bytes, ...] = (NULL,) * 5
-    if link is not None:
-        handle, count, credit, available, drain = link
-        state = (
-            encode_uint(handle),
-            NULL if count is None else encode_uint(count),
-            encode_uint(credit),
-            NULL if available is None else encode_uint(available),
-            TRUE if drain else NULL,
-        )
-    return composite(
-        FLOW,
-        NULL if next_incoming_id is None else encode_uint(next_incoming_id),
-        encode_uint(incoming_window),
-        encode_uint(next_outgoing_id),
-        encode_uint(outgoing_window),
-        *state,
-        NULL if echo is None else encode_boolean(echo),
+        encode_symbols(offered_capabilities),
+        encode_symbols(desired_capabilities),
         _properties(properties),
     )
 
 
 def encode_disposition(is_receiver: bool, first: int, last: int, settled: bool, state: bytes | None) -> bytes:
-    """The body of a disposition frame."""
     return composite(
         DISPOSITION,
         encode_boolean(is_receiver),
         encode_uint(first),
-        # Suites compare `last` with `first`, so it is said even where it could be left out.
+        # Always included, because some protocol test suites compare it with `first`.
         encode_uint(last),
         encode_boolean(settled),
         NULL if state is None else state,
@@ -223,39 +215,84 @@ def encode_disposition(is_receiver: bool, first: int, last: int, settled: bool, 
 
 
 def encode_detach(handle: int, closed: bool, error: AmqpError | None) -> bytes:
-    """The body of a detach frame."""
     return composite(DETACH, encode_uint(handle), TRUE if closed else NULL, NULL if error is None else error.encoded)
 
 
 def encode_end(error: AmqpError | None) -> bytes:
-    """The body of an end frame."""
     return composite(END, NULL if error is None else error.encoded)
 
 
 def encode_close(error: AmqpError | None) -> bytes:
-    """The body of a close frame."""
     return composite(CLOSE, NULL if error is None else error.encoded)
 
 
-# -- decoders ----------------------------------------------------------------------------------------------------------
+# The name, type and mandatory flag of each field, for the performatives that `frames.read_fields` parses.
+FLOW_FIELDS = (
+    ("next-incoming-id", int, False),
+    ("incoming-window", int, True),
+    ("next-outgoing-id", int, True),
+    ("outgoing-window", int, True),
+    ("handle", int, False),
+    ("delivery-count", int, False),
+    ("link-credit", int, False),
+    ("available", int, False),
+    ("drain", bool, False),
+    ("echo", bool, False),
+    ("properties", dict, False),
+)
+TRANSFER_FIELDS = (
+    ("handle", int, True),
+    ("delivery-id", int, False),
+    ("delivery-tag", bytes, False),
+    ("message-format", int, False),
+    ("settled", bool, False),
+    ("more", bool, False),
+    ("rcv-settle-mode", int, False),
+    ("state", DeliveryState, False),
+    ("resume", bool, False),
+    ("aborted", bool, False),
+    ("batchable", bool, False),
+)
+DISPOSITION_FIELDS = (
+    ("role", bool, True),
+    ("first", int, True),
+    ("last", int, False),
+    ("settled", bool, False),
+    ("state", DeliveryState, False),
+    ("batchable", bool, False),
+)
 
 
-def decode_list(buf: bytes, pos: int, end: int, name: str) -> list[Any]:
-    """The fields of a rare performative; its frame must hold nothing behind them."""
-    fields, pos = decode(buf[:end], pos)
-    if not isinstance(fields, list):
-        raise DecodeError(f"the body of {name} is no list", pos)
-    if pos != end:
-        raise DecodeError(f"{end - pos} octets behind the fields of {name}", pos)
+def check_fields(fields: list[Any], schema: tuple[tuple[str, type, bool], ...], name: str) -> list[Any]:
+    """Validate ``fields`` against a schema, pad the list in place with None, and return it."""
+    if len(fields) > len(schema):
+        raise DecodeError(f"{name} has {len(schema)} fields, not {len(fields)}", 0)
+    fields.extend([None] * (len(schema) - len(fields)))
+    for value, (field, expected, mandatory) in zip(fields, schema):  # noqa: B905 - padded above
+        if value is None:
+            if mandatory:
+                raise DecodeError(f"the mandatory field {name}.{field} is missing", 0)
+        elif type(value) is not expected and not (expected is DeliveryState and isinstance(value, DeliveryState)):
+            raise DecodeError(f"the field {name}.{field} cannot be a {type(value).__name__}", 0)
     return fields
 
 
-def _or(value: int | None, default: int) -> int:
+def decode_list(buf: bytes, pos: int, end: int, name: str) -> list[Any]:
+    """Decode the field list of a performative that has no payload."""
+    fields, pos = decode(buf[:end], pos)
+    if not isinstance(fields, list):
+        raise DecodeError(f"the body of {name} is not a list", pos)
+    if pos != end:
+        raise DecodeError(f"{end - pos} unexpected bytes after the fields of {name}", pos)
+    return fields
+
+
+def _or_default(value: int | None, default: int) -> int:
     return default if value is None else value
 
 
-def _demand(fields: list[Any], index: int, name: str, limit: int = UINT_MAX) -> int:
-    return _or(number_field(fields, index, name, limit, mandatory=True), 0)
+def _required_number(fields: list[Any], index: int, name: str, limit: int = UINT_MAX) -> int:
+    return _or_default(number_field(fields, index, name, limit, mandatory=True), 0)
 
 
 def _text(fields: list[Any], index: int, name: str, mandatory: bool = False) -> str | None:
@@ -263,7 +300,7 @@ def _text(fields: list[Any], index: int, name: str, mandatory: bool = False) -> 
     return None if value is None else str(value)
 
 
-def _names(fields: list[Any], index: int, name: str) -> tuple[str, ...]:
+def _symbols(fields: list[Any], index: int, name: str) -> tuple[str, ...]:
     return names_of(fields[index] if index < len(fields) else None, name)
 
 
@@ -273,60 +310,57 @@ def _map(fields: list[Any], index: int, name: str) -> Mapping[Any, Any] | None:
 
 
 def read_open(fields: list[Any]) -> Open:
-    """The record of an open."""
     return Open(
         container_id=_text(fields, 0, "open.container-id", mandatory=True) or "",
         hostname=_text(fields, 1, "open.hostname"),
-        max_frame_size=_or(number_field(fields, 2, "open.max-frame-size"), UINT_MAX),
-        channel_max=_or(number_field(fields, 3, "open.channel-max", 0xFFFF), 0xFFFF),
+        max_frame_size=_or_default(number_field(fields, 2, "open.max-frame-size"), UINT_MAX),
+        channel_max=_or_default(number_field(fields, 3, "open.channel-max", 0xFFFF), 0xFFFF),
         idle_time_out=number_field(fields, 4, "open.idle-time-out"),
-        offered_capabilities=_names(fields, 7, "open.offered-capabilities"),
-        desired_capabilities=_names(fields, 8, "open.desired-capabilities"),
+        offered_capabilities=_symbols(fields, 7, "open.offered-capabilities"),
+        desired_capabilities=_symbols(fields, 8, "open.desired-capabilities"),
         properties=_map(fields, 9, "open.properties"),
     )
 
 
 def read_begin(fields: list[Any]) -> Begin:
-    """The record of a begin."""
     return Begin(
         remote_channel=number_field(fields, 0, "begin.remote-channel", 0xFFFF),
-        next_outgoing_id=_demand(fields, 1, "begin.next-outgoing-id"),
-        incoming_window=_demand(fields, 2, "begin.incoming-window"),
-        outgoing_window=_demand(fields, 3, "begin.outgoing-window"),
-        handle_max=_or(number_field(fields, 4, "begin.handle-max"), UINT_MAX),
+        next_outgoing_id=_required_number(fields, 1, "begin.next-outgoing-id"),
+        incoming_window=_required_number(fields, 2, "begin.incoming-window"),
+        outgoing_window=_required_number(fields, 3, "begin.outgoing-window"),
+        handle_max=_or_default(number_field(fields, 4, "begin.handle-max"), UINT_MAX),
     )
 
 
 def read_attach(fields: list[Any]) -> Attach:
-    """The record of an attach."""
     name = _text(fields, 0, "attach.name", mandatory=True) or ""
     if isinstance(fields[0], Symbol):
         raise DecodeError("the field attach.name cannot be a Symbol", 0)
     return Attach(
         name=name,
-        handle=_demand(fields, 1, "attach.handle"),
+        handle=_required_number(fields, 1, "attach.handle"),
         is_receiver=typed_field(fields, 2, bool, "attach.role", mandatory=True),
-        snd_settle_mode=_or(number_field(fields, 3, "attach.snd-settle-mode", 2), 2),
-        rcv_settle_mode=_or(number_field(fields, 4, "attach.rcv-settle-mode", 1), 0),
+        snd_settle_mode=_or_default(number_field(fields, 3, "attach.snd-settle-mode", 2), 2),
+        rcv_settle_mode=_or_default(number_field(fields, 4, "attach.rcv-settle-mode", 1), 0),
         source=terminus_of(fields[5] if len(fields) > 5 else None),
         target=terminus_of(fields[6] if len(fields) > 6 else None),
         unsettled=_map(fields, 7, "attach.unsettled"),
         incomplete_unsettled=bool(typed_field(fields, 8, bool, "attach.incomplete-unsettled")),
         initial_delivery_count=number_field(fields, 9, "attach.initial-delivery-count"),
-        max_message_size=_or(number_field(fields, 10, "attach.max-message-size", (1 << 64) - 1), 0),
-        offered_capabilities=_names(fields, 11, "attach.offered-capabilities"),
-        desired_capabilities=_names(fields, 12, "attach.desired-capabilities"),
+        max_message_size=_or_default(number_field(fields, 10, "attach.max-message-size", (1 << 64) - 1), 0),
+        offered_capabilities=_symbols(fields, 11, "attach.offered-capabilities"),
+        desired_capabilities=_symbols(fields, 12, "attach.desired-capabilities"),
         properties=_map(fields, 13, "attach.properties"),
     )
 
 
 def read_detach(fields: list[Any]) -> tuple[int, bool, AmqpError | None]:
-    """Handle, closed and error of a detach."""
-    handle = _demand(fields, 0, "detach.handle")
+    """Return the handle, closed flag and error of a detach."""
+    handle = _required_number(fields, 0, "detach.handle")
     closed = bool(typed_field(fields, 1, bool, "detach.closed"))
     return handle, closed, error_of(fields[2] if len(fields) > 2 else None)
 
 
 def read_error(fields: list[Any]) -> AmqpError | None:
-    """The error of an end or a close."""
+    """Return the error of an end or close."""
     return error_of(fields[0] if fields else None)

@@ -1,7 +1,6 @@
-"""Delivery states, outcomes and errors: the plain values of Part 3, 3.4 and Part 4, 4.5.
+"""Delivery states, outcomes and errors (Part 3, 3.4; Part 4, 4.5).
 
-All are frozen. Each state has its octets in ``encoded``, made once, so that settling a million deliveries with one
-object encodes nothing. A state of a kind not known here is an :class:`UnknownState` and travels back as it came.
+All are immutable and are encoded once, at construction, so reusing one costs nothing.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ __all__ = [
 
 
 def composite(code: int, *parts: bytes) -> bytes:
-    """A described list; nulls at its end are left out."""
+    """Build a described list from encoded fields, omitting trailing nulls."""
     count = len(parts)
     while count and parts[count - 1] == NULL:
         count -= 1
@@ -67,41 +66,43 @@ def composite(code: int, *parts: bytes) -> bytes:
 _set = object.__setattr__
 
 
-def _octets() -> Any:
+def _derived_field() -> Any:
     return field(init=False, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class AmqpError:
-    """An error of Part 2, 2.8.14."""
+    """The AMQP error type (Part 2, 2.8.14)."""
 
     condition: str
     description: str | None = None
     info: Mapping[Any, Any] | None = None
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
-        octets = composite(
+        encoded = composite(
             0x1D,
             encode_symbol(self.condition),
             NULL if self.description is None else encode_string(self.description),
             NULL if self.info is None else encode_fields(self.info),
         )
-        _set(self, "encoded", octets)
+        _set(self, "encoded", encoded)
 
     def __str__(self) -> str:
         return f"{self.condition}: {self.description}" if self.description else self.condition
 
-    def cut(self, room: int) -> AmqpError:
-        """The same in so many octets at most: the information goes first, then the end of the description."""
-        if len(self.encoded) <= room:
+    def cut(self, max_size: int) -> AmqpError:
+        """Shorten the error to ``max_size`` encoded bytes by dropping its info, then the end of its description."""
+        if len(self.encoded) <= max_size:
             return self
-        text = (self.description or "").encode()[: max(room - len(self.condition) - 16, 0)].decode("utf-8", "ignore")
-        return AmqpError(self.condition[: room - 16], text or None)
+        text = (
+            (self.description or "").encode()[: max(max_size - len(self.condition) - 16, 0)].decode("utf-8", "ignore")
+        )
+        return AmqpError(self.condition[: max_size - 16], text or None)
 
 
 def encode_fields(fields: Mapping[Any, Any]) -> bytes:
-    """A map whose keys are symbols, whatever kind of text they are here."""
+    """Encode a map, converting string keys to symbols."""
     parts: list[bytes] = []
     for key, value in fields.items():
         parts.append(encode_symbol(key) if isinstance(key, str) else encode(key))
@@ -110,7 +111,7 @@ def encode_fields(fields: Mapping[Any, Any]) -> bytes:
 
 
 class DeliveryState:
-    """Any state of a delivery; ``encoded`` holds its octets."""
+    """Base class of delivery states."""
 
     __slots__ = ()
     encoded: bytes
@@ -118,9 +119,9 @@ class DeliveryState:
 
 @dataclass(frozen=True, slots=True)
 class Accepted(DeliveryState):
-    """The message was processed: it may go."""
+    """The message was processed successfully."""
 
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         _set(self, "encoded", b"\x00\x53\x24\x45")
@@ -128,9 +129,9 @@ class Accepted(DeliveryState):
 
 @dataclass(frozen=True, slots=True)
 class Released(DeliveryState):
-    """The message was not processed, and nothing was tried."""
+    """The message was returned without a processing attempt."""
 
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         _set(self, "encoded", b"\x00\x53\x26\x45")
@@ -141,7 +142,7 @@ class Rejected(DeliveryState):
     """The message is invalid and cannot be processed."""
 
     error: AmqpError | None = None
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         _set(self, "encoded", composite(0x25, NULL if self.error is None else self.error.encoded))
@@ -149,35 +150,35 @@ class Rejected(DeliveryState):
 
 @dataclass(frozen=True, slots=True)
 class Modified(DeliveryState):
-    """The message was not processed, and is changed where it is kept."""
+    """The message was returned, with changes for the sender to apply."""
 
     delivery_failed: bool = False
     undeliverable_here: bool = False
     message_annotations: Mapping[Any, Any] | None = None
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         annotations = self.message_annotations
-        octets = composite(
+        encoded = composite(
             0x27,
             encode_boolean(True) if self.delivery_failed else NULL,
             encode_boolean(True) if self.undeliverable_here else NULL,
             NULL if annotations is None else encode_fields(annotations),
         )
-        _set(self, "encoded", octets)
+        _set(self, "encoded", encoded)
 
 
 @dataclass(frozen=True, slots=True)
 class Received(DeliveryState):
-    """How far a partial delivery has got: no outcome."""
+    """The progress of a partial delivery. This is not a terminal outcome."""
 
     section_number: int
     section_offset: int
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
-        octets = composite(0x23, encode_uint(self.section_number), encode_ulong(self.section_offset))
-        _set(self, "encoded", octets)
+        encoded = composite(0x23, encode_uint(self.section_number), encode_ulong(self.section_offset))
+        _set(self, "encoded", encoded)
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +186,7 @@ class Declared(DeliveryState):
     """The outcome of a declare: the transaction exists."""
 
     txn_id: bytes
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         _set(self, "encoded", composite(0x33, encode_binary(self.txn_id)))
@@ -197,7 +198,7 @@ class TransactionalState(DeliveryState):
 
     txn_id: bytes
     outcome: DeliveryState | None = None
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         outcome = NULL if self.outcome is None else self.outcome.encoded
@@ -206,11 +207,11 @@ class TransactionalState(DeliveryState):
 
 @dataclass(frozen=True, slots=True)
 class UnknownState(DeliveryState):
-    """A state of no known kind: its descriptor (``None`` where the value was a bare one) and its value."""
+    """An unrecognized state, preserved for forwarding. ``descriptor`` is None if the value had none."""
 
     descriptor: Any
     value: Any
-    encoded: bytes = _octets()
+    encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
         value = self.value if self.descriptor is None else Described(self.descriptor, self.value)
@@ -223,18 +224,19 @@ MODIFIED_FAILED = Modified(delivery_failed=True)
 MODIFIED_FAILED_UNDELIVERABLE = Modified(delivery_failed=True, undeliverable_here=True)
 
 
-# -- decoding ----------------------------------------------------------------------------------------------------------
+# Decoding
 
 
 def typed_field(
-    fields: list[Any], index: int, kind: type | tuple[type, ...], name: str, mandatory: bool = False
+    fields: list[Any], index: int, expected: type | tuple[type, ...], name: str, mandatory: bool = False
 ) -> Any:
+    """Return a field after checking its type, or None if it is optional and absent."""
     value = fields[index] if index < len(fields) else None
     if value is None:
         if mandatory:
             raise DecodeError(f"the mandatory field {name} is missing", 0)
         return None
-    if not isinstance(value, kind) or (isinstance(value, bool) and kind is int):
+    if not isinstance(value, expected) or (isinstance(value, bool) and expected is int):
         raise DecodeError(f"the field {name} cannot be a {type(value).__name__}", 0)
     return value
 
@@ -242,7 +244,7 @@ def typed_field(
 def number_field(
     fields: list[Any], index: int, name: str, limit: int = UINT_MAX, *, mandatory: bool = False
 ) -> int | None:
-    """A field that is a number from 0 to ``limit``, whatever the width that it came in."""
+    """Return an integer field of any width after checking that it is between 0 and ``limit``."""
     value = typed_field(fields, index, int, name, mandatory)
     if value is None:
         return None
@@ -252,11 +254,11 @@ def number_field(
 
 
 def error_of(value: Any) -> AmqpError | None:
-    """The error in a decoded field; DecodeError when it is something else."""
+    """Convert a decoded error field. Raise DecodeError if it is neither an error nor null."""
     if value is None:
         return None
     if not isinstance(value, Described) or value.descriptor not in (0x1D, "amqp:error:list"):
-        raise DecodeError("an error field that holds no error", 0)
+        raise DecodeError("the error field does not hold an AMQP error", 0)
     fields = list_of(value, "error")
     condition = typed_field(fields, 0, str, "error.condition", mandatory=True)
     try:
@@ -264,13 +266,13 @@ def error_of(value: Any) -> AmqpError | None:
             str(condition), typed_field(fields, 1, str, "error.description"), typed_field(fields, 2, dict, "error.info")
         )
     except UnicodeEncodeError:
-        raise DecodeError("the field error.condition is no symbol", 0) from None
+        raise DecodeError("the field error.condition is not a valid symbol", 0) from None
 
 
 def list_of(value: Described, name: str) -> list[Any]:
     fields = value.value
     if not isinstance(fields, list):
-        raise DecodeError(f"{name} is described, but no list", 0)
+        raise DecodeError(f"{name} is not a described list", 0)
     return fields
 
 
@@ -324,7 +326,7 @@ _STATES: dict[Any, Callable[[list[Any]], DeliveryState]] = {
 
 
 def state_of(value: Any) -> DeliveryState:
-    """The state in a decoded value that is not null."""
+    """Convert a decoded, non-null value to a delivery state."""
     if not isinstance(value, Described):
         return UnknownState(None, value)
     descriptor = value.descriptor
@@ -334,25 +336,25 @@ def state_of(value: Any) -> DeliveryState:
     return build(list_of(value, "a delivery state"))
 
 
-# States repeat: one transaction's on each of its transfers, accepted on nearly everything else. Keyed by octets.
-_KNOWN: dict[bytes, DeliveryState] = {}
-_KNOWN_LIMIT = 512
+# Cached by encoding, because nearly every frame carries accepted or the current transaction's state.
+_STATE_CACHE: dict[bytes, DeliveryState] = {}
+_STATE_CACHE_SIZE = 512
 
 
 def decode_state(buf: bytes, pos: int) -> tuple[DeliveryState, int]:
-    """The state at ``pos`` and the offset behind it."""
+    """Return the delivery state at ``pos`` and its end offset."""
     code = buf[pos + 3]
     end = pos + 4 if code == 0x45 else pos + 5 + buf[pos + 4]
     if buf[pos + 1] != 0x53 or (code != 0x45 and code != 0xC0):
         value, end = decode(buf, pos)
         return state_of(value), end
-    octets = buf[pos:end]
-    state = _KNOWN.get(octets)
+    encoded = buf[pos:end]
+    state = _STATE_CACHE.get(encoded)
     if state is None:
         value, end = decode(buf, pos)
         state = state_of(value)
-        if len(_KNOWN) >= _KNOWN_LIMIT:
-            _KNOWN.clear()
-        if len(octets) <= 80:
-            _KNOWN[octets] = state
+        if len(_STATE_CACHE) >= _STATE_CACHE_SIZE:
+            _STATE_CACHE.clear()
+        if len(encoded) <= 80:
+            _STATE_CACHE[encoded] = state
     return state, end

@@ -1,7 +1,6 @@
-"""Outcomes, termini and transaction controls: one door to the plain values that travel in performatives.
+"""Transaction control messages: declare and discharge (Part 4).
 
-The values themselves live in :mod:`~jmsish.codec.states` (delivery states and errors) and
-:mod:`~jmsish.codec.termini` (sources and targets); the controls of Part 4 are here.
+Also re-exports the delivery states and termini that transactional code needs.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ class Declare:
 
 @dataclass(frozen=True)
 class Discharge:
-    """The body of a control message that ends one: ``fail`` rolls back."""
+    """The body of a control message that commits a transaction, or rolls it back if ``fail`` is set."""
 
     txn_id: bytes
     fail: bool = False
@@ -77,7 +76,7 @@ _AMQP_VALUE = b"\x00\x53\x77"
 
 
 def encode_control(command: Declare | Discharge) -> bytes:
-    """The message that carries a declare or a discharge (Part 4, 4.2, 4.3: the single amqp-value section)."""
+    """Encode a control message as a single amqp-value section (Part 4, 4.2 and 4.3)."""
     if isinstance(command, Declare):
         global_id = NULL if command.global_id is None else encode(command.global_id)
         return _AMQP_VALUE + composite(0x31, global_id)
@@ -99,31 +98,31 @@ _SECTIONS: dict[Any, int] = {
 
 
 CONTROL_LIMIT = 1 << 16
-"""Octets of a control message, of which a hundred are wanted: it is decoded in one piece."""
+"""Largest control message in bytes, which bounds decoding time. A typical one is under 100."""
 
 
 def decode_control(payload: bytes) -> Declare | Discharge:
-    """The declare or discharge in a control message; other sections are passed over (T3). DecodeError otherwise."""
+    """Decode a control message, ignoring sections other than the body. Raise DecodeError if it is invalid."""
     pos, bodies = 0, []
     if len(payload) > CONTROL_LIMIT:
-        raise DecodeError(f"a control message of {len(payload)} octets, where {CONTROL_LIMIT} are the most", 0)
+        raise DecodeError(f"control message of {len(payload)} bytes exceeds the limit of {CONTROL_LIMIT}", 0)
     while pos < len(payload):
         section, pos = decode(payload, pos)
         if not isinstance(section, Described) or not isinstance(section.descriptor, (int, str)):
-            raise DecodeError("a control message with something that is no section", pos)
+            raise DecodeError("control message contains a value that is not a section", pos)
         code = _SECTIONS.get(section.descriptor)
         if code is None:
-            raise DecodeError(f"a control message with the unknown section {section.descriptor!r}", pos)
+            raise DecodeError(f"control message contains the unknown section {section.descriptor!r}", pos)
         if code in (0x75, 0x76):
-            raise DecodeError("the body of a control message is one amqp-value section", pos)
+            raise DecodeError("the body of a control message must be one amqp-value section", pos)
         if code == 0x77:
             bodies.append(section.value)
     if len(bodies) != 1:
-        raise DecodeError(f"a control message with {len(bodies)} amqp-value sections", pos)
-    return _control_of(bodies[0])
+        raise DecodeError(f"control message has {len(bodies)} amqp-value sections, expected 1", pos)
+    return _read_control(bodies[0])
 
 
-def _control_of(body: Any) -> Declare | Discharge:
+def _read_control(body: Any) -> Declare | Discharge:
     if isinstance(body, Described):
         if body.descriptor in (0x31, "amqp:declare:list"):
             fields = list_of(body, "declare")
@@ -132,4 +131,4 @@ def _control_of(body: Any) -> Declare | Discharge:
             fields = list_of(body, "discharge")
             txn_id = typed_field(fields, 0, bytes, "discharge.txn-id", mandatory=True)
             return Discharge(txn_id, bool(typed_field(fields, 1, bool, "discharge.fail")))
-    raise DecodeError("a control message that is neither a declare nor a discharge", 0)
+    raise DecodeError("control message is neither a declare nor a discharge", 0)

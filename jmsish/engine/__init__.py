@@ -1,1 +1,1 @@
-"""AMQP 1.0 for one connection, in either role: bytes in, events out, bytes out."""
+"""AMQP 1.0 protocol engines. They turn bytes into events and method calls into bytes, without any I/O."""

@@ -1,83 +1,55 @@
-"""What an engine reports: tuples whose first item is one of these numbers, in the order of the frames.
-
-======================  ==============================================================================================
-``(OPENED,)``           the peer's open; :attr:`Engine.remote` is set
-``(CLOSED, error)``     the peer's close; answer with ``engine.close()``
-``(BEGUN, session)``    the peer's begin, an answer or a new session (``session.local_open`` is false: accept it)
-``(ENDED, session, error)``      the peer's end, or the engine ended the session for what the peer did wrong
-``(ATTACHED, link)``    the peer's attach, an answer or a new link (``link.attached`` is false: attach or refuse it)
-``(DETACHED, link, closed, error)``  the peer's detach, or the engine detached the link (stolen, credit exceeded …)
-``(FLOWED, link, properties)``  credit, drain or available of the link changed, as the link says; the properties are
-                        those of this very flow, which a later one may have followed already
-``(DELIVERED, link, delivery)``  a whole incoming delivery
-``(ABORTED, link, delivery)``    the sender gave up an incoming delivery
-``(PARTIAL, link, delivery)``    an incoming delivery has grown beyond ``link.stream_from``, and more of it comes
-``(ARRIVED, link, delivery)``    the last frame of a delivery that is read while it arrives, or one that was awaited
-``(SENT, link, delivery)``       a part of a delivery that is sent piece by piece has left, having waited for the window
-``(OVERSIZE, link, delivery)``   a delivery grew beyond the link's max-message-size; what still comes of it is dropped
-``(OVERSIZE_ENDED, link, delivery)``  the last frame of such a delivery, where it was not the one that went beyond; or,
-                        while it is not complete, more of it was dropped than anybody has to wait for
-``(MISSED, session, where, state)``  a transfer, or an outcome, of a transaction was dropped, with or behind what ended
-                        its link or session from here; ``where`` names that
-``(DISPOSED, session, deliveries, state, settled, sender_role)``  a disposition about deliveries unsettled until now
-``(FAILED, error)``     the engine failed; nothing comes after this
-``(AUTHENTICATED, identity, mechanism)``  a server's SASL exchange succeeded
-``(ASKED, question)``   a server's SASL exchange waits for what ``question()`` gives, to be called outside of all
-                        ownership; go on with ``engine.decide(answer)``
-``(JUDGED, verdict)``   a server's SASL exchange has this end; ``engine.decide(verdict)`` tells the peer, now or later
-======================  ==============================================================================================
-"""
+"""Engine events: tuples of an event type and its arguments, reported in frame order."""
 
 from __future__ import annotations
 
-__all__ = [
-    "ABORTED",
-    "ARRIVED",
-    "ASKED",
-    "ATTACHED",
-    "AUTHENTICATED",
-    "BEGUN",
-    "CLOSED",
-    "DELIVERED",
-    "DETACHED",
-    "DISPOSED",
-    "ENDED",
-    "FAILED",
-    "FLOWED",
-    "JUDGED",
-    "MISSED",
-    "NAMES",
-    "OPENED",
-    "OVERSIZE",
-    "OVERSIZE_ENDED",
-    "PARTIAL",
-    "SENT",
-]
+from typing import Any
+
+Event = tuple[Any, ...]
 
 OPENED = 0
+"""No arguments. The peer's open arrived and is available as ``engine.remote``."""
 CLOSED = 1
+"""``error``. The peer's close arrived; respond with ``engine.close()``."""
 BEGUN = 2
+"""``session``. The peer's begin arrived. Accept it unless ``session.local_open`` is already true."""
 ENDED = 3
+"""``session, error``. The peer ended the session, or the engine did after a protocol error."""
 ATTACHED = 4
+"""``link``. The peer's attach arrived. Attach or refuse it unless ``link.attached`` is already true."""
 DETACHED = 5
+"""``link, closed, error``. The peer detached the link, or the engine did after a protocol error."""
 FLOWED = 6
+"""``link, properties``. A flow arrived. The properties are its own; the link may already reflect a later flow."""
 DELIVERED = 7
+"""``link, delivery``. A complete message arrived."""
 ABORTED = 8
+"""``link, delivery``. The sender aborted an incoming delivery."""
 DISPOSED = 9
+"""``session, deliveries, state, settled, sender_role``. A disposition for unsettled deliveries arrived."""
 FAILED = 10
+"""``error``. The connection failed. This is the last event."""
 AUTHENTICATED = 11
+"""``identity, mechanism``. A server's SASL exchange succeeded."""
 OVERSIZE = 12
+"""``link, delivery``. A delivery exceeded the link's max-message-size. Its data is discarded."""
 OVERSIZE_ENDED = 13
+"""``link, delivery``. A later frame completed an oversize delivery, or reached the discard limit."""
 PARTIAL = 14
+"""``link, delivery``. An incomplete delivery passed the link's streaming threshold."""
 ARRIVED = 15
+"""``link, delivery``. An incoming stream received its last frame, or a frame that its reader was waiting for."""
 SENT = 16
+"""``link, delivery``. The queued part of an outgoing stream was written."""
 ASKED = 17
+"""``step``. Call ``step()`` without holding a lock, and pass its result to ``engine.resume_sasl``."""
 JUDGED = 18
+"""``verdict``. Authentication has finished. ``engine.resume_sasl(verdict)`` notifies the peer, now or later."""
 MISSED = 19
+"""``session, where, state``. Transactional work was discarded on the closed link or session described by ``where``."""
 
 NAMES = (
     "OPENED", "CLOSED", "BEGUN", "ENDED", "ATTACHED", "DETACHED", "FLOWED", "DELIVERED", "ABORTED", "DISPOSED",
     "FAILED", "AUTHENTICATED", "OVERSIZE", "OVERSIZE_ENDED", "PARTIAL", "ARRIVED", "SENT",
-    "ASKED", "JUDGED", "MISSED",
+    "SASL_DEFERRED", "SASL_DECIDED", "MISSED",
 )  # fmt: skip
-"""The name of each event, for logs and traces."""
+"""Event names by type, for logs and traces."""

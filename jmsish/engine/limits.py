@@ -1,44 +1,34 @@
-"""What one peer may cost us at most, whoever it is: the same for a broker's clients and for a client's broker."""
+"""Limits on the resources that one peer can consume. They apply to clients and brokers alike."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from sys import maxsize
 
-from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
-
 __all__ = ["DEFAULT_LIMITS", "SHORTEST_IDLE_TIME_OUT", "Limits"]
 
 SHORTEST_IDLE_TIME_OUT = 100
-"""Milliseconds. A peer that asks for a frame more often than twenty times a second wants us busy, not alive."""
+"""Milliseconds. A shorter timeout would demand more than twenty heartbeats a second."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Beyond each of them the connection ends with ``amqp:resource-limit-exceeded``."""
+    """Per-connection limits. Exceeding one closes the connection with ``amqp:resource-limit-exceeded``."""
 
     frame_timeout: float | None = 60.0
-    """Seconds for a frame that was begun to come whole: the largest that a broker takes, 128 KiB, at 2.2 KiB a second.
-    Without it a frame could be fed octet by octet for ever, each in time for the idle time-out."""
+    """Seconds to complete a frame, enough for 128 KiB at 2.2 KiB/s. Without it, a peer could evade the idle timeout
+    by trickling bytes.
+    """
     max_links: int = 20_000
-    """Links that the peer has attached and not detached, those that were refused included. A link costs about 2 KiB."""
+    """Links attached by the peer, including refused ones that it has not detached. Each uses about 2 KiB."""
     max_answers: int = 4 << 20
-    """Octets of answers that the engine itself gives (a flow to a flow with echo) to a peer that takes none of them.
-    What is sent besides waits below a megabyte of it (`outgoing`), so this is reached by asking only."""
+    """Bytes of automatic replies, such as echoed flows, that the peer has not read."""
 
     max_unfinished: int = 0
-    """Octets of messages that have come in part, beside the largest of them (`unfinished`); 0 is no limit."""
+    """Total bytes of incomplete messages, excluding the largest; 0 means unlimited."""
 
     most_disposed: int = maxsize
-    """Deliveries that are reported at once of those which one disposition names. To name more is no fault, but work
-    that is to be done in parts (`rest`)."""
-
-    def answers_refused(self) -> tuple[str, str]:
-        """Condition and sentence for a peer that asks and does not listen."""
-        return (
-            RESOURCE_LIMIT_EXCEEDED,
-            f"the peer asked for more than {self.max_answers} octets of answers and took none",
-        )
+    """Deliveries per DISPOSED event. A larger range is not an error; it is reported in batches."""
 
 
 DEFAULT_LIMITS = Limits()

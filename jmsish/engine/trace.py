@@ -1,16 +1,8 @@
-"""Frames as lines that a person can read: the frame trace.
+"""Formats AMQP traffic as readable lines for the frame trace.
 
-Theory of operation.  A :class:`FrameReader` is fed the octets of one direction, cut anywhere, and gives a
-:class:`FrameLine` for each frame and protocol header in them, with the names that the standard gives to performatives,
-fields and states.  It reads by itself, apart from the engine, so that it shows also what the engine refuses; what it
-cannot read it says, and never raises.
-
-Nobody pays for a trace who has none: :func:`engine_kind` is the plain :class:`Engine` unless somebody watches, and
-:class:`TracedEngine`, which shows its octets on their way in and out, if somebody does.
-
-What is secret is not shown: the responses of SASL, and the payload of what goes to the node ``$cbs``, which are tokens.
-
-The names of fields, states and termini, and values as the frame trace shows them.
+:class:`FrameReader` parses independently of the engine, so it also shows frames that the engine rejects, and it
+never raises. SASL credentials and tokens sent to ``$cbs`` are hidden. Tracing costs nothing while it is off, because
+only :class:`TracedEngine` contains the hooks.
 """
 
 from __future__ import annotations
@@ -26,21 +18,6 @@ from jmsish.codec.decoder import DecodeError, decode
 from jmsish.codec.frames import AMQP_HEADER, SASL_HEADER, name_foreign_protocol
 from jmsish.engine.native.connection import Engine
 from jmsish.types import Array, Described, Symbol
-
-__all__ = [
-    "FrameLine",
-    "FrameReader",
-    "IN",
-    "OUT",
-    "TracedEngine",
-    "code_of",
-    "control_text",
-    "engine_kind",
-    "fields_text",
-    "name_of",
-    "watch",
-]
-
 
 _TERMINUS = "address durable expiry-policy timeout dynamic dynamic-node-properties"
 
@@ -93,24 +70,24 @@ _MODES = {
     "code": ("ok", "auth", "sys", "sys-perm", "sys-temp"),
 }
 
-LONGEST_BINARY = 32
-"""Of more octets only so many are shown."""
+MAX_BINARY_SHOWN = 32
+"""Longer binary values are abbreviated."""
 
 
-def code_of(descriptor: Any) -> Any:
-    """The number of a descriptor; a symbol that the standard does not know stays one (Part 1, 1.5)."""
+def _descriptor_code(descriptor: Any) -> Any:
+    """Return the numeric form of a known symbolic descriptor, or else the descriptor itself."""
     return _CODES.get(descriptor, descriptor) if isinstance(descriptor, str) else descriptor
 
 
-def name_of(descriptor: Any) -> str:
-    """The name of a performative; the descriptor itself where it is none that the standard knows."""
+def _type_name(descriptor: Any) -> str:
+    """Return the name of a composite type, or its descriptor as text if it is unknown."""
     if isinstance(descriptor, int) and descriptor in _NAMES:
         return _NAMES[descriptor]
     return str(descriptor) if isinstance(descriptor, str) else hex(descriptor)
 
 
-def fields_text(code: int, fields: list[Any], *, secret: bool = False) -> str:
-    """``name=value`` of each field that is not null; with ``secret``, of a binary only its size."""
+def _format_fields(code: int, fields: list[Any], *, secret: bool = False) -> str:
+    """Format non-null fields as ``name=value``. With ``secret``, show only the size of binary values."""
     names = _FIELDS.get(code, ())
     shown = []
     for index, value in enumerate(fields):
@@ -118,31 +95,35 @@ def fields_text(code: int, fields: list[Any], *, secret: bool = False) -> str:
             continue
         name = names[index] if index < len(names) else f"field-{index}"
         if secret and isinstance(value, bytes):
-            text = f"({len(value)} octets, not shown)"
+            text = f"({len(value)} bytes, not shown)"
         else:
-            text = _field_text(name, value)
+            text = _format_field(name, value)
         shown.append(f"{name}={text}")
     return " ".join(shown)
 
 
-def control_text(payload: bytes) -> str:
-    """The declare or discharge that a message for a coordinator holds; empty for any other message."""
+def _format_control(payload: bytes) -> str:
+    """Format a declare or discharge message. Return an empty string for any other message."""
     if payload[:5] not in (b"\x00Sw\x00S", b"\x00Sw\x00\x80") or len(payload) > 256:
         return ""
     value = decode(payload, 3)[0]
-    return _text(value) if isinstance(value, Described) and code_of(value.descriptor) in (0x31, 0x32) else ""
+    return (
+        _format_value(value)
+        if isinstance(value, Described) and _descriptor_code(value.descriptor) in (0x31, 0x32)
+        else ""
+    )
 
 
-def _field_text(name: str, value: Any) -> str:
+def _format_field(name: str, value: Any) -> str:
     if name == "role":
         return "receiver" if value else "sender"
     choices = _MODES.get(name, ())
     if choices and isinstance(value, int) and 0 <= value < len(choices):
         return choices[value]
-    return _text(value)
+    return _format_value(value)
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -152,50 +133,50 @@ def _text(value: Any) -> str:
     if isinstance(value, str):
         return '"' + value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
     if isinstance(value, bytes):
-        rest = f"…({len(value)} octets)" if len(value) > LONGEST_BINARY else ""
-        return f"0x{bytes(value[:LONGEST_BINARY]).hex()}{rest}"
+        suffix = f"…({len(value)} bytes)" if len(value) > MAX_BINARY_SHOWN else ""
+        return f"0x{bytes(value[:MAX_BINARY_SHOWN]).hex()}{suffix}"
     if isinstance(value, Described):
-        return _described_text(value)
+        return _format_described(value)
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{_text(key)}: {_text(item)}" for key, item in value.items()) + "}"
+        return "{" + ", ".join(f"{_format_value(key)}: {_format_value(item)}" for key, item in value.items()) + "}"
     if isinstance(value, (list, tuple, Array)):
         items: Iterable[Any] = value.items if isinstance(value, Array) else value
-        return "[" + ", ".join(map(_text, items)) + "]"
+        return "[" + ", ".join(map(_format_value, items)) + "]"
     if isinstance(value, int):
         return str(int(value))
     return repr(float(value)) if isinstance(value, float) else repr(value)
 
 
-def _described_text(value: Described) -> str:
-    fields, code = value.value, code_of(value.descriptor)
-    name = name_of(code)
+def _format_described(value: Described) -> str:
+    fields, code = value.value, _descriptor_code(value.descriptor)
+    name = _type_name(code)
     if not isinstance(fields, list):
-        return f"{name}({_text(fields)})"
-    inside = fields_text(code, fields) if code in _NAMES else ", ".join(map(_text, fields))
+        return f"{name}({_format_value(fields)})"
+    inside = _format_fields(code, fields) if code in _NAMES else ", ".join(map(_format_value, fields))
     return f"{name}({inside})" if inside else name
 
 
 OUT, IN = "->", "<-"
-"""Directions, as the engine's owner sees them."""
+"""Directions, from the local point of view."""
 
-LONGEST_FRAME = 1 << 28
-"""What announces more is no frame: from there on the octets are not read."""
+MAX_FRAME_SIZE = 1 << 28
+"""A larger size means that the data is not AMQP, and parsing stops."""
 
 _read_header = Struct(">IBBH").unpack_from
 _ATTACH, _TRANSFER, _DETACH = 0x12, 0x14, 0x16
 _SECRET = frozenset((0x41, 0x42, 0x43, 0x44))
-"""The SASL frames that hold what proves an identity: all but the list of mechanisms."""
+"""SASL frames that may contain credentials: all except sasl-mechanisms."""
 
 
 @dataclass(frozen=True, slots=True)
 class FrameLine:
-    """One frame: the channel (``None`` for a header and for SASL), the performative, its fields, its octets."""
+    """One traced frame. ``channel`` is None for protocol headers and SASL frames."""
 
     channel: int | None
     performative: str
     fields: str
     octets: bytes
-    """As they came; those of a frame with a secret end before it."""
+    """The original bytes, cut off before any secret."""
 
     def __str__(self) -> str:
         place = "" if self.channel is None else f"ch {self.channel} "
@@ -206,23 +187,23 @@ class FrameReader:
     """Reads the frames of one direction."""
 
     def __init__(self) -> None:
-        self._rest = b""
-        self._lost = False
+        self._buffer = b""
+        self._out_of_sync = False
         self._secret_links: set[tuple[int, int]] = set()
 
-    def feed(self, octets: bytes) -> Iterator[FrameLine]:
-        """The frames that are whole with these octets."""
-        data = self._rest + octets if self._rest else octets
+    def feed(self, data: bytes) -> Iterator[FrameLine]:
+        """Yield a line for each frame that ``data`` completes."""
+        data = self._buffer + data
         pos = 0
-        while not self._lost and len(data) - pos >= 8:
+        while not self._out_of_sync and len(data) - pos >= 8:
             if data[pos : pos + 4] == b"AMQP":
                 end = pos + 8
                 yield FrameLine(None, "header", _header_name(data[pos:end]), data[pos:end])
             else:
                 size = _read_header(data, pos)[0]
-                if not 8 <= size <= LONGEST_FRAME:
-                    self._lost = True
-                    text = f"{len(data) - pos} octets that are no frame ({name_foreign_protocol(data[pos : pos + 8])})"
+                if not 8 <= size <= MAX_FRAME_SIZE:
+                    self._out_of_sync = True
+                    text = f"{len(data) - pos} bytes of non-AMQP data ({name_foreign_protocol(data[pos : pos + 8])})"
                     yield FrameLine(None, "unreadable:", text, data[pos : pos + 64])
                     break
                 end = pos + size
@@ -230,31 +211,31 @@ class FrameReader:
                     break
                 yield self._read(data[pos:end])
             pos = end
-        self._rest = b"" if self._lost else data[pos:]
+        self._buffer = b"" if self._out_of_sync else data[pos:]
 
     def _read(self, frame: bytes) -> FrameLine:
-        size, offset, kind, channel = _read_header(frame, 0)
-        if kind == 0 and size == offset * 4:
+        size, offset, frame_type, channel = _read_header(frame, 0)
+        if frame_type == 0 and size == offset * 4:
             return FrameLine(channel, "empty", "", frame)
         try:
             described, end = decode(frame, offset * 4)
-            code, fields = code_of(described.descriptor), described.value
-            name = name_of(code)
-            if kind == 1:
+            code, fields = _descriptor_code(described.descriptor), described.value
+            name = _type_name(code)
+            if frame_type == 1:
                 shown = frame[: offset * 4] if code in _SECRET else frame
-                return FrameLine(None, name, fields_text(code, fields, secret=code in _SECRET), shown)
-            text = fields_text(code, fields)
+                return FrameLine(None, name, _format_fields(code, fields, secret=code in _SECRET), shown)
+            text = _format_fields(code, fields)
             if code == _TRANSFER:
                 hidden = (channel, fields[0]) in self._secret_links
-                text += _payload_text(frame[end:], hidden)
+                text += _format_payload(frame[end:], hidden)
                 return FrameLine(channel, name, text, frame[:end] if hidden else frame)
-            self._note_link(channel, code, fields)
+            self._track_link(channel, code, fields)
             return FrameLine(channel, name, text, frame)
-        except (DecodeError, IndexError, AttributeError, TypeError, ValueError, StructError) as fault:
-            return FrameLine(channel, "unreadable:", f"a frame of {size} octets: {fault}", frame)
+        except (DecodeError, IndexError, AttributeError, TypeError, ValueError, StructError) as error:
+            return FrameLine(channel, "unreadable:", f"a frame of {size} bytes: {error}", frame)
 
-    def _note_link(self, channel: int, code: int, fields: list[Any]) -> None:
-        """A sender of ``$cbs`` is remembered, for what it sends are tokens."""
+    def _track_link(self, channel: int, code: int, fields: list[Any]) -> None:
+        """Track the links that send to ``$cbs``, because their payloads are tokens."""
         if code == _ATTACH:
             target = fields[6] if len(fields) > 6 else None
             address = target.value[0] if isinstance(target, Described) and target.value else None
@@ -264,55 +245,54 @@ class FrameReader:
             self._secret_links.discard((channel, fields[0]))
 
 
-def _header_name(octets: bytes) -> str:
+def _header_name(header: bytes) -> str:
     known = {AMQP_HEADER: "AMQP 1.0", SASL_HEADER: "AMQP 1.0 with SASL"}
-    return known.get(octets) or name_foreign_protocol(octets)
+    return known.get(header) or name_foreign_protocol(header)
 
 
-def _payload_text(payload: bytes, hidden: bool) -> str:
+def _format_payload(payload: bytes, hidden: bool) -> str:
     if hidden:
-        return f" payload=({len(payload)} octets, not shown)"
-    control = control_text(payload)
-    return f" payload=({len(payload)} octets{', ' + control if control else ''})"
+        return f" payload=({len(payload)} bytes, not shown)"
+    control = _format_control(payload)
+    return f" payload=({len(payload)} bytes{', ' + control if control else ''})"
 
-
-# -- who watches -------------------------------------------------------------------------------------------------------
 
 Saw = Callable[[str, bytes], None]
-"""Is given a direction and octets."""
+"""Called with a direction and the bytes transferred."""
 
-_watch: Callable[[str], Saw] | None = None
+_tracer_factory: Callable[[str], Saw] | None = None
 _numbers = count(1)
 
 
-def watch(begin: Callable[[str], Saw] | None) -> None:
-    """From now on ``begin`` is called with the name of each new engine, and what it gives with all its octets.
+def watch(factory: Callable[[str], Saw] | None) -> None:
+    """Trace engines created from now on, or stop doing so if ``factory`` is None.
 
-    Both are called by the engine's owner and must not wait. ``None`` ends the watching of new engines.
+    ``factory`` receives each engine's name and returns its tracer. Both run on the engine's thread and must not
+    block.
     """
-    global _watch
-    _watch = begin
+    global _tracer_factory
+    _tracer_factory = factory
 
 
 class TracedEngine(Engine):
-    """An engine whose octets are seen."""
+    """An engine that passes its input and output to a tracer."""
 
     def __init__(self, *, server: bool, **settings: Any) -> None:
         super().__init__(server=server, **settings)
-        assert _watch is not None
-        self._saw = _watch(f"{'broker' if server else 'client'}-{next(_numbers)}")
+        assert _tracer_factory is not None
+        self._tracer = _tracer_factory(f"{'broker' if server else 'client'}-{next(_numbers)}")
 
     def receive(self, data: bytes) -> None:
-        self._saw(IN, bytes(data))
+        self._tracer(IN, bytes(data))
         super().receive(data)
 
     def take_output(self) -> bytes:
-        octets = super().take_output()
-        if octets:
-            self._saw(OUT, octets)
-        return octets
+        data = super().take_output()
+        if data:
+            self._tracer(OUT, data)
+        return data
 
 
 def engine_kind() -> type[Engine]:
-    """The class of new engines: the plain one where nobody watches."""
-    return Engine if _watch is None else TracedEngine
+    """Return the class for new engines, depending on whether tracing is on."""
+    return Engine if _tracer_factory is None else TracedEngine

@@ -1,4 +1,4 @@
-"""The mechanisms of SASL that need no more than a message or two, and what every mechanism is to the exchange."""
+"""Base classes for SASL mechanisms, and the PLAIN, ANONYMOUS and EXTERNAL mechanisms."""
 
 from __future__ import annotations
 
@@ -30,16 +30,15 @@ __all__ = [
 ]
 
 CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
-"""What no name of an identity has, wherever it comes from (a certificate, a login, an authenticator): others may see it
-end there, and a log or terminal more than there is."""
+"""Characters forbidden in any identity. They could truncate the name elsewhere, or forge log and terminal output."""
 
 REFUSED, SYSTEM_ERROR, TRY_LATER = 1, 2, 4
-"""Codes of an outcome that is no yes (Part 5, 5.3.3.7): ``auth``, ``sys`` and ``sys-temp``."""
+"""The SASL failure codes ``auth``, ``sys`` and ``sys-temp`` (Part 5, 5.3.3)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """What a client can prove itself with. ``external`` says that TLS has done so already."""
+    """A client's credentials. ``external`` means that it presented a TLS certificate."""
 
     username: str | None = None
     password: str | None = field(default=None, repr=False)
@@ -47,44 +46,44 @@ class Credentials:
     token: str | None = field(default=None, repr=False)
     """An OAuth access token."""
     host: str | None = None
-    """Where the client believes to be, for mechanisms that say so (RFC 7628, 3.1)."""
+    """The server's host name, which OAUTHBEARER sends (RFC 7628, 3.1)."""
     port: int | None = None
 
 
-# -- client ------------------------------------------------------------------------------------------------------------
+# Client mechanisms
 
 
 class ClientMechanism:
-    """One attempt of a client; the subclasses below are tried strongest first."""
+    """The client side of one SASL exchange."""
 
     name: ClassVar[str]
     reveals = False
-    """Whether it sends the secret itself, which then wants TLS around it."""
+    """Whether the password or token is sent as is, and so needs TLS."""
     complaint = ""
-    """What the server said of a refusal before the outcome, where it did."""
+    """The reason for a rejection, if the server gave one before the outcome."""
 
     def __init__(self, credentials: Credentials) -> None:
         self.credentials = credentials
 
     @classmethod
     def usable(cls, credentials: Credentials) -> bool:
-        """Whether the credentials are enough for this mechanism."""
+        """Return whether the credentials are sufficient for this mechanism."""
         raise NotImplementedError
 
     def start(self) -> bytes | None:
-        """The initial response."""
+        """Return the initial response."""
         raise NotImplementedError
 
     def respond(self, challenge: bytes) -> bytes:
-        """The answer to a challenge."""
-        raise Fault(UNAUTHORIZED_ACCESS, f"the server sent a challenge, which {self.name} has no answer to")
+        """Return the response to a challenge."""
+        raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server sent an unexpected challenge")
 
     def finish(self, additional: bytes | None) -> None:
-        """The server said yes; raise Fault where it must prove itself too and did not."""
+        """Handle a successful outcome. Raise ProtocolError if the server failed to authenticate itself."""
 
 
 class ExternalClient(ClientMechanism):
-    """TLS has shown who we are; a user name asks to act as somebody else."""
+    """Authentication by TLS certificate. A user name, if given, is the authorization identity."""
 
     name = "EXTERNAL"
 
@@ -117,7 +116,7 @@ class PlainClient(ClientMechanism):
 
 
 class AnonymousClient(ClientMechanism):
-    """Nobody in particular (RFC 4505)."""
+    """Unauthenticated access (RFC 4505)."""
 
     name = "ANONYMOUS"
 
@@ -132,42 +131,41 @@ class AnonymousClient(ClientMechanism):
         return self.start()
 
 
-# -- server ------------------------------------------------------------------------------------------------------------
+# Server mechanisms
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The end of a server's exchange: the identity, or ``None`` where it was refused."""
+    """The result of authenticating a client. ``identity`` is None if it was rejected."""
 
     identity: str | None
     additional: bytes | None = field(default=None, repr=False)
-    """What goes with a yes (Part 5, 5.3.3.6): the proof of a server that must prove itself too."""
+    """Additional data for a successful outcome, such as the SCRAM server signature."""
     parting: bytes | None = field(default=None, repr=False)
-    """What goes before a no, as one more challenge, whose answer does not count (RFC 7628, 3.2.3)."""
+    """A final challenge that explains a rejection. Its response is ignored (RFC 7628, 3.2.3)."""
     code: int = REFUSED
-    """Of a no."""
+    """The SASL code of a rejection."""
     reason: str = "the credentials were refused"
-    """Of a no, for our own log; the peer hears the code only."""
+    """The reason for a rejection, for the local log. The peer receives only the code."""
 
 
 Question = Callable[[], "bytes | Verdict"]
-"""What takes its time, or is somebody else's code: to be asked outside of all ownership. Gives a challenge, or the
-verdict."""
+"""A step that is slow or runs application code, and must be called without a lock. Returns a challenge or verdict."""
 
 Answer = bytes | Verdict | Question
 
 Authenticate = Callable[[str, "str | None", "str | None"], "str | Callable[[], str | None] | None"]
-"""Asked (mechanism, user name, password); answers the identity, ``None`` to refuse, or, where that takes its time, what
-is to be called for one of these."""
+"""Takes the mechanism, user name and password. Returns the identity, None to reject, or, if the check is slow, a
+function that returns one of those.
+"""
 
 
-def _judge(found: str | Callable[[], str | None] | None) -> Verdict | Question:
-    """The verdict, or the question that gives it."""
-    return (lambda: Verdict(found())) if callable(found) else Verdict(found)
+def _to_verdict(identity: str | Callable[[], str | None] | None) -> Verdict | Question:
+    return (lambda: Verdict(identity())) if callable(identity) else Verdict(identity)
 
 
 class ServerMechanism:
-    """One exchange at a server."""
+    """The server side of one SASL exchange."""
 
     name: ClassVar[str]
 
@@ -175,8 +173,7 @@ class ServerMechanism:
         self.authenticate = authenticate
 
     def step(self, response: bytes | None) -> Answer:
-        """Take the client's response (``None``: it sent no initial one) and give a challenge, the verdict, or a
-        question."""
+        """Return a challenge, verdict or deferred step. ``response`` is None if the client sent no initial one."""
         raise NotImplementedError
 
 
@@ -192,29 +189,29 @@ class PlainServer(ServerMechanism):
         if len(parts) != 3:
             return Verdict(None)
         try:
-            authorize, username, password = (part.decode() for part in parts)
+            authorization_id, username, password = (part.decode() for part in parts)
         except UnicodeDecodeError:
             return Verdict(None)
-        if authorize and authorize != username:
-            return Verdict(None)  # Nobody acts as somebody else here.
-        return _judge(self.authenticate(self.name, username, password))
+        if authorization_id and authorization_id != username:
+            return Verdict(None)  # Impersonation is not supported.
+        return _to_verdict(self.authenticate(self.name, username, password))
 
 
 class AnonymousServer(ServerMechanism):
-    """Nobody in particular (RFC 4505); what the client says of itself is no proof."""
+    """Unauthenticated access (RFC 4505). The client's trace information is ignored."""
 
     name = "ANONYMOUS"
 
     def step(self, response: bytes | None) -> Answer:
-        return _judge(self.authenticate(self.name, None, None))
+        return _to_verdict(self.authenticate(self.name, None, None))
 
 
 class ExternalServer(ServerMechanism):
-    """TLS has shown who the client is; the response may name whom it wants to act as."""
+    """Authentication by TLS certificate. The response may hold an authorization identity."""
 
     name = "EXTERNAL"
 
     def step(self, response: bytes | None) -> Answer:
         if response is None:
             return b""
-        return _judge(self.authenticate(self.name, response.decode("utf-8", "replace") or None, None))
+        return _to_verdict(self.authenticate(self.name, response.decode("utf-8", "replace") or None, None))

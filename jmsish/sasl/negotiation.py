@@ -1,10 +1,7 @@
-"""SASL, both ends (Part 5, 5.3): who speaks, and with which proof.
+"""Selects a SASL mechanism, for clients and servers (Part 5, 5.3).
 
-A mechanism is a small class, one for each end (:mod:`~jmsish.sasl.mechanisms`, :mod:`~jmsish.sasl.scram`); the
-exchange of frames around it is in :mod:`~jmsish.engine.native.handshake`. The client takes the strongest mechanism
-that the
-server offers, the credentials at hand allow and the caller has not forbidden. A further mechanism is a further class
-in the tables below.
+The client uses the strongest mechanism that the server offers and that its credentials and options allow. To add a
+mechanism, write its class and list it in ``CLIENT_MECHANISMS`` or ``SERVER_MECHANISMS``.
 """
 
 from __future__ import annotations
@@ -53,18 +50,22 @@ CLIENT_MECHANISMS: Final[tuple[type[ClientMechanism], ...]] = (
     PlainClient,
     AnonymousClient,
 )
-"""In the order in which they are tried. A certificate or token was given on purpose, so it comes before a password."""
+"""In order of preference. A certificate or token is a deliberate choice, so it precedes a password."""
 
-_BY_NAME: Final = {kind.name: kind for kind in CLIENT_MECHANISMS}
+_BY_NAME: Final = {mechanism.name: mechanism for mechanism in CLIENT_MECHANISMS}
 
 
 class SaslClient:
-    """What a client brings into the exchange.
+    """A client's SASL credentials and mechanism preferences.
 
-    ``mechanisms`` allows only those named, in that order of preference; names that are not known here are passed over,
-    and ``ValueError`` is raised where none is known. ``exposed`` says that others can read what is sent: then what
-    sends the secret itself is not used, and where a secret is ``promised``, to be told inside of AMQP, nothing is said
-    at all; ``layered`` that there is TLS or WebSocket around it.
+    Args:
+        mechanisms: Allowed mechanisms, in order of preference. Unknown names are ignored.
+        exposed: The connection can be overheard, so mechanisms that send the secret are not used.
+        promised: A token will be sent to ``$cbs`` later, so an exposed connection fails immediately.
+        layered: The connection runs over TLS or WebSocket.
+
+    Raises:
+        ValueError: None of ``mechanisms`` is supported.
     """
 
     def __init__(
@@ -85,81 +86,99 @@ class SaslClient:
         self.exposed = exposed
         self.promised = promised
         self.layered = layered
-        self.named = mechanisms is not None
-        self.kinds = CLIENT_MECHANISMS
+        self._explicit = mechanisms is not None
+        self._candidates = CLIENT_MECHANISMS
         if mechanisms is not None:
-            self.kinds = tuple(_BY_NAME[name] for name in dict.fromkeys(mechanisms) if name in _BY_NAME)
-            if not self.kinds:
+            self._candidates = tuple(_BY_NAME[name] for name in dict.fromkeys(mechanisms) if name in _BY_NAME)
+            if not self._candidates:
                 known = ", ".join(_BY_NAME)
-                raise ValueError(f"no such SASL mechanism: {', '.join(mechanisms)}; there are: {known}")
+                raise ValueError(f"no such SASL mechanism: {', '.join(mechanisms)}; supported: {known}")
         self.mechanism: ClientMechanism | None = None
 
     def usable(self) -> list[type[ClientMechanism]]:
-        """The mechanisms that credentials and caller allow, in the order in which they are tried."""
-        return [kind for kind in self.kinds if self._fits(kind) and not (self.exposed and kind.reveals)]
+        """Return the mechanisms that the credentials and options allow, in order of preference."""
+        return [
+            mechanism
+            for mechanism in self._candidates
+            if self._has_credentials(mechanism) and not (self.exposed and mechanism.reveals)
+        ]
 
-    def _fits(self, kind: type[ClientMechanism]) -> bool:
-        held = self.credentials
-        # A client with a name or token never goes in as nobody, unless it was told to.
-        if kind is AnonymousClient and (held.username is not None or held.token is not None) and not self.named:
+    def _has_credentials(self, mechanism: type[ClientMechanism]) -> bool:
+        credentials = self.credentials
+        # A client with a user name or token falls back to ANONYMOUS only if that was listed explicitly.
+        if (
+            mechanism is AnonymousClient
+            and (credentials.username is not None or credentials.token is not None)
+            and not self._explicit
+        ):
             return False
-        return kind.usable(held)
+        return mechanism.usable(credentials)
 
     def choose(self, offered: Sequence[str]) -> ClientMechanism:
-        """The first usable mechanism of those offered; a Fault says why there is none."""
+        """Select the best of the offered mechanisms, or raise a ProtocolError that explains why none is usable."""
         if self.exposed and self.promised:
-            raise _withheld("cbs")
-        for kind in self.usable():
-            if kind.name in offered:
-                self.mechanism = kind(self.credentials)
+            raise _cleartext_error("cbs")
+        for mechanism in self.usable():
+            if mechanism.name in offered:
+                self.mechanism = mechanism(self.credentials)
                 return self.mechanism
-        withheld = [kind.name for kind in self.kinds if kind.name in offered and kind.reveals and self._fits(kind)]
-        if withheld:
-            raise _withheld(" and ".join(withheld))
-        ours = ", ".join(kind.name for kind in self.usable()) or "none"
+        unsafe = [
+            mechanism.name
+            for mechanism in self._candidates
+            if mechanism.name in offered and mechanism.reveals and self._has_credentials(mechanism)
+        ]
+        if unsafe:
+            raise _cleartext_error(" and ".join(unsafe))
+        usable = ", ".join(mechanism.name for mechanism in self.usable()) or "none"
         raise Fault(
             UNAUTHORIZED_ACCESS,
             f"no SASL mechanism in common: the server offers {', '.join(offered) or 'none'}; "
-            f"usable with the credentials given: {ours}{self._missing(offered)}",
+            f"usable with the credentials given: {usable}{self._password_hint(offered)}",
         )
 
-    def _missing(self, offered: Sequence[str]) -> str:
-        """What is wrong with the username and password, or was not given of them, where the server would take them."""
-        held = self.credentials
-        takes = [name for name in offered if name == "PLAIN" or name.startswith("SCRAM-")]
-        if not takes or held.token is not None:
+    def _password_hint(self, offered: Sequence[str]) -> str:
+        """Explain why the server's password mechanisms are unusable, if it offers any."""
+        credentials = self.credentials
+        password_mechanisms = [name for name in offered if name == "PLAIN" or name.startswith("SCRAM-")]
+        if not password_mechanisms or credentials.token is not None:
             return ""
-        if held.username and held.password:
-            scrams = [kind for kind in self.kinds if kind.name in takes and kind.name != "PLAIN"]
-            if not scrams or any(kind.usable(held) for kind in scrams):
+        if credentials.username and credentials.password:
+            scrams = [
+                mechanism
+                for mechanism in self._candidates
+                if mechanism.name in password_mechanisms and mechanism.name != "PLAIN"
+            ]
+            if not scrams or any(mechanism.usable(credentials) for mechanism in scrams):
                 return ""
-            return " (the user name or the password has characters that SCRAM forbids, by SASLprep)"
-        what = "password" if held.username else "username"
-        return f" (it takes a username and a password, and no {what} was given)"
+            return " (the user name or password contains characters that SCRAM forbids; see SASLprep, RFC 4013)"
+        missing = "password" if credentials.username else "username"
+        return f" (the server needs a username and a password, and no {missing} was given)"
 
 
-def _withheld(what: str) -> Fault:
+def _cleartext_error(mechanism: str) -> Fault:
     return Fault(
         UNAUTHORIZED_ACCESS,
-        f"{what} would send the password or token in the clear, for there is no TLS and the broker is not on this "
-        f"machine: it was not sent (amqps:// is safe; allow_cleartext=True sends it)",
+        f"{mechanism} would send the password or token in the clear to a remote broker, so it was not sent; "
+        "use amqps://, or set allow_cleartext=True to send it without TLS",
     )
 
 
 SERVER_MECHANISMS: dict[str, type[ServerMechanism]] = {
-    kind.name: kind for kind in (PlainServer, AnonymousServer, ExternalServer)
+    mechanism.name: mechanism for mechanism in (PlainServer, AnonymousServer, ExternalServer)
 }
 
 
 class SaslServer:
-    """What a server asks of its clients.
+    """The SASL mechanisms that a server offers and the callbacks that verify credentials.
 
-    ``authenticate`` decides for the mechanisms known here. With ``token`` other names may be offered as well: it is
-    asked (mechanism, initial response), outside of all ownership, and answers an identity or ``None``; where
-    ``token_plain`` is set it decides PLAIN too. The SCRAM mechanisms need ``scram``, which gives the key of a user, and
-    ``prepare`` where keys have to be made first. ``allow_no_sasl`` takes clients that skip the exchange.
-
-    With ``judged`` no verdict is told to the peer before the owner says so: see the event ``JUDGED``.
+    Args:
+        authenticate: Verifies PLAIN, ANONYMOUS and EXTERNAL.
+        token: Verifies the initial response of any other mechanism. Called without a lock.
+        token_plain: Use ``token`` for PLAIN too.
+        scram: Looks up a user's SCRAM key.
+        prepare: Derives SCRAM keys that are not available yet.
+        allow_no_sasl: Accept clients that skip SASL.
+        judged: Report each verdict to the engine's owner, which decides when to send it.
     """
 
     def __init__(
@@ -182,20 +201,20 @@ class SaslServer:
         self.prepare = prepare
         self.allow_no_sasl = allow_no_sasl
         self.judged = judged
-        unknown = [name for name in self.mechanisms if name not in SERVER_MECHANISMS and not self._scrams(name)]
+        unknown = [name for name in self.mechanisms if name not in SERVER_MECHANISMS and not self._supports_scram(name)]
         if unknown and token is None:
             raise ValueError(f"no such SASL mechanism: {', '.join(unknown)}")
 
     def begin(self, name: str) -> ServerMechanism | None:
-        """The exchange for the mechanism a client chose; ``None`` when it was not offered."""
+        """Start an exchange for the client's mechanism. Return None if it was not offered."""
         if name not in self.mechanisms:
             return None
-        if self.scram is not None and self._scrams(name):
+        if self.scram is not None and self._supports_scram(name):
             return ScramServer(name, self.scram, self.prepare)
-        kind = SERVER_MECHANISMS.get(name)
-        if kind is not None and not (kind is PlainServer and self.token_plain):
-            return kind(self.authenticate)
+        mechanism = SERVER_MECHANISMS.get(name)
+        if mechanism is not None and not (mechanism is PlainServer and self.token_plain):
+            return mechanism(self.authenticate)
         return TokenServer(name, self.token) if self.token is not None else None
 
-    def _scrams(self, name: str) -> bool:
+    def _supports_scram(self, name: str) -> bool:
         return self.scram is not None and name in SCRAM_MECHANISMS

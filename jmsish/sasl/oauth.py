@@ -1,7 +1,7 @@
-"""OAUTHBEARER (RFC 7628) and XOAUTH2: a token of somebody whom both ends trust stands for the user.
+"""Bearer token mechanisms: OAUTHBEARER (RFC 7628) and XOAUTH2.
 
-The token is the secret and is sent as it is, so TLS has to be around it (RFC 7628, 5). A server that refuses it says
-why in one more challenge, in JSON; the client answers with next to nothing, and the outcome follows (3.2.3).
+The token is sent as is, so these need TLS. A server rejects a token with a JSON challenge, the client sends a dummy
+response, and the failed outcome follows (RFC 7628, 3.2.3).
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from jmsish.sasl.mechanisms import (
     Answer,
     ClientMechanism,
     Credentials,
-    Question,
     ServerMechanism,
     Verdict,
 )
@@ -39,24 +38,24 @@ XOAUTH2: Final = "XOAUTH2"
 TOKEN_MECHANISMS: Final = (OAUTHBEARER, XOAUTH2)
 
 _KVSEP = "\x01"
-_TOKEN = re.compile(r"[\x21-\x7e]+")  # RFC 6750 allows less; what matters is that nothing ends the field early
-_LONGEST_STATUS = 80
+_TOKEN = re.compile(r"[\x21-\x7e]+")  # More lenient than RFC 6750, but excludes every field separator.
+_MAX_STATUS_LENGTH = 80
 
 
 def check_token(token: object) -> str:
-    """The token, if it can be one. ``TypeError`` and ``ValueError`` show nothing of it."""
+    """Validate and return a token. The TypeError or ValueError never includes it."""
     if not isinstance(token, str):
         raise TypeError(f"the token must be a str, not {type(token).__name__}")
     if not _TOKEN.fullmatch(token):
-        raise ValueError("the token is empty, or has characters that cannot be in one")
+        raise ValueError("the token is empty or contains characters other than visible ASCII")
     return token
 
 
 class Bearer(NamedTuple):
-    """What a client said by OAUTHBEARER or XOAUTH2."""
+    """The contents of an OAUTHBEARER or XOAUTH2 initial response."""
 
     user: str
-    """The user it wants to be; empty where it leaves that to the token."""
+    """The requested user, or an empty string if the token determines it."""
     token: str
 
     def __repr__(self) -> str:
@@ -64,23 +63,34 @@ class Bearer(NamedTuple):
 
 
 def read_bearer(mechanism: str, response: bytes | None) -> Bearer:
-    """User and token in the initial response of OAUTHBEARER or XOAUTH2; ``ValueError`` shows nothing of it."""
-    wrong = ValueError(f"this is no response of {mechanism}")
+    """Parse the initial response of a bearer token mechanism.
+
+    Args:
+        mechanism: ``"OAUTHBEARER"`` or ``"XOAUTH2"``.
+        response: The client's initial response.
+
+    Returns:
+        The user name and token.
+
+    Raises:
+        ValueError: The response is malformed. The message never includes it.
+    """
+    error = ValueError(f"malformed {mechanism} response")
     try:
         head, *pairs = (response or b"").decode().split(_KVSEP)
     except UnicodeDecodeError:
-        raise wrong from None
+        raise error from None
     if pairs[-2:] != ["", ""] or not all("=" in pair for pair in pairs[:-2]):
-        raise wrong
+        raise error
     if mechanism == OAUTHBEARER:
         # RFC 7628, 3.1: gs2-header kvsep *kvpair kvsep. Channel binding is not offered, so the flag is "n" or "y".
-        found = re.fullmatch(r"[ny],(?:a=([^,]+))?,", head)
-        user = _unescape(found[1] or "") if found else None
+        match = re.fullmatch(r"[ny],(?:a=([^,]+))?,", head)
+        user = _unescape(match[1] or "") if match else None
     else:
         user = head[5:] if head.startswith("user=") else None
     tokens = [pair[12:] for pair in pairs[:-2] if pair[:12].lower() == "auth=bearer "]
     if user is None or len(tokens) != 1 or not _TOKEN.fullmatch(tokens[0]):
-        raise wrong
+        raise error
     return Bearer(user, tokens[0])
 
 
@@ -89,115 +99,111 @@ def _escape(name: str) -> str:
 
 
 def _unescape(name: str) -> str | None:
-    """RFC 5801, 4: in a saslname ``=2C`` is a comma and ``=3D`` an equals sign; no other ``=`` may be there."""
+    """Decode a saslname (RFC 5801, 4). Return None if it contains an invalid escape."""
     if re.search(r"=(?!2C|3D)", name):
         return None
     return name.replace("=2C", ",").replace("=3D", "=")
 
 
-# -- client ------------------------------------------------------------------------------------------------------------
-
-
 class _TokenClient(ClientMechanism):
-    """The client sends its token, and hears yes, or why not."""
+    """Sends a token and records the server's reason if it is rejected."""
 
     reveals = True
-    _last_word = b""
+    _dummy_response = b""
 
     def __init__(self, credentials: Credentials) -> None:
         super().__init__(credentials)
-        self._refused = False
+        self._rejected = False
 
     @classmethod
     def usable(cls, credentials: Credentials) -> bool:
         return credentials.token is not None
 
     def respond(self, challenge: bytes) -> bytes:
-        if not challenge and not self._refused:
+        if not challenge and not self._rejected:
             return self.start()
-        if self._refused:
-            raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server went on after it had refused the token")
-        self._refused = True
+        if self._rejected:
+            raise Fault(
+                UNAUTHORIZED_ACCESS, f"{self.name}: the server sent another challenge after rejecting the token"
+            )
+        self._rejected = True
         self.complaint = _status(challenge)
-        return self._last_word
+        return self._dummy_response
 
     def start(self) -> bytes:
         raise NotImplementedError
 
 
 def _status(challenge: bytes) -> str:
-    """The status in a server's error (RFC 7628, 3.2.2); what else it says is for machines."""
+    """Extract the status from an error challenge (RFC 7628, 3.2.2)."""
     try:
-        said = json.loads(challenge)
+        document = json.loads(challenge)
     except ValueError:  # not UTF-8, or not JSON
         return ""
-    status = said.get("status") if isinstance(said, dict) else None
-    return status[:_LONGEST_STATUS] if isinstance(status, str) and status.isprintable() else ""
+    status = document.get("status") if isinstance(document, dict) else None
+    return status[:_MAX_STATUS_LENGTH] if isinstance(status, str) and status.isprintable() else ""
 
 
 class OAuthBearerClient(_TokenClient):
-    """A token, by RFC 7628."""
+    """The standard bearer token mechanism (RFC 7628)."""
 
     name = OAUTHBEARER
-    _last_word = _KVSEP.encode()
+    _dummy_response = _KVSEP.encode()
 
     def start(self) -> bytes:
-        held = self.credentials
-        user = f"a={_escape(held.username)}" if held.username else ""
-        where = [f"host={held.host}"] if held.host else []
-        where += [f"port={held.port}"] if held.port else []
-        return _KVSEP.join([f"n,{user},", *where, f"auth=Bearer {held.token}", "", ""]).encode()
+        credentials = self.credentials
+        user = f"a={_escape(credentials.username)}" if credentials.username else ""
+        address = [f"host={credentials.host}"] if credentials.host else []
+        address += [f"port={credentials.port}"] if credentials.port else []
+        return _KVSEP.join([f"n,{user},", *address, f"auth=Bearer {credentials.token}", "", ""]).encode()
 
 
 class XOAuth2Client(_TokenClient):
-    """A token, in the form that was there before RFC 7628."""
+    """The bearer token mechanism that preceded RFC 7628."""
 
     name = XOAUTH2
 
     def start(self) -> bytes:
-        held = self.credentials
-        return f"user={held.username or ''}{_KVSEP}auth=Bearer {held.token}{_KVSEP}{_KVSEP}".encode()
+        credentials = self.credentials
+        return f"user={credentials.username or ''}{_KVSEP}auth=Bearer {credentials.token}{_KVSEP}{_KVSEP}".encode()
 
-
-# -- server ------------------------------------------------------------------------------------------------------------
 
 AskToken = Callable[[str, "bytes | None"], Any]
-"""Asked (mechanism, initial response); answers the identity, or ``None`` to refuse. What else it answers is a fault."""
+"""Takes the mechanism and initial response. Returns the identity, or None to reject; anything else is an error."""
 
-_SAID = {
+_ERROR_CHALLENGES = {
     OAUTHBEARER: b'{"status":"invalid_token"}',
     XOAUTH2: b'{"status":"401","schemes":"bearer"}',
 }
 
 
 class TokenServer(ServerMechanism):
-    """A mechanism whose one response is judged outside."""
+    """A single-response mechanism that is verified by the application's authenticator."""
 
-    def __init__(self, mechanism: str, ask: AskToken) -> None:
+    def __init__(self, mechanism: str, authenticator: AskToken) -> None:
         super().__init__(lambda mechanism, username, password: None)
         self.mechanism = mechanism
-        self._ask = ask
+        self._authenticator = authenticator
 
     def step(self, response: bytes | None) -> Answer:
         if response is None:
-            return b""  # RFC 4422, 5: the client speaks first, and is asked to where it did not.
+            return b""  # An empty challenge requests the missing initial response (RFC 4422, 5).
         if self.mechanism in TOKEN_MECHANISMS:
             try:
                 read_bearer(self.mechanism, response)
             except ValueError:
-                return Verdict(None, reason=f"this is no response of {self.mechanism}")
-        question: Question = lambda: self._judge(response)  # noqa: E731 - the name is there for the type
-        return question
+                return Verdict(None, reason=f"malformed {self.mechanism} response")
+        return lambda: self._verify(response)
 
-    def _judge(self, response: bytes) -> Verdict:
-        identity = self._ask(self.mechanism, response)
-        if (wrong := _no_name(identity)) is not None:
-            return Verdict(None, code=SYSTEM_ERROR, reason=f"the authenticator answered {wrong}, not a name or None")
-        return Verdict(identity, parting=None if identity is not None else _SAID.get(self.mechanism))
+    def _verify(self, response: bytes) -> Verdict:
+        identity = self._authenticator(self.mechanism, response)
+        if (error := _describe_invalid(identity)) is not None:
+            return Verdict(None, code=SYSTEM_ERROR, reason=f"the authenticator returned {error}, not a name or None")
+        return Verdict(identity, parting=None if identity is not None else _ERROR_CHALLENGES.get(self.mechanism))
 
 
-def _no_name(identity: Any) -> str | None:
-    """What an authenticator answered that is neither a name nor None."""
+def _describe_invalid(identity: Any) -> str | None:
+    """Describe an invalid authenticator result. Return None if the result is valid."""
     if identity is None:
         return None
     if not isinstance(identity, str):

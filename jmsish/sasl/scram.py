@@ -1,14 +1,10 @@
-"""SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677): a password is proven, never sent; the server proves itself too.
+"""SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677): mutual authentication without sending the password.
 
-The messages are those of the library scramp, imported only where an exchange takes place: its grammar is strict, it
-prepares names and passwords by SASLprep, leaves the hashing to hashlib, and is kept by those who need it for
-PostgreSQL. One of our own was weighed and would be the same six hundred lines. What it knows nothing of is here: the
-frames, who a user is, what an unknown one hears, and how much work a server may ask of a client.
+The scramp library, imported on first use, handles the messages and SASLprep. This module adds user lookup and limits
+on the work that a peer can demand.
 
-Channel binding is not offered: a proxy that ends TLS in front of a broker is common, and a client cannot know of it.
-
-The server's last word goes with the outcome (Part 5, 5.3.3.6); a client takes it from a challenge as well, where some
-brokers put it.
+Channel binding is not offered, because a client cannot know whether a proxy terminates TLS in front of the broker.
+The server signature belongs in the outcome, but the client also accepts it in a challenge, as some brokers send it.
 """
 
 from __future__ import annotations
@@ -35,24 +31,23 @@ __all__ = [
 ]
 
 SCRAM_MECHANISMS: Final = {"SCRAM-SHA-512": 64, "SCRAM-SHA-256": 32}
-"""Strongest first, with the length of a key in octets."""
+"""Key length in bytes by mechanism, strongest first."""
 
 DEFAULT_ITERATIONS: Final = 4096
-"""The least that RFC 7677 allows; a key made beforehand may have more."""
+"""The minimum in RFC 7677. Precomputed keys may use more."""
 MOST_ITERATIONS: Final = 1_000_000
-"""A second of work or so, in which an event loop stands still: no server may ask a client for more."""
+"""The most that a server may request. This already blocks the client's event loop for about a second."""
 SHORTEST_SALT: Final = 12
 LONGEST_TEXT: Final = 512
-"""Characters of a name or password that SASLprep is to look at; each may become eighteen."""
+"""Characters in a user name or password. SASLprep can expand each to eighteen."""
 LONGEST_MESSAGE: Final = 2048
-"""Octets of a message of a client: a name, and a number used once or a proof."""
+"""Bytes in a client message."""
 
 
 def normalise(name: str) -> str | None:
-    """A user name or password as SCRAM sees it (SASLprep); ``None`` where it has characters that SCRAM forbids.
+    """Apply SASLprep to a user name or password. Return None if it is too long or has forbidden characters.
 
-    So it is with what is too long: to look at sixteen thousand characters that nobody has proven to be anybody takes
-    a tenth of a second.
+    The length limit protects servers from unauthenticated clients: 16,000 characters would take 0.1 s.
     """
     import scramp.core
 
@@ -66,7 +61,7 @@ def normalise(name: str) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class ScramKey:
-    """What a server keeps of a password: enough to check a proof, not enough to make one."""
+    """A stored credential, which can verify a client's proof but cannot produce one."""
 
     iterations: int
     salt: bytes = field(repr=False)
@@ -75,21 +70,23 @@ class ScramKey:
 
     @classmethod
     def derive(cls, mechanism: str, password: str, *, salt: bytes, iterations: int = DEFAULT_ITERATIONS) -> ScramKey:
-        """The key of a password; ``ValueError`` where it has characters that SCRAM forbids."""
+        """Derive a key. Raise ValueError if the password is too long or has forbidden characters."""
         import scramp
 
         if len(password) > LONGEST_TEXT:
-            raise ValueError(f"no key for {mechanism}: {len(password)} characters, where {LONGEST_TEXT} are the most")
+            raise ValueError(
+                f"cannot derive a {mechanism} key from {len(password)} characters; the limit is {LONGEST_TEXT}"
+            )
         try:
             info = scramp.ScramMechanism(mechanism).make_auth_info(password, iteration_count=iterations, salt=salt)
         except scramp.ScramException as error:
-            raise ValueError(f"no key for {mechanism}: {error}") from None
+            raise ValueError(f"cannot derive a {mechanism} key: {error}") from None
         salt, stored_key, server_key, iterations = info
         return cls(iterations, salt, stored_key, server_key)
 
     @classmethod
     def parse(cls, mechanism: str, text: str) -> ScramKey:
-        """Read ``iterations:salt:stored-key:server-key``; ``ValueError`` says what is wrong and shows nothing of it."""
+        """Parse ``iterations:salt:stored-key:server-key``. A ValueError never includes the text."""
         parts = text.split(":")
         if len(parts) != 4:
             raise ValueError("must be iterations:salt:stored-key:server-key, the last three in base64")
@@ -103,29 +100,26 @@ class ScramKey:
         except ValueError:
             raise ValueError("must have salt, stored key and server key in base64") from None
         if len(salt) < SHORTEST_SALT:
-            raise ValueError(f"must have a salt of {SHORTEST_SALT} octets or more")
+            raise ValueError(f"must have a salt of {SHORTEST_SALT} bytes or more")
         length = SCRAM_MECHANISMS[mechanism]
         if len(stored_key) != length or len(server_key) != length:
-            raise ValueError(f"must have keys of {length} octets for {mechanism}")
+            raise ValueError(f"must have keys of {length} bytes for {mechanism}")
         return cls(iterations, salt, stored_key, server_key)
 
     def text(self) -> str:
-        """The form that :meth:`parse` reads."""
-        octets = (self.salt, self.stored_key, self.server_key)
-        return ":".join([str(self.iterations), *(b64encode(part).decode() for part in octets)])
-
-
-# -- client ------------------------------------------------------------------------------------------------------------
+        """Return the key in the format that :meth:`parse` reads."""
+        data = (self.salt, self.stored_key, self.server_key)
+        return ":".join([str(self.iterations), *(b64encode(part).decode() for part in data)])
 
 
 class _ScramClient(ClientMechanism):
-    """The client sends its name, hears salt and iterations, sends its proof and hears the server's."""
+    """Sends the user name, answers the salt with a proof, and verifies the server's signature."""
 
     def __init__(self, credentials: Credentials) -> None:
         super().__init__(credentials)
         self._exchange: Any = None
-        self._proven = False
-        self._proved = False
+        self._proof_sent = False
+        self._server_verified = False
 
     @classmethod
     def usable(cls, credentials: Credentials) -> bool:
@@ -140,65 +134,64 @@ class _ScramClient(ClientMechanism):
         return str(self._exchange.get_client_first()).encode()
 
     def respond(self, challenge: bytes) -> bytes:
-        if self._proven:
-            self._check(challenge)
+        if self._proof_sent:
+            self._verify_server(challenge)
             return b""
-        self._take(self._exchange.set_server_first, challenge)
+        self._process(self._exchange.set_server_first, challenge)
         iterations = int(self._exchange.iterations)
         if iterations > MOST_ITERATIONS:
             raise Fault(
                 UNAUTHORIZED_ACCESS, f"{self.name}: the server asks for {iterations} iterations, which is too many"
             )
-        self._proven = True
+        self._proof_sent = True
         return str(self._exchange.get_client_final()).encode()
 
     def finish(self, additional: bytes | None) -> None:
-        # Without this anybody who answers "yes" could be the broker.
-        if self._proved and not additional:
+        # Without this check, an impostor could pose as the broker just by reporting success.
+        if self._server_verified and not additional:
             return
         if not additional:
             raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server did not prove that it knows the user")
-        self._check(additional)
+        self._verify_server(additional)
 
-    def _check(self, proof: bytes) -> None:
-        self._take(self._exchange.set_server_final, proof)
-        self._proved = True
+    def _verify_server(self, proof: bytes) -> None:
+        self._process(self._exchange.set_server_final, proof)
+        self._server_verified = True
 
-    def _take(self, step: Callable[[str], None], octets: bytes) -> None:
+    def _process(self, step: Callable[[str], None], data: bytes) -> None:
         import scramp
 
         try:
-            step(octets.decode())
+            step(data.decode())
         except UnicodeDecodeError:
             raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message is not UTF-8") from None
         except scramp.ScramException as error:
-            raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message does not hold: {error}") from None
+            raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message is invalid: {error}") from None
 
 
 class ScramSha256Client(_ScramClient):
-    """A password proven with SHA-256 (RFC 7677)."""
+    """SCRAM with SHA-256 (RFC 7677)."""
 
     name = "SCRAM-SHA-256"
 
 
 class ScramSha512Client(_ScramClient):
-    """A password proven with SHA-512."""
+    """SCRAM with SHA-512."""
 
     name = "SCRAM-SHA-512"
 
 
-# -- server ------------------------------------------------------------------------------------------------------------
-
 FindKey = Callable[[str, str], "tuple[ScramKey, str | None]"]
-"""Asked (mechanism, normalised user name); answers key and identity. For a user that does not exist it makes up a key,
-always the same for the same name, and gives no identity: so nobody learns which users there are."""
+"""Takes the mechanism and normalized user name, and returns the key and identity. To prevent user enumeration, an
+unknown user gets a stable fake key and no identity.
+"""
 
 Prepare = Callable[[str], "Callable[[], None] | None"]
-"""Asked (mechanism); answers what has to be done before keys can be found and takes its time, if there is any."""
+"""Takes the mechanism. Returns the slow work that must run before keys can be looked up, if any."""
 
 
-class _User:
-    """Who it is: what the library asks for a key, apart from the exchange, which refers to it."""
+class _UserLookup:
+    """The key lookup callback for scramp. It is separate from ScramServer to avoid a reference cycle."""
 
     def __init__(self, mechanism: str, find: FindKey) -> None:
         self._mechanism = mechanism
@@ -211,7 +204,7 @@ class _User:
 
 
 class ScramServer(ServerMechanism):
-    """One exchange at a server; a user that does not exist hears the same as one with a wrong password."""
+    """The server side of a SCRAM exchange. An unknown user is indistinguishable from a wrong password."""
 
     def __init__(self, mechanism: str, find: FindKey, prepare: Prepare | None = None) -> None:
         import scramp
@@ -219,10 +212,10 @@ class ScramServer(ServerMechanism):
         super().__init__(lambda mechanism, username, password: None)
         self.mechanism = mechanism
         self._prepare = prepare
-        self._user = _User(mechanism, find)
+        self._user = _UserLookup(mechanism, find)
         self._exchange: Any = scramp.ScramMechanism(mechanism).make_server(self._user.key)
-        self._began = False
-        self._refused = scramp.ScramException
+        self._started = False
+        self._scram_error = scramp.ScramException
 
     def step(self, response: bytes | None) -> Answer:
         if response is None:
@@ -230,26 +223,26 @@ class ScramServer(ServerMechanism):
         prepare, self._prepare = self._prepare, None
         work = prepare(self.mechanism) if prepare is not None else None
         if work is None:
-            return self._take(response)
+            return self._process(response)
 
-        def question() -> bytes | Verdict:
+        def deferred() -> bytes | Verdict:
             work()
-            return self._take(response)
+            return self._process(response)
 
-        return question
+        return deferred
 
-    def _take(self, response: bytes) -> bytes | Verdict:
+    def _process(self, response: bytes) -> bytes | Verdict:
         if len(response) > LONGEST_MESSAGE:
             return Verdict(None)
         try:
-            return (self._final if self._began else self._first)(response.decode())
-        except (self._refused, UnicodeDecodeError):
-            # Part 5, 5.3.3.6 has no room for SCRAM's reason beside a refusal, and "unknown-user" would say too much.
+            return (self._final if self._started else self._first)(response.decode())
+        except (self._scram_error, UnicodeDecodeError):
+            # A failed outcome cannot carry SCRAM's reason, and "unknown-user" would reveal too much anyway.
             return Verdict(None)
 
     def _first(self, message: str) -> bytes | Verdict:
         self._exchange.set_client_first(message)
-        self._began = True
+        self._started = True
         return str(self._exchange.get_server_first()).encode()
 
     def _final(self, message: str) -> bytes | Verdict:

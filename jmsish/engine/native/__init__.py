@@ -1,0 +1,1 @@
+"""The pure-Python engine: connection, session and link state machines, and the default backend."""

@@ -1,33 +1,15 @@
-"""AMQP 1.0 for one connection, in either role: octets in, events out, octets out, a deadline out.
+"""The AMQP 1.0 connection state machine, for clients and servers.
 
-Theory of operation.  An :class:`Engine` has one owner at a time and never waits, reads a clock or touches a socket.
-The owner feeds what came (:meth:`Engine.receive`), takes the events in the order of the frames, answers them with the
-verbs of engine, sessions and links, writes what :meth:`Engine.take_output` gives, and calls :meth:`Engine.tick` at the
-deadline of the tick before.
+An :class:`Engine` never blocks, reads a clock or touches a socket, and only one thread may use it at a time. Its
+owner passes input to ``receive``, handles the events from ``take_events``, sends the bytes from ``take_output``, and
+calls ``tick`` by the deadline that the previous call returned.
 
-``receive`` is one loop over the octets. A transfer in the layout that our own senders write is recognized by one
-dictionary look-up of the thirteen octets behind its size, which are the same for all transfers of a link; everything
-else goes the general way through :mod:`~jmsish.engine.native.session`. Where the octets end within a frame, the rest
-waits
-as a list of chunks, joined once the frame is whole, so that no octet is copied more than twice.
+Transfers are parsed on one of three paths. The fast path recognizes this engine's own fixed layout with one
+dictionary lookup. The simple path handles single-frame deliveries from other implementations. Everything else,
+including any invalid frame, takes the general path through the session.
 
-What the peer does wrong never raises out of ``receive``. It ends the link, the session or the connection, by the
-condition the standard has for it and a sentence of what was wrong; the first cause that fails the whole engine stays
-in ``error``. After that, and after our close, the verbs write nothing.
-
-Transfers in the layouts of other peers, read without making a list of their fields.
-
-Proton, Qpid JMS, rhea and others, and our own sender inside a transaction, write the small fields of a transfer in
-various widths, but what stands behind the tag (format, settled, state …) is the same octets from one message to the
-next. So the fields up to the tag are read by hand, and the octets behind it are looked up as a whole: what they mean
-is decoded when they are first seen.
-
-:func:`take_quick` says whether it has taken the frame. When it has not, nothing has changed and the general way in
-:mod:`~jmsish.engine.native.session` takes the frame, or finds out what is wrong with it.
-
-What an engine does with the frames of a connection: open, begin, end and close, and frames that belong nowhere.
-
-Each function takes the decoded fields. A plain fault closes the connection, a :class:`SessionFault` the session.
+Invalid input never raises. It detaches the link, ends the session or closes the connection with the error condition
+that the specification prescribes. Nothing is written after a failure or a local close.
 """
 
 from __future__ import annotations
@@ -48,21 +30,29 @@ from jmsish.codec.conditions import (
     RESOURCE_LIMIT_EXCEEDED,
     EngineStateError,
     Fault,
-    LinkFault,
     PeerLimitError,
     SessionFault,
 )
-from jmsish.codec.frames import AMQP_FRAME, HEADER, MIN_MAX_FRAME_SIZE, check_frame, frame, read_descriptor, read_fields
+from jmsish.codec.frames import (
+    AMQP_FRAME,
+    EMPTY_FRAME,
+    HEADER,
+    MIN_MAX_FRAME_SIZE,
+    check_frame,
+    frame,
+    read_descriptor,
+    read_fields,
+)
 from jmsish.codec.performatives import (
     BEGIN,
     CLOSE,
+    DISPOSITION,
     END,
     NAMES,
     OPEN,
     Begin,
     Open,
     decode_list,
-    encode_close,
     encode_open,
     performative_code,
     read_begin,
@@ -70,232 +60,72 @@ from jmsish.codec.performatives import (
     read_open,
 )
 from jmsish.codec.states import AmqpError, DeliveryState
-from jmsish.engine.events import BEGUN, CLOSED, DELIVERED, ENDED, FAILED, OPENED
+from jmsish.engine.events import ABORTED, BEGUN, CLOSED, DELIVERED, ENDED, FAILED, OPENED, Event
 from jmsish.engine.limits import DEFAULT_LIMITS, SHORTEST_IDLE_TIME_OUT, Limits
-from jmsish.engine.native import session as incoming
+from jmsish.engine.native.backend import BackendFactory, NativeBackend
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.dispositions import Rest
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.native.handshake import Handshake
-from jmsish.engine.native.heartbeat import Heartbeat, pass_time
-from jmsish.engine.native.link import FAST_LAYOUT_SIZE, Link
-from jmsish.engine.native.session import INCOMING_WINDOW, EngineSession
-from jmsish.engine.native.transfers import UNREAD_LIMIT, agree, resume
+from jmsish.engine.native.heartbeat import Heartbeat
+from jmsish.engine.native.link import FAST_LAYOUT_SIZE, Link, LinkError
+from jmsish.engine.native.session import FRAME_HANDLERS, INCOMING_WINDOW, EngineSession
+from jmsish.engine.native.transfers import SHARED_WINDOWS, UNREAD_LIMIT, Share
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 
-__all__ = ["Engine", "TAKERS", "refuse_stray", "take_quick"]
-
+__all__ = ["Engine"]
 
 _MASK = 0xFFFFFFFF
 
-LARGEST_FRAME = 1 << 20
-"""We write no larger frames, whatever the peer could take: a large message shares the connection."""
+MAX_OUTGOING_FRAME = 1 << 20
+"""Largest frame written, whatever the peer allows, so that a large message cannot monopolize the connection."""
+
+DISCARD_LIMIT = 64 << 20
+"""Bytes that may still arrive on a link after it was detached locally."""
+
+_TRANSFER_DESCRIPTOR = b"\x00\x53\x14"
+_unpack_fast = Struct(">I13sIH4sH").unpack_from
+_unpack_header = HEADER.unpack_from
 
 
-def refuse_stray(engine: Engine, name: str, channel: int) -> None:
-    """A frame of a session that is not there."""
-    if engine.local_closed:
-        return  # Part 2, 2.4.6: after our close the rest is read for the peer's close alone.
-    if engine.remote is None:
-        raise Fault(NOT_ALLOWED, f"{name} before open")
-    raise Fault(NOT_ALLOWED, f"{name} on channel {channel}, where no session has begun")
-
-
-def take_open(engine: Engine, channel: int, fields: list[Any]) -> None:
-    """Part 2, 2.4.1: who the peer is, and what it can take."""
-    if channel != 0:
-        raise Fault(FRAMING_ERROR, f"open on channel {channel}, where it belongs on 0")
-    if not engine.allows(REMOTE_OPEN):
-        raise Fault(NOT_ALLOWED, "open a second time")
-    remote = read_open(fields)
-    if remote.max_frame_size < MIN_MAX_FRAME_SIZE and (remote.max_frame_size or engine.is_server):
-        # A broker that refuses (Broker-J) leaves all in its open zero; what counts is the close behind it.
-        raise Fault(FRAMING_ERROR, f"open.max-frame-size {remote.max_frame_size} is below {MIN_MAX_FRAME_SIZE}")
-    if remote.idle_time_out and remote.idle_time_out < SHORTEST_IDLE_TIME_OUT:
-        # Part 2, 2.4.5: who "can not, for any reason support a proposed idle timeout" closes "explaining why".
-        text = f"an idle-time-out of {remote.idle_time_out} ms, where {SHORTEST_IDLE_TIME_OUT} are the least"
-        raise Fault(NOT_ALLOWED, text)
-    engine.advance(REMOTE_OPEN)
-    engine.remote = remote
-    engine.max_frame_out = max(min(remote.max_frame_size, LARGEST_FRAME), MIN_MAX_FRAME_SIZE)
-    engine.frames_limit = engine.max_frame_size
-    agree(engine)
-    if not engine.local_closed:
-        engine.report((OPENED,))
-
-
-def take_begin(engine: Engine, channel: int, fields: list[Any]) -> None:
-    """Part 2, 2.5.1: an answer to our begin, or a session the peer begins."""
-    if engine.local_closed or engine.remote is None:
-        refuse_stray(engine, "begin", channel)
-        return
-    begin = read_begin(fields)
-    if channel > engine.channel_max:
-        # Part 2, 2.7.1: "a peer that receives a channel number outside the supported range MUST close".
-        raise Fault(FRAMING_ERROR, f"begin on channel {channel}, beyond the channel-max of {engine.channel_max}")
-    other = engine.remote_sessions.get(channel)
-    if other is not None:
-        if other.discarding:
-            return
-        raise SessionFault(NOT_ALLOWED, f"begin on channel {channel}, where a session is under way")
-    session = _session_for(engine, begin)
-    session.advance(REMOTE_OPEN)
-    session.remote_channel = channel
-    session.remote_handle_max = begin.handle_max
-    session.incoming_end = (begin.next_outgoing_id + session.incoming_left) & _MASK
-    session.set_remote_window(session.initial_outgoing_id, begin.incoming_window)
-    engine.remote_sessions[channel] = session
-    if not session.local_closed:
-        engine.report((BEGUN, session))
-
-
-def _session_for(engine: Engine, begin: Begin) -> EngineSession:
-    if begin.remote_channel is None:
-        return EngineSession(engine)
-    session = engine.sessions.get(begin.remote_channel)
-    if session is None or not session.allows(REMOTE_OPEN):
-        raise Fault(NOT_ALLOWED, f"begin answers channel {begin.remote_channel}, where no session waits for it")
-    return session
-
-
-def take_end(engine: Engine, channel: int, fields: list[Any]) -> None:
-    """The peer ends a session; its ledger stays with it, for the owner to decide."""
-    session = engine.remote_sessions.get(channel)
-    if session is None or engine.local_closed:
-        refuse_stray(engine, "end", channel)
-        return
-    error = read_error(fields)
-    session.advance(REMOTE_CLOSE)
-    del engine.remote_sessions[channel]
-    engine.remote_link_count -= len(session.remote_links)
-    session.silence_remote()
-    engine.session_closed(session)
-    if session.fault is None:
-        engine.report((ENDED, session, error))
-
-
-def take_close(engine: Engine, channel: int, fields: list[Any]) -> None:
-    """The peer closes. Part 2, 2.4.6: we "can continue to write frames onto the connection" until our own close."""
-    error = read_error(fields)
-    if not engine.allows(REMOTE_CLOSE):
-        raise Fault(NOT_ALLOWED, "close before open")
-    engine.advance(REMOTE_CLOSE)
-    engine.report((CLOSED, error))
-    engine.stop_reading()
-
-
-TAKERS: dict[int, Callable[[Engine, int, list[Any]], None]] = {
-    OPEN: take_open,
-    BEGIN: take_begin,
-    END: take_end,
-    CLOSE: take_close,
-}
-
-
-_uint = Struct(">I").unpack_from
+_unpack_uint = Struct(">I").unpack_from
 
 _Tail = tuple[int, bool, "DeliveryState | None"]
-"""How many fields the list has in all, whether the delivery is settled, and its state."""
+"""The total field count, the settled flag and the delivery state of a transfer."""
 
-_TAILS: dict[bytes, _Tail | None] = {}
-_TAILS_LIMIT = 512
-
-
-# hot: what each message of a foreign sender costs; the checks stand in the order in which they fail.
-def take_quick(engine: Engine, channel: int, data: bytes, pos: int, end: int) -> bool:
-    """Take a whole delivery in one frame; ``pos`` is the octet behind the descriptor 00 53 14.
-
-    Octets that end too early raise IndexError or struct.error, before anything has changed.
-    """
-    session = engine.remote_sessions.get(channel)
-    if session is None or data[pos] != 0xC0:
-        return False
-    stop = pos + 2 + data[pos + 1]
-    count = data[pos + 2]
-    pos += 3
-    code = data[pos]
-    if code == 0x43:
-        handle, pos = 0, pos + 1
-    elif code == 0x52:
-        handle, pos = data[pos + 1], pos + 2
-    else:
-        return False
-    link = session.remote_links.get(handle)
-    # The limit is below zero for links that send, are not attached or are in the middle of a delivery.
-    if link is None or end - stop > link.payload_limit or stop > end:
-        return False
-    code = data[pos]
-    if code == 0x70:
-        number, pos = _uint(data, pos + 1)[0], pos + 5
-    elif code == 0x52:
-        number, pos = data[pos + 1], pos + 2
-    elif code == 0x43:
-        number, pos = 0, pos + 1
-    else:
-        return False
-    size = data[pos + 1]
-    start = pos + 2
-    pos = start + size
-    octets = data[pos:stop]
-    tail = _TAILS.get(octets) or _learn(octets, count)
-    window = session.incoming_left - 1
-    if (
-        tail is None
-        or pos > stop
-        or tail[0] != count
-        or data[start - 2] != 0xA0
-        or size > 32
-        or window <= session.low_mark
-        or link.credit <= 0
-        or number in session.incoming
-    ):
-        return False
-    session.incoming_left = window
-    link.credit -= 1
-    _, settled, state = tail
-    delivery = Delivery(link, number, data[start:pos], data[stop:end], settled, settled)
-    delivery.remote_state = state
-    if not settled:
-        session.incoming[number] = delivery
-    engine.report((DELIVERED, link, delivery))
-    return True
+_TAIL_CACHE: dict[bytes, _Tail | None] = {}
+_TAIL_CACHE_SIZE = 512
 
 
-def _learn(octets: bytes, count: int) -> _Tail | None:
-    """What the fields behind the tag say, where they say nothing out of the ordinary."""
-    if octets in _TAILS or not 3 <= count <= 11 or len(octets) > 160:
+def _decode_tail(encoded: bytes, count: int) -> _Tail | None:
+    """Decode and cache the transfer fields after the tag. Return None if they need the general path."""
+    if encoded in _TAIL_CACHE or not 3 <= count <= 11 or len(encoded) > 160:
         return None
-    if len(_TAILS) >= _TAILS_LIMIT:
-        _TAILS.clear()
+    if len(_TAIL_CACHE) >= _TAIL_CACHE_SIZE:
+        _TAIL_CACHE.clear()
     tail: _Tail | None = None
     try:
-        fields, _ = read_fields(b"\xc0%c%c%b" % (len(octets) + 1, count - 3, octets), 0, len(octets) + 3)
+        fields, _ = read_fields(b"\xc0%c%c%b" % (len(encoded) + 1, count - 3, encoded), 0, len(encoded) + 3)
         fields.extend([None] * (8 - len(fields)))
         message_format, settled, more, mode, state, resume, aborted, _ = fields
         plain = not (more or resume or aborted) and mode is None and message_format in (None, 0)
-        kinds = (settled is None or type(settled) is bool) and (state is None or isinstance(state, DeliveryState))
-        if plain and kinds and type(message_format) is not bool:
+        well_typed = (settled is None or type(settled) is bool) and (state is None or isinstance(state, DeliveryState))
+        if plain and well_typed and type(message_format) is not bool:
             tail = (count, bool(settled), state)
     except (DecodeError, IndexError, StructError):
-        pass  # The general way will say what is wrong.
-    _TAILS[octets] = tail
+        pass  # The general path reports the error.
+    _TAIL_CACHE[encoded] = tail
     return tail
 
 
-_unpack_fast = Struct(">I13sIH4sH").unpack_from
-_TRANSFER = b"\x00\x53\x14"  # The descriptor of a transfer, in any layout.
-_unpack_header = HEADER.unpack_from
-_unpack_size = Struct(">I").unpack_from
-
-DISCARD_LIMIT = 64 << 20
-"""How many octets may still come for a link that we have detached (W11)."""
-
-
 class Engine(Endpoint):
-    """One connection."""
+    """One AMQP connection."""
 
-    deaf = mute = False  # Nothing is read, or written. (Here: objects of thirty attributes of their own are large.)
-    rest: Rest | None = None  # Of a disposition. Nothing is read until the owner has called `go_on` often enough.
+    # Defaults are class attributes to keep the instance dictionary small.
+    deaf = False
+    mute = False
+    rest: Rest | None = None
+    """A large disposition that is being reported in batches. Input is buffered until it is finished."""
 
     def __init__(
         self,
@@ -314,10 +144,11 @@ class Engine(Endpoint):
         incoming_window: int = INCOMING_WINDOW,
         discard_limit: int = DISCARD_LIMIT,
         limits: Limits = DEFAULT_LIMITS,
+        backend: BackendFactory = NativeBackend,
     ) -> None:
         super().__init__()
         if max_frame_size < MIN_MAX_FRAME_SIZE:
-            raise ValueError(f"max_frame_size is at least {MIN_MAX_FRAME_SIZE}, not {max_frame_size}")
+            raise ValueError(f"max_frame_size must be at least {MIN_MAX_FRAME_SIZE}, not {max_frame_size}")
         self.container_id = container_id
         self.hostname = hostname
         self.max_frame_size = max_frame_size
@@ -332,83 +163,92 @@ class Engine(Endpoint):
         self.is_server = server
         self.limits = limits
         self._heartbeat = Heartbeat(idle_timeout, opening_timeout, limits.frame_timeout)
-        self._init_state()
-
-    def _init_state(self) -> None:
-        self.max_message_size = 0  # On links that the peer makes to send: octets of a message (`oversize`); 0 for any.
+        self.max_message_size = 0  # For incoming links that the peer attaches; 0 means unlimited.
         self.remote: Open | None = None
         self.error: AmqpError | None = None
-        self.max_frame_out = self.frames_limit = MIN_MAX_FRAME_SIZE  # W13: until the peer's open.
+        self.max_frame_out = self.frames_limit = MIN_MAX_FRAME_SIZE  # Until the peer's open arrives (Part 2, 2.4.1).
         self.sessions: dict[int, EngineSession] = {}
         self.remote_sessions: dict[int, EngineSession] = {}
+        self.awaiting_begin: list[tuple[int, EngineSession]] = []  # Unanswered begins and their channels, oldest first.
         self.link_names: dict[tuple[str, bool], Link] = {}
         self.fast: dict[bytes, Link] = {}
         self.out: list[bytes] = []
-        self.out_size = self.remote_link_count = self.unweighed = 0
-        self.unflushed: list[EngineSession] = []
-        self.throttled: list[EngineSession] = []
-        self._events: list[tuple[Any, ...]] = []
+        self.backend = backend(self.out)
+        self.out_size = self.remote_link_count = self._unchecked_bytes = 0
+        self.unflushed: list[EngineSession] = []  # Sessions with a disposition or flow to write.
+        self.throttled: list[EngineSession] = []  # Sessions waiting for the output to be taken.
+        self._events: list[Event] = []
         self.report = self._events.append
-        self._chunks: list[bytes] = []
-        self._chunked = self._needed = self._answered = 0  # The last: octets of answers that were given and not taken.
+        self._chunks: list[bytes] = []  # An incomplete frame; joined only once, to avoid repeated copying.
+        self._buffered_bytes = self._needed_bytes = 0
+        self._reply_bytes = 0  # Automatic replies in the output that has not been taken yet.
         self.shares_windows = False
 
-    # -- what the owner asks -------------------------------------------------------------------------------------------
+    # Events and output
 
     @property
     def output_size(self) -> int:
-        """About how many octets :meth:`take_output` would give."""
+        """The approximate number of bytes that :meth:`take_output` would return."""
         waiting = sum(map(len, self._handshake.output)) + 48 * len(self.unflushed)
         return waiting + (self.out_size if self._handshake.ready else 0)
 
     @property
     def negotiated(self) -> bool:
-        """Whether frames may follow: the headers agree, and SASL, where there is any, went well."""
+        """Whether the protocol header and SASL exchange allow AMQP frames to be sent."""
         return self._handshake.ready
 
     @property
+    def remote_sasl_mechanisms(self) -> tuple[str, ...]:
+        """The SASL mechanisms that the server offered; empty without SASL."""
+        return self._handshake.offered
+
+    @property
     def closed(self) -> bool:
-        """Nothing more will be read, and all that was to be written has been taken."""
+        """Whether both directions are closed and all output has been taken."""
         return self.deaf and self.mute and not self._handshake.output and not (self.out and self._handshake.ready)
 
     @property
     def has_events(self) -> bool:
-        """Whether :meth:`take_events` would give some."""
         return bool(self._events)
 
-    def take_events(self) -> list[tuple[Any, ...]]:
-        """What happened since the last call; see :mod:`~jmsish.engine.events`."""
+    def take_events(self) -> list[Event]:
+        """Return the events since the last call; see :mod:`~jmsish.engine.events`."""
         events = self._events
         self._events = []
         self.report = self._events.append
         return events
 
     def take_output(self) -> bytes:
-        """The octets to write now; empty when there are none."""
+        """Return the bytes to send to the peer, if any."""
         if self.unflushed:
             self._flush()
-        start = self._handshake.output
-        if start:
-            octets = b"".join(start)
-            start.clear()
+        handshake_output = self._handshake.output
+        if handshake_output:
+            encoded = b"".join(handshake_output)
+            handshake_output.clear()
             if self._handshake.ready and self.out:
-                return octets + self._take_frames()
-            return octets
+                return encoded + self._take_frames()
+            return encoded
         if self.out and self._handshake.ready:
             return self._take_frames()
         return b""
 
     def _take_frames(self) -> bytes:
-        octets = b"".join(self.out)
+        if not self.backend.inline:
+            self.backend.flush()
+        encoded = b"".join(self.out)
         self.out.clear()
-        self.out_size = self._answered = 0
+        self.out_size = self._reply_bytes = 0
         self._heartbeat.wrote = True
         if self.throttled:
-            resume(self)
-        return octets
+            # Rotate, so that no session is always first.
+            sessions, self.throttled = self.throttled, []
+            for session in (*sessions[1:], *sessions[:1]):
+                session.pump()
+        return encoded
 
     def _flush(self) -> None:
-        """Dispositions gathered, and session windows that are half used."""
+        """Write batched dispositions and reopen session windows that are half used."""
         sessions, self.unflushed = self.unflushed, []
         for session in sessions:
             if session.batch_state is not None:
@@ -416,26 +256,46 @@ class Engine(Endpoint):
             if session.low_mark < 0 and not (session.held_back and session.share is None):
                 session.write_flow()
 
-    def tick(self, now: float) -> float | None:
-        """Send an empty frame or give up on the peer, where it is time; the next moment to ask, if any."""
-        return None if self.mute else pass_time(self, self._heartbeat, now, bool(self._chunks))
+    def flush_dispositions(self) -> None:
+        """Write the batched dispositions of all sessions, so that they precede any later frame."""
+        for session in self.unflushed:
+            session.flush_dispositions()
 
-    def why_mute(self, otherwise: str) -> str:
-        """The sentence that answers a verb which cannot be obeyed any more."""
+    def tick(self, now: float) -> float | None:
+        """Send a heartbeat or enforce a timeout if one is due. Return the next deadline, if any."""
+        if self.mute:
+            return None
+        heartbeat, partial = self._heartbeat, bool(self._chunks)
+        if self.rest is not None:
+            heartbeat.read, partial = True, False  # Reading is paused locally; the peer is not idle.
+        try:
+            if not self.local_open:
+                return heartbeat.check_open(now)
+            due, deadline = heartbeat.tick(now, self.remote.idle_time_out if self.remote else None, partial)
+        except Fault as error:
+            self.fail(error.condition, error.description)
+            return None
+        if due and not self.out and not self.unflushed:
+            self.out.append(EMPTY_FRAME)
+            self.out_size += len(EMPTY_FRAME)
+        return deadline
+
+    def why_mute(self, default: str) -> str:
+        """Explain why nothing can be written, or return ``default`` if the connection is not the cause."""
         if self.error is not None:
             return f"the connection has failed: {self.error}"
-        return "the connection is closed" if self.mute else otherwise
+        return "the connection is closed" if self.mute else default
 
-    # -- verbs ---------------------------------------------------------------------------------------------------------
+    # Operations
 
     def open(self) -> None:
-        """Write our open. ``PeerLimitError`` where the names in it are too long."""
+        """Send the open frame. Raise PeerLimitError if it exceeds 512 bytes."""
         if self.mute:
             if self.error is not None and not self.local_open:
                 raise EngineStateError(self.why_mute("closed"))
             return
         if not self.allows(LOCAL_OPEN):
-            raise EngineStateError("the connection is open already")
+            raise EngineStateError("the connection is already open")
         self._write_open()
 
     def _write_open(self) -> None:
@@ -450,46 +310,60 @@ class Engine(Endpoint):
             properties=self.properties,
         )
         if len(body) + 8 > MIN_MAX_FRAME_SIZE:  # Part 2, 2.4.1: "prior to any explicit negotiation"
-            raise PeerLimitError(FRAME_SIZE_TOO_SMALL, f"an open of {len(body) + 8} octets, where 512 are the most")
+            raise PeerLimitError(FRAME_SIZE_TOO_SMALL, f"open frame of {len(body) + 8} bytes exceeds the limit of 512")
         self.advance(LOCAL_OPEN)
-        self.write(0, body)
+        self.out_size += self.backend.write_open(self, body)
 
     def close(self, error: AmqpError | None = None) -> None:
-        """Write our close, once; after it nothing else is written."""
+        """Send the close frame, unless already closed. Nothing is written after it."""
         if self.mute:
             return
         if self.allows(LOCAL_OPEN):
             if not self._handshake.done:
-                self._finish()
+                self._shut_down()
                 return
             try:
                 self._write_open()
-            except PeerLimitError:  # it cannot be said at all
-                self._finish()
+            except PeerLimitError:  # A close cannot be sent without an open.
+                self._shut_down()
                 return
         self._write_close(error)
 
     def _write_close(self, error: AmqpError | None) -> None:
         if self.unflushed:
             self._flush()
-        self.write(0, encode_close(self.fit(error)))
+        self.out_size += self.backend.write_close(self.fit(error))
         self.advance(LOCAL_CLOSE)
-        self._silence()
+        self._stop_writing()
 
-    def _silence(self) -> None:
+    def _stop_writing(self) -> None:
         self.mute = True
         self.fast.clear()
         for session in {*self.sessions.values(), *self.remote_sessions.values()}:
             session.mute_all()
+        if self.deaf:
+            self.backend.close()
 
-    def _finish(self) -> None:
-        self._silence()
+    def _shut_down(self) -> None:
+        self._stop_writing()
         self.stop_reading()
 
     def stop_reading(self) -> None:
-        """Nothing further is read."""
         self.deaf = True
         self._chunks = []
+        if self.mute:
+            self.backend.close()
+
+    def dispose(self) -> None:
+        """Break the reference cycles of a closed connection. Do nothing while either direction is open."""
+        if not (self.deaf and self.mute):
+            return
+        for session in {*self.sessions.values(), *self.remote_sessions.values()}:
+            session.dispose()
+        for table in (self.sessions, self.remote_sessions, self.link_names):
+            table.clear()
+        for sessions in (self.awaiting_begin, self.unflushed, self.throttled):
+            sessions.clear()
 
     def begin(self, context: Any = None, *, next_outgoing_id: int = 0) -> EngineSession:
         """Begin a session."""
@@ -499,37 +373,111 @@ class Engine(Endpoint):
         session.open_local()
         return session
 
-    # -- for sessions and links ----------------------------------------------------------------------------------------
+    def negotiate_shared_windows(self) -> None:
+        """Enable window sharing if both open frames ask for it. Call this before any transfer."""
+        if self.remote is None or not (self.properties or {}).get(SHARED_WINDOWS):
+            return
+        if (self.remote.properties or {}).get(SHARED_WINDOWS) is not True:
+            return
+        self.shares_windows = True
+        for session in {*self.sessions.values(), *self.remote_sessions.values()}:
+            if session.share is None:
+                session.share = Share(session.remote_left)
+
+    def limit_message_size(self, limit: int, events: list[Event]) -> None:
+        """Limit incoming messages to ``limit`` bytes; 0 means unlimited.
+
+        A peer can pipeline transfers behind its open, before the owner knows which limit applies. Deliveries in
+        ``events`` (taken but not yet handled) are therefore checked too, even aborted ones, and updated in place.
+        """
+        self.max_message_size = limit
+        if not limit:
+            return
+        for index, event in enumerate(events):
+            if event[0] in (DELIVERED, ABORTED):
+                delivery = event[2]
+                if (delivery.size if delivery.aborted else len(delivery.payload)) > limit:
+                    events[index] = delivery.mark_oversize()
+        for session in self.remote_sessions.values():
+            for link in session.remote_links.values():
+                if link.is_sender:
+                    continue
+                link.max_message_size = limit
+                link.arm()
+                partial = link.current
+                if partial is not None and partial.size > limit and not partial.oversize:
+                    events.append(partial.mark_oversize())
+
+    def continue_disposition(self) -> None:
+        """Report the next batch of the pending disposition, or resume reading if none is left."""
+        if self.rest:
+            self.rest.report(self.limits.most_disposed)
+        else:
+            self.rest = None
+            self.read_on()
+
+    def finish_disposition(self) -> list[Event]:
+        """Return the events for all that remains of the pending disposition. Reading stays paused."""
+        earlier = self.take_events()
+        if self.rest:
+            self.rest.report(len(self.rest))
+        events = self.take_events()
+        self._events += earlier
+        return events
 
     def write(self, channel: int, body: bytes) -> None:
-        """Write a frame without payload."""
-        octets = frame(channel, body)
-        self.out.append(octets)
-        self.out_size += len(octets)
+        """Write a raw frame that bypasses the state machines, for example to test a peer's error handling."""
+        self.backend.flush()
+        self.out.append(frame(channel, body))
+        self.out_size += len(body) + 8
+
+    # Services for sessions and links
+
+    def count_unfinished(self, size: int) -> None:
+        """Count ``size`` more buffered bytes of incomplete deliveries against ``limits.max_unfinished``.
+
+        The largest delivery is exempt, because its link limits it. The check visits every link, so it runs only after
+        each sixteenth of the limit.
+        """
+        limit = self.limits.max_unfinished
+        self._unchecked_bytes += size
+        if not limit or self._unchecked_bytes <= limit // 16:
+            return
+        self._unchecked_bytes = 0
+        sizes = [
+            delivery.size
+            for session in self.remote_sessions.values()
+            for link in session.remote_links.values()
+            if (delivery := link.current) is not None and delivery.stream is None and not delivery.oversize
+        ]
+        total = sum(sizes) - max(sizes, default=0)
+        if total > limit:
+            text = f"{len(sizes)} incomplete messages hold {total} bytes besides the largest; the limit is {limit}"
+            raise Fault(RESOURCE_LIMIT_EXCEEDED, text)
 
     def check_size(self, name: str, body: bytes) -> None:
-        """Refuse to write what the peer could not read."""
+        """Raise PeerLimitError if a frame with this body is too large for the peer."""
         if len(body) + 8 > self.max_frame_out:
-            held = "hold" if self.remote is not None else "may be taken to hold"
-            text = f"the {name} takes {len(body) + 8} octets, and the peer's frames {held} {self.max_frame_out}"
+            when = "" if self.remote is not None else " before open"
+            text = f"{name} frame of {len(body) + 8} bytes exceeds the peer's limit of {self.max_frame_out}{when}"
             raise PeerLimitError(FRAME_SIZE_TOO_SMALL, text)
 
     def fit(self, error: AmqpError | None) -> AmqpError | None:
-        """The error, cut where it would not fit a frame: one that is told in part beats one that breaks the peer."""
+        """Shorten an error if necessary to fit the peer's maximum frame size."""
         return None if error is None else error.cut(self.max_frame_out - 40)
 
     def free_channel(self) -> int:
-        """The lowest channel not in use."""
+        """Return an unused channel number."""
         channel = len(self.sessions)
         if channel in self.sessions:
             channel = next(number for number in range(channel) if number not in self.sessions)
         limit = self.channel_max if self.remote is None else min(self.channel_max, self.remote.channel_max)
         if channel > limit:
-            raise PeerLimitError(RESOURCE_LIMIT_EXCEEDED, f"no channel is free: {limit + 1} sessions are the most")
+            raise PeerLimitError(RESOURCE_LIMIT_EXCEEDED, f"no channel is free: the limit is {limit + 1} sessions")
         return channel
 
     def session_closed(self, session: EngineSession) -> None:
-        """One end of the session has ended; when both have, its channel is free."""
+        """Free a session's link names once either side has ended it, and its channel once both have."""
         for link in (*session.links.values(), *session.remote_links.values()):
             key = (link.name, link.is_sender)
             if self.link_names.get(key) is link:
@@ -537,51 +485,52 @@ class Engine(Endpoint):
         if session.local_closed and session.remote_closed and self.sessions.get(session.channel) is session:
             del self.sessions[session.channel]
 
-    # -- reading -------------------------------------------------------------------------------------------------------
+    # Input
 
     def receive(self, data: bytes) -> None:
-        """Take octets from the peer, cut anywhere. What is wrong with them is reported, never raised."""
+        """Process bytes from the peer, split at any point. Errors are reported as events, never raised."""
         if self.deaf or not data:
             return
         self._heartbeat.read = True
         if type(data) is not bytes:
             data = bytes(data)
-        going_on = bool(self._chunks)
-        if going_on:
+        continues_frame = bool(self._chunks)
+        if continues_frame:
             self._chunks.append(data)
-            self._chunked += len(data)
-            if self._chunked < self._needed:
+            self._buffered_bytes += len(data)
+            if self._buffered_bytes < self._needed_bytes:
                 return
             data = b"".join(self._chunks)
             self._chunks = []
-        said = self.out_size
+        size_before = self.out_size
         try:
             pos = 0
             if not self._handshake.done:
                 pos = self._advance_handshake(data)
             if self._handshake.done:
                 pos = self._read_frames(data, pos)
-        except Fault as fault:
-            self.fail(fault.condition, fault.description)
+        except Fault as error:
+            self.fail(error.condition, error.description)
             return
-        except Exception as error:  # Nothing the peer sends may get out of here; that this happens is a bug of ours.
+        except Exception as error:  # A bug in the engine must affect only this connection.
             self.fail(INTERNAL_ERROR, f"{type(error).__name__}: {error}")
             return
         if (pos < len(data) or self.rest is not None) and not self.deaf:
-            if pos or not going_on:
+            if pos or not continues_frame:
                 self._heartbeat.begin_frame()
-            self._keep(data[pos:])
-        self._answered += self.out_size - said
-        if self._answered > self.limits.max_answers:
-            self.fail(*self.limits.answers_refused())
+            self._buffer(data[pos:])
+        self._reply_bytes += self.out_size - size_before
+        if self._reply_bytes > self.limits.max_answers:
+            text = f"the peer requested more than {self.limits.max_answers} bytes of replies without reading them"
+            self.fail(RESOURCE_LIMIT_EXCEEDED, text)
 
-    def _keep(self, rest: bytes) -> None:
-        """A frame that has not come whole: its rest is waited for."""
-        self._chunks.append(rest)
-        self._chunked = len(rest)
-        self._needed = len(rest) + 1 if self.rest is None else 1 << 62
-        if self._handshake.done and len(rest) >= 4:
-            self._needed = max(self._needed, _unpack_size(rest)[0])
+    def _buffer(self, data: bytes) -> None:
+        """Buffer unprocessed input and note how many bytes are needed before parsing again."""
+        self._chunks.append(data)
+        self._buffered_bytes = len(data)
+        self._needed_bytes = len(data) + 1 if self.rest is None else 1 << 62
+        if self._handshake.done and len(data) >= 4:
+            self._needed_bytes = max(self._needed_bytes, _unpack_uint(data)[0])
 
     def _advance_handshake(self, data: bytes) -> int:
         try:
@@ -589,36 +538,38 @@ class Engine(Endpoint):
         finally:
             self._events += self._handshake.take_events()
 
-    def decide(self, answer: bytes | Verdict) -> None:
-        """Go on with a SASL exchange that waits for its owner: see the events ``ASKED`` and ``JUDGED``."""
+    def decide(self, result: bytes | Verdict) -> None:
+        """Continue a SASL exchange after a ``SASL_DEFERRED`` or ``SASL_DECIDED`` event."""
         if self.deaf:
-            return  # It went while it was being thought about.
+            return  # The connection closed during authentication.
         try:
-            self._handshake.decide(answer)
-        except Fault as fault:
-            self.fail(fault.condition, fault.description)
+            self._handshake.decide(result)
+        except Fault as error:
+            self.fail(error.condition, error.description)
         self._events += self._handshake.take_events()
         self.read_on()
 
     def read_on(self) -> None:
-        """Read what came while nothing was read."""
-        octets, self._chunks = b"".join(self._chunks), []
-        Engine.receive(self, octets)  # who watches (`frame_trace`) has seen them
+        """Process the input that was buffered while reading was paused."""
+        encoded, self._chunks = b"".join(self._chunks), []
+        Engine.receive(self, encoded)  # Bypass TracedEngine, which has already logged these bytes.
 
-    # hot: the first branch of the loop is what each message costs.
+    # Hot path: the first branch of the loop runs once per message.
     def _read_frames(self, data: bytes, pos: int) -> int:
-        """Read all whole frames from ``pos`` on, and give the offset of the first that is not."""
+        """Process the complete frames from ``pos`` and return the offset of the first incomplete one."""
         end = len(data)
         fast = self.fast
         report = self.report
+        inline = self.backend.inline
+        run_start, first_event = pos, len(self._events)
         while True:
             left = end - pos
             if left >= FAST_LAYOUT_SIZE:
-                size, key, number, lead, tag, tail = _unpack_fast(data, pos)
+                size, key, delivery_id, tag_header, tag, tail = _unpack_fast(data, pos)
                 link = fast.get(key)
                 if (
                     link is not None
-                    and lead == 0xA004
+                    and tag_header == 0xA004
                     and FAST_LAYOUT_SIZE <= size <= left
                     and size <= link.fast_limit
                     and (tail == 0x4342 or tail == 0x4341)
@@ -626,45 +577,110 @@ class Engine(Endpoint):
                     session = link.session
                     window = session.incoming_left - 1
                     credit = link.credit
-                    ledger = session.incoming
-                    if window > session.low_mark and credit > 0 and number not in ledger:
+                    unsettled = session.incoming
+                    if window > session.low_mark and credit > 0 and delivery_id not in unsettled:
                         session.incoming_left = window
                         link.credit = credit - 1
                         stop = pos + size
                         payload = data[pos + FAST_LAYOUT_SIZE : stop]
                         if tail == 0x4342:
-                            ledger[number] = delivery = Delivery(link, number, tag, payload, False, False)
+                            unsettled[delivery_id] = delivery = Delivery(link, delivery_id, tag, payload, False, False)
                         else:
-                            delivery = Delivery(link, number, tag, payload, True, True)
+                            delivery = Delivery(link, delivery_id, tag, payload, True, True)
                         report((DELIVERED, link, delivery))
                         pos = stop
                         continue
-            elif left < 8:
-                # The size alone is enough to refuse a frame: what follows is never waited for (W13).
-                if left >= 4:
-                    check_frame(_unpack_size(data, pos)[0], 2, AMQP_FRAME, self.frames_limit, self.remote is not None)
-                return pos
-            size, offset, kind, channel = _unpack_header(data, pos)
-            if size > self.frames_limit or size < 8 or offset != 2 or kind != AMQP_FRAME:
-                check_frame(size, offset, kind, self.frames_limit, self.remote is not None)
-            if size > left:
-                return pos
-            if size > 20 and offset == 2 and data[pos + 8 : pos + 11] == _TRANSFER:
+            size, offset, frame_type, channel = _unpack_header(data, pos) if left >= 8 else (0, 0, 0, 0)
+            regular = offset == 2 and frame_type == AMQP_FRAME and 8 <= size <= self.frames_limit
+            if regular and 20 < size <= left and data[pos + 8 : pos + 11] == _TRANSFER_DESCRIPTOR:
                 try:
-                    if take_quick(self, channel, data, pos + 11, pos + size):
+                    if self._on_simple_transfer(channel, data, pos + 11, pos + size):
                         pos += size
                         continue
                 except (IndexError, StructError):
-                    pass  # Cut off in the middle of its fields: the general way says so.
+                    pass  # The general path reports the truncated frame.
+            if not inline and pos != run_start:
+                self.backend.on_deliveries(data[run_start:pos], [event[2] for event in self._events[first_event:]])
+            if left < 8:
+                if left >= 4:  # An invalid size is rejected without waiting for the rest of the frame.
+                    check_frame(_unpack_uint(data, pos)[0], 2, AMQP_FRAME, self.frames_limit, self.remote is not None)
+                return pos
+            if not regular:
+                check_frame(size, offset, frame_type, self.frames_limit, self.remote is not None)
+            if size > left:
+                return pos
             body = pos + offset * 4
             pos += size
             if body != pos:
-                self._take_frame(channel, data, body, pos)
+                self._on_frame(channel, data, body, pos)
                 if self.deaf or self.rest is not None:
                     return int(pos)
+            if not inline:
+                run_start, first_event = pos, len(self._events)
 
-    def _take_frame(self, channel: int, data: bytes, pos: int, end: int) -> None:
-        descriptor: Any = None
+    def _on_simple_transfer(self, channel: int, data: bytes, pos: int, end: int) -> bool:
+        """Handle a single-frame delivery without building a field list. ``pos`` follows the descriptor.
+
+        Peers encode the fields up to the tag in various widths, but the bytes after the tag rarely change between
+        messages, so their meaning is cached.
+
+        Returns False if the frame needs the general path. A truncated frame raises IndexError or struct.error. No state
+        changes in either case.
+        """
+        session = self.remote_sessions.get(channel)
+        if session is None or data[pos] != 0xC0:
+            return False
+        stop = pos + 2 + data[pos + 1]
+        count = data[pos + 2]
+        pos += 3
+        code = data[pos]
+        if code == 0x43:
+            handle, pos = 0, pos + 1
+        elif code == 0x52:
+            handle, pos = data[pos + 1], pos + 2
+        else:
+            return False
+        link = session.remote_links.get(handle)
+        # payload_limit is negative if the link is a sender, is not attached or has a delivery in progress.
+        if link is None or end - stop > link.payload_limit or stop > end:
+            return False
+        code = data[pos]
+        if code == 0x70:
+            delivery_id, pos = _unpack_uint(data, pos + 1)[0], pos + 5
+        elif code == 0x52:
+            delivery_id, pos = data[pos + 1], pos + 2
+        elif code == 0x43:
+            delivery_id, pos = 0, pos + 1
+        else:
+            return False
+        size = data[pos + 1]
+        start = pos + 2
+        pos = start + size
+        encoded = data[pos:stop]
+        tail = _TAIL_CACHE.get(encoded) or _decode_tail(encoded, count)
+        window = session.incoming_left - 1
+        if (
+            tail is None
+            or pos > stop
+            or tail[0] != count
+            or data[start - 2] != 0xA0
+            or size > 32
+            or window <= session.low_mark
+            or link.credit <= 0
+            or delivery_id in session.incoming
+        ):
+            return False
+        session.incoming_left = window
+        link.credit -= 1
+        _, settled, state = tail
+        delivery = Delivery(link, delivery_id, data[start:pos], data[stop:end], settled, settled)
+        delivery.remote_state = state
+        if not settled:
+            session.incoming[delivery_id] = delivery
+        self.report((DELIVERED, link, delivery))
+        return True
+
+    def _on_frame(self, channel: int, data: bytes, pos: int, end: int) -> None:
         code = -1
         try:
             if data[pos] == 0 and data[pos + 1] == 0x53:
@@ -673,34 +689,116 @@ class Engine(Endpoint):
             else:
                 descriptor, pos = read_descriptor(data, pos)
                 code = performative_code(descriptor)
-            taker = incoming.TAKERS.get(code)
-            if taker is None:
-                self._take_control(code, descriptor, channel, data, pos, end)
+            handler = FRAME_HANDLERS.get(code)
+            if handler is None:
+                if code not in _CONNECTION_HANDLERS:
+                    raise Fault(DECODE_ERROR, f"unknown performative {descriptor!r}")
+                _CONNECTION_HANDLERS[code](self, channel, decode_list(data, pos, end, NAMES[code]), data[pos:end])
                 return
             session = self.remote_sessions.get(channel)
             if session is None or self.mute:
-                refuse_stray(self, NAMES[code], channel)
-            elif not session.discarding and (not session.mute or code in incoming.TAKEN_AFTER_END):
-                taker(session, data, pos, end)
+                self._on_stray_frame(NAMES[code], channel)
+            elif not session.discarding and (not session.mute or code == DISPOSITION):
+                # Dispositions still apply between our end and the peer's (Part 2, 2.5.5).
+                handler(session, data, pos, end)
             else:
-                incoming.miss(session, code, data, pos, end)
-        except LinkFault as fault:
-            fault.link.fail(AmqpError(fault.condition, fault.description))
-        except SessionFault as fault:
-            self.remote_sessions[channel].fail(AmqpError(fault.condition, fault.description))
-        except (DecodeError, IndexError, ValueError, StructError) as error:
-            text = str(error) if isinstance(error, ValueError) else "the octets end inside a value"
+                session.discard_frame(code, data, pos, end)
+        except LinkError as error:
+            error.link.fail(AmqpError(error.condition, error.description))
+        except SessionFault as error:
+            self.remote_sessions[channel].fail(AmqpError(error.condition, error.description))
+        except (IndexError, ValueError, StructError) as error:
+            text = str(error) if isinstance(error, ValueError) else "truncated value"
             name = NAMES.get(code, "a frame")
             raise Fault(DECODE_ERROR, f"{name} on channel {channel} cannot be decoded: {text}") from None
 
-    def _take_control(self, code: int, descriptor: Any, channel: int, data: bytes, pos: int, end: int) -> None:
-        taker = TAKERS.get(code)
-        if taker is None:
-            raise Fault(DECODE_ERROR, f"a frame whose body is no performative, but {descriptor!r}")
-        taker(self, channel, decode_list(data, pos, end, NAMES[code]))
+    def _on_stray_frame(self, name: str, channel: int) -> None:
+        if self.local_closed:
+            return  # After our close, only the peer's close matters (Part 2, 2.4.6).
+        if self.remote is None:
+            raise Fault(NOT_ALLOWED, f"received {name} before open")
+        raise Fault(NOT_ALLOWED, f"received {name} on channel {channel}, which has no session")
+
+    def _on_open(self, channel: int, fields: list[Any], encoded: bytes) -> None:
+        if channel != 0:
+            raise Fault(FRAMING_ERROR, f"received open on channel {channel}, expected channel 0")
+        if not self.allows(REMOTE_OPEN):
+            raise Fault(NOT_ALLOWED, "received open a second time")
+        remote = read_open(fields)
+        # Qpid Broker-J rejects a connection with an all-zero open. Accept that, to read the reason in its close.
+        if remote.max_frame_size < MIN_MAX_FRAME_SIZE and (remote.max_frame_size or self.is_server):
+            raise Fault(FRAMING_ERROR, f"open.max-frame-size {remote.max_frame_size} is below {MIN_MAX_FRAME_SIZE}")
+        if remote.idle_time_out and remote.idle_time_out < SHORTEST_IDLE_TIME_OUT:  # Allowed by Part 2, 2.4.5.
+            text = f"idle-time-out of {remote.idle_time_out} ms is below the minimum of {SHORTEST_IDLE_TIME_OUT} ms"
+            raise Fault(NOT_ALLOWED, text)
+        self.advance(REMOTE_OPEN)
+        self.remote = remote
+        self.max_frame_out = max(min(remote.max_frame_size, MAX_OUTGOING_FRAME), MIN_MAX_FRAME_SIZE)
+        self.frames_limit = self.max_frame_size
+        self.negotiate_shared_windows()
+        if not self.local_closed:
+            self.backend.on_open(encoded)
+            self.report((OPENED,))
+
+    def _on_begin(self, channel: int, fields: list[Any], encoded: bytes) -> None:
+        if self.local_closed or self.remote is None:
+            self._on_stray_frame("begin", channel)
+            return
+        begin = read_begin(fields)
+        if channel > self.channel_max:  # A connection error by Part 2, 2.7.1.
+            raise Fault(FRAMING_ERROR, f"begin on channel {channel} exceeds the channel-max of {self.channel_max}")
+        existing = self.remote_sessions.get(channel)
+        if existing is not None:
+            if existing.discarding:
+                return
+            raise SessionFault(NOT_ALLOWED, f"received begin on channel {channel}, which already has a session")
+        session = self._session_for(begin)
+        session.advance(REMOTE_OPEN)
+        session.remote_channel = channel
+        session.remote_handle_max = begin.handle_max
+        session.incoming_end = (begin.next_outgoing_id + session.incoming_left) & _MASK
+        session.set_remote_window(session.initial_outgoing_id, begin.incoming_window)
+        self.remote_sessions[channel] = session
+        if not session.local_closed:
+            self.backend.on_begin(session, begin)
+            self.report((BEGUN, session))
+
+    def _session_for(self, begin: Begin) -> EngineSession:
+        if begin.remote_channel is None:
+            return EngineSession(self)
+        for index, (channel, session) in enumerate(self.awaiting_begin):
+            if channel == begin.remote_channel:
+                del self.awaiting_begin[index]
+                return session
+        raise Fault(NOT_ALLOWED, f"begin responds to channel {begin.remote_channel}, which has no pending session")
+
+    def _on_end(self, channel: int, fields: list[Any], encoded: bytes) -> None:
+        session = self.remote_sessions.get(channel)
+        if session is None or self.local_closed:
+            self._on_stray_frame("end", channel)
+            return
+        error = read_error(fields)
+        session.advance(REMOTE_CLOSE)
+        del self.remote_sessions[channel]
+        self.remote_link_count -= len(session.remote_links)
+        session.silence_remote()
+        self.session_closed(session)
+        self.backend.on_end(session, encoded)
+        if session.fault is None:
+            self.report((ENDED, session, error))
+
+    def _on_close(self, channel: int, fields: list[Any], encoded: bytes) -> None:
+        """Stop reading. Writing may continue until our own close (Part 2, 2.4.6)."""
+        error = read_error(fields)
+        if not self.allows(REMOTE_CLOSE):
+            raise Fault(NOT_ALLOWED, "received close before open")
+        self.advance(REMOTE_CLOSE)
+        self.backend.on_close(encoded)
+        self.report((CLOSED, error))
+        self.stop_reading()
 
     def receive_eof(self) -> None:
-        """The peer will send nothing more."""
+        """Handle the end of the input stream."""
         if self.deaf:
             return
         if not self._handshake.done:
@@ -710,18 +808,26 @@ class Engine(Endpoint):
         self.fail(CONNECTION_FORCED, f"the peer closed the socket without {missing}")
 
     def fail(self, condition: str, description: str) -> None:
-        """The engine is done for: say why, once, to the peer where it listens, and to the owner."""
+        """Close the connection with an error, and report it once to the owner and, if possible, to the peer."""
         if self.deaf:
             return
         error = AmqpError(condition, description)
         self.error = self.error or error
         if self._handshake.done and not self.mute:
-            # Part 2, 2.4.3: even a connection that goes wrong at once is opened before it is closed.
+            # A close must be preceded by an open (Part 2, 2.4.3).
             try:
                 if self.allows(LOCAL_OPEN):
                     self._write_open()
                 self._write_close(error)
             except EngineStateError:
-                pass  # An open too large to be written: then the socket closes without a word.
-        self._finish()
+                pass  # The open is too large to send, so the socket just closes.
+        self._shut_down()
         self.report((FAILED, error))
+
+
+_CONNECTION_HANDLERS: dict[int, Callable[[Engine, int, list[Any], bytes], None]] = {
+    OPEN: Engine._on_open,
+    BEGIN: Engine._on_begin,
+    END: Engine._on_end,
+    CLOSE: Engine._on_close,
+}

@@ -5,6 +5,8 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
 
+from jmsish.engine.events import OVERSIZE, Event
+
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
     from jmsish.engine.native.link import Link
@@ -13,19 +15,25 @@ if TYPE_CHECKING:
 __all__ = ["UNSENT", "Delivery"]
 
 UNSENT = -1
-"""The id of an outgoing delivery of which no frame has been written: ids are given when that happens."""
+"""The id of an outgoing delivery until its first frame is written."""
+
+# Beyond either threshold, incoming frames are collected in one buffer. That avoids a second copy of a large message,
+# and the per-object overhead of many tiny frames.
+_MAX_PARTS_SIZE = 1 << 20
+_MAX_PARTS = 64
 
 
 class Delivery:
-    """A delivery; one object each, so it is slim: what is rare has its default in the class.
+    """The transfer of one message over a link.
 
-    ``id``               session-wide delivery-id; :data:`UNSENT` until the first frame is written
-    ``payload``          the message, whole; of an incoming delivery still in transit, empty
-    ``settled``          this end has settled it (pre-settled deliveries are settled from the start)
-    ``remote_settled``   the peer has settled it
-    ``state``            what this end last said of it
-    ``remote_state``     what the peer last said of it, the state on its transfer included
-    ``context``          belongs to the owner of the engine
+    Attributes:
+        id: The delivery-id within the session, or :data:`UNSENT`.
+        payload: The encoded message; empty while an incoming delivery is incomplete.
+        settled: Whether it is settled locally. Pre-settled deliveries start out settled.
+        remote_settled: Whether the peer has settled it.
+        state: The latest local delivery state.
+        remote_state: The latest state from the peer, in a transfer or a disposition.
+        context: Free for use by the engine's owner.
     """
 
     __slots__ = (
@@ -41,23 +49,23 @@ class Delivery:
         "state",
     )
 
-    # Rare: set on the few deliveries that have them, in the instance's dictionary, which only then comes to be.
+    # Rarely set. Class-level defaults mean that most deliveries never allocate an instance dictionary.
     message_format: int = 0
     rcv_settle_mode: int | None = None
-    """What the transfer asked for; ``None`` leaves it to the link."""
+    """The mode requested by the transfer; None uses the link's."""
     aborted: bool = False
     complete: bool = True
-    """Whether all its frames have been read; false while an incoming delivery is in transit."""
+    """False while frames of an incoming delivery are outstanding."""
     oversize: bool = False
     mixed_states: bool = False
-    """The frames of the delivery carried different states (Part 4, 4.4.1 wants the same on each)."""
+    """Whether its frames carried different states, which Part 4, 4.4.1 forbids in a transaction."""
     parts: list[bytes] | None = None
     gathered: BytesIO | None = None
-    """What came of a large one, held once: its buffer becomes the payload without another copy."""
+    """Collects a large message, and becomes the payload without another copy."""
     stream: IncomingStream | None = None
-    """An incoming delivery that is read while it arrives."""
+    """Set by an owner that reads the delivery while it arrives."""
     announced: bool = False
-    """That it is large was reported."""
+    """Whether PARTIAL was reported."""
     size: int = 0
 
     def __init__(
@@ -82,11 +90,44 @@ class Delivery:
 
     @property
     def tag(self) -> bytes:
-        """The delivery-tag; where the sender gave none, the id in four octets."""
+        """The delivery-tag, by default the id as four bytes."""
         tag = self._tag
         return (self.id & 0xFFFFFFFF).to_bytes(4, "big") if tag is None else tag
 
+    def add_part(self, payload: bytes) -> None:
+        """Buffer the payload of one incoming frame."""
+        if self.parts is None:
+            self.parts = [payload]
+            return
+        if not payload:
+            return
+        self.parts.append(payload)
+        if (self.size > _MAX_PARTS_SIZE or len(self.parts) > _MAX_PARTS) and not self.link.stream_from:
+            if self.gathered is None:
+                self.gathered = BytesIO()
+            self.gathered.writelines(self.parts)
+            self.parts.clear()
+
+    def join_parts(self) -> bytes:
+        """Return the complete payload and free the buffered parts."""
+        parts, gathered = self.parts or [], self.gathered
+        self.parts = self.gathered = None
+        if gathered is None:
+            return parts[0] if len(parts) == 1 else b"".join(parts)
+        gathered.writelines(parts)
+        return gathered.getvalue()
+
+    def mark_oversize(self) -> Event:
+        """Discard the data received so far and return the OVERSIZE event."""
+        self.oversize = True
+        self.payload = b""
+        self.parts = self.gathered = None
+        if self.stream is not None:
+            self.stream.drop()
+        return (OVERSIZE, self.link, self)
+
     def __repr__(self) -> str:
-        marks = [word for word in ("settled", "remote_settled", "aborted", "oversize") if getattr(self, word)]
-        said = "".join(f" {word}" for word in marks)
-        return f"<Delivery {self.id} tag={self.tag!r} {len(self.payload)} octets on {self.link.name!r}{said}>"
+        flags = "".join(
+            f" {name}" for name in ("settled", "remote_settled", "aborted", "oversize") if getattr(self, name)
+        )
+        return f"<Delivery {self.id} tag={self.tag!r} {len(self.payload)} bytes on {self.link.name!r}{flags}>"

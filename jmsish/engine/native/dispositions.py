@@ -1,20 +1,11 @@
-"""The rest of a disposition that names very many deliveries: they are reported some at a time, as the owner asks.
-
-Theory of operation.  Some twenty octets may name all that a session has. A disposition over a range says what those
-over its parts would say (Part 2, 2.7.6, knows of no other way to tell many outcomes), so beyond
-:attr:`~jmsish.engine.limits.Limits.most_disposed` it is reported part by part: the first when it is read, another with
-each call of :func:`go_on`. Before one of them has found no more, the frame is not over, and nothing is read of what
-stands behind it: what comes meanwhile is kept, so that each frame of the connection still takes effect in its order.
-
-Which deliveries it names is decided once, when it is read. One that has gone from the ledger before its part came was
-decided otherwise, and is not reported.
-"""
+"""Disposition ranges: finding the deliveries in one, and reporting a large one in batches."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from jmsish.engine.events import DISPOSED
+from jmsish.codec.frames import serial_difference
+from jmsish.engine.events import Event
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
@@ -22,11 +13,49 @@ if TYPE_CHECKING:
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.session import EngineSession
 
-__all__ = ["Rest", "go_on", "report_disposed"]
+_MASK = 0xFFFFFFFF
+
+
+def find_range(unsettled: dict[int, Delivery], first: int, span: int, ordered: bool) -> tuple[list[Delivery], int]:
+    """Return the deliveries with ids from ``first`` to ``first + span``, and the number of lookups needed.
+
+    ``ordered`` means that ``unsettled`` is in id order, which is guaranteed only for locally assigned ids.
+    """
+    if not unsettled:
+        return [], 0
+    if ordered and (span >= len(unsettled) or serial_difference(first, next(iter(unsettled))) <= 0):
+        return _scan_in_order(unsettled, first, span)
+    if span >= len(unsettled):
+        return [delivery for key, delivery in unsettled.items() if (key - first) & _MASK <= span], len(unsettled)
+    end = first + span + 1
+    ids = range(first, end) if end <= _MASK else [key & _MASK for key in range(first, end)]
+    return [delivery for delivery in map(unsettled.get, ids) if delivery is not None], span + 1
+
+
+def _scan_in_order(unsettled: dict[int, Delivery], first: int, span: int) -> tuple[list[Delivery], int]:
+    """Scan from the oldest delivery. This suits peers that always settle from the first id of the session."""
+    newest = next(reversed(unsettled))
+    if (newest - first) & _MASK > span and serial_difference(newest, first) < 0:
+        return [], 1
+    if (next(iter(unsettled)) - first) & _MASK <= (newest - first) & _MASK <= span:
+        return list(unsettled.values()), len(unsettled)
+    found: list[Delivery] = []
+    lookups = 0
+    for delivery_id, delivery in unsettled.items():
+        lookups += 1
+        if (delivery_id - first) & _MASK <= span:
+            found.append(delivery)
+        elif found or serial_difference(delivery_id, first) > 0:
+            break
+    return found, lookups
 
 
 class Rest:
-    """What of a disposition is not reported yet."""
+    """The unreported part of a disposition that covers very many deliveries.
+
+    The engine reads no further frame until it is finished, which preserves frame order. Its deliveries are fixed
+    when the frame is read; any that are settled or forgotten before their batch are skipped.
+    """
 
     __slots__ = ("_deliveries", "_settled", "_state", "session")
 
@@ -34,60 +63,28 @@ class Rest:
         self, session: EngineSession, deliveries: list[Delivery], state: DeliveryState | None, settled: bool
     ) -> None:
         self.session = session
-        self._deliveries = deliveries[::-1]  # the next ones at the end, so that they are let go of as they are reported
+        self._deliveries = deliveries[::-1]  # Reversed, so that each batch is cheap to remove.
         self._state = state
         self._settled = settled
 
     def __len__(self) -> int:
-        """How many deliveries there are, at most."""
         return len(self._deliveries)
 
-    def report(self, most: int) -> None:
-        """Report so many more."""
-        session, part = self.session, self._deliveries[: -most - 1 : -1]
-        if not part:
+    def report(self, count: int) -> None:
+        """Apply the disposition to the next ``count`` deliveries."""
+        session, batch = self.session, self._deliveries[: -count - 1 : -1]
+        if not batch:
             return
-        del self._deliveries[-most:]
-        ledger = session.outgoing if part[0].link.is_sender else session.incoming
-        part = [delivery for delivery in part if ledger.get(delivery.id) is delivery]
-        if part and not session.discarding:
-            report_disposed(session, part, self._state, self._settled)
-
-
-def report_disposed(
-    session: EngineSession, deliveries: list[Delivery], state: DeliveryState | None, settled: bool
-) -> None:
-    """The peer has said this of these deliveries, all in the ledger of one direction."""
-    is_ours = deliveries[0].link.is_sender
-    ledger = session.outgoing if is_ours else session.incoming
-    for delivery in deliveries:
-        delivery.remote_state = state
-        if settled:
-            delivery.remote_settled = True
-            del ledger[delivery.id]
-    if not is_ours:
-        # One in transit is reported when it is whole.
-        deliveries = [delivery for delivery in deliveries if delivery.complete]
-        if not deliveries:
-            return
-    session.engine.report((DISPOSED, session, deliveries, state, settled, not is_ours))
+        del self._deliveries[-count:]
+        unsettled = session.outgoing if batch[0].link.is_sender else session.incoming
+        batch = [delivery for delivery in batch if unsettled.get(delivery.id) is delivery]
+        if batch and not session.discarding:
+            session.apply_disposition(batch, self._state, self._settled)
 
 
 def go_on(engine: Engine) -> None:
-    """Report some more of what is left (``engine.rest``); where nothing is left, read what has come behind it."""
-    if engine.rest:
-        engine.rest.report(engine.limits.most_disposed)
-    else:
-        engine.rest = None
-        engine.read_on()
+    engine.continue_disposition()
 
 
-def take_rest(engine: Engine) -> list[tuple[Any, ...]]:
-    """All that is left at once, as events: the owner will not go on. What stands behind it is still not read."""
-    rest, before = engine.rest, engine.take_events()
-    if rest:
-        rest.report(len(rest))
-    events = engine.take_events()
-    for event in before:
-        engine.report(event)
-    return events
+def take_rest(engine: Engine) -> list[Event]:
+    return engine.finish_disposition()

@@ -1,48 +1,13 @@
-"""The states of an endpoint: of a connection, a session or a link.
+"""The life cycle shared by connections, sessions and links.
 
-Theory of operation.  Each end of an endpoint is opened once and closed once (open/close, begin/end, attach/detach),
-and the two ends do so independently. The state is therefore the pair of both ends, and the machine is the table below.
-An input that is not in the row of the current state is not allowed: local ones are a mistake of the caller, remote ones
-a mistake of the peer. The names follow Part 2, 2.4.6 and 2.5.5.
-
-                      local_open     remote_open    local_close    remote_close
-    UNMAPPED          OPEN_SENT      OPEN_RCVD      -              -
-    OPEN_SENT         -              OPENED         OPEN_CLOSED    -
-    OPEN_RCVD         OPENED         -              -              CLOSE_PIPED
-    OPENED            -              -              CLOSE_SENT     CLOSE_RCVD
-    OPEN_CLOSED       -              CLOSE_SENT     -              -
-    CLOSE_PIPED       CLOSE_RCVD     -              -              -
-    CLOSE_SENT        -              -              -              ENDED
-    CLOSE_RCVD        -              -              ENDED          -
-    ENDED             -              -              -              -
-
-OPEN_CLOSED is an endpoint opened and closed before the peer answered; CLOSE_PIPED one that the peer opened and closed
-before we answered, which we still may open and then close, so that each frame of the peer gets its answer.
+Each side opens once and closes once, independently of the other. State names follow Part 2, 2.4.6 and 2.5.5.
+OPEN_CLOSED means opened and closed locally before the peer responded. CLOSE_PIPED is the reverse; the local side
+still opens and closes, so that each of the peer's frames gets a response.
 """
 
 from __future__ import annotations
 
 from jmsish.codec.conditions import EngineStateError
-
-__all__ = [
-    "CLOSE_PIPED",
-    "CLOSE_RCVD",
-    "CLOSE_SENT",
-    "ENDED",
-    "Endpoint",
-    "LOCAL_CLOSE",
-    "LOCAL_OPEN",
-    "OPENED",
-    "REMOTELY_OPEN",
-    "OPEN_CLOSED",
-    "OPEN_RCVD",
-    "OPEN_SENT",
-    "REMOTE_CLOSE",
-    "REMOTE_OPEN",
-    "STATE_NAMES",
-    "TABLE",
-    "UNMAPPED",
-]
 
 UNMAPPED, OPEN_SENT, OPEN_RCVD, OPENED, OPEN_CLOSED, CLOSE_PIPED, CLOSE_SENT, CLOSE_RCVD, ENDED = range(9)
 
@@ -72,7 +37,7 @@ _REMOTELY_CLOSED = frozenset({CLOSE_PIPED, CLOSE_RCVD, ENDED})
 
 
 class Endpoint:
-    """A connection, a session or a link: the pair of its two ends."""
+    """The local and remote state of a connection, session or link."""
 
     __slots__ = ("state",)
 
@@ -80,14 +45,14 @@ class Endpoint:
         self.state = UNMAPPED
 
     def allows(self, step: int) -> bool:
-        """Whether ``step`` has a place in the table."""
+        """Return whether ``step`` is valid in the current state."""
         return TABLE[self.state][step] is not None
 
     def advance(self, step: int) -> None:
-        """Take ``step``; EngineStateError when the table has no place for it."""
+        """Apply ``step``, or raise EngineStateError if it is not valid."""
         after = TABLE[self.state][step]
         if after is None:
-            verb = ("open", "take a remote open", "close", "take a remote close")[step]
+            verb = ("open", "accept a remote open", "close", "accept a remote close")[step]
             raise EngineStateError(f"cannot {verb} in the state {STATE_NAMES[self.state]}")
         self.state = after
 

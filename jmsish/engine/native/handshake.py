@@ -1,8 +1,7 @@
-"""What comes before the first AMQP frame: protocol headers and the SASL exchange (Part 2, 2.2; Part 5, 5.3).
+"""The protocol header and SASL exchanges that precede the first AMQP frame (Part 2, 2.2; Part 5, 5.3).
 
-Theory of operation.  A handshake eats octets until both ends have shown the AMQP header; then ``done`` is true and
-the engine reads frames. What it has to say gathers in ``output``, which leaves before anything else. ``ready`` says
-that our AMQP header is written, so that frames may follow: for a client without SASL that is so from the start.
+The handshake consumes input until both sides have sent the AMQP header (``done``). Its ``output`` is sent before any
+frame. Frames may follow once our AMQP header is written (``ready``), which is immediate for a client without SASL.
 
     client without SASL    AMQP_HEADER ─► DONE
     client with SASL       SASL_HEADER ─► MECHANISMS ─► OUTCOME ─► AMQP_HEADER ─► DONE
@@ -10,15 +9,15 @@ that our AMQP header is written, so that frames may follow: for a client without
                            FIRST_HEADER ─► INIT ─► RESPONSE … ─► AMQP_HEADER ─► DONE
                                               └─► WAITING ◄─┘
 
-A server waits where an answer takes its time or is not its own to give: it reports ``ASKED`` or ``JUDGED``, eats no
-more, and goes on with :meth:`Handshake.decide`.
+A server enters WAITING when authentication is slow or needs its owner's approval. It reports an event and consumes no
+input until :meth:`Handshake.resume` is called.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from jmsish.codec import NULL, DecodeError, encode_binary, encode_string, encode_symbol, encode_ubyte
+from jmsish.codec import NULL, DecodeError, encode_binary, encode_string, encode_symbol, encode_symbols, encode_ubyte
 from jmsish.codec.conditions import CONNECTION_FORCED, DECODE_ERROR, FRAMING_ERROR, UNAUTHORIZED_ACCESS, Fault
 from jmsish.codec.frames import (
     AMQP_HEADER,
@@ -31,8 +30,8 @@ from jmsish.codec.frames import (
 )
 from jmsish.codec.performatives import decode_list
 from jmsish.codec.states import composite, typed_field
-from jmsish.codec.termini import encode_names, names_of
-from jmsish.engine.events import ASKED, AUTHENTICATED, JUDGED
+from jmsish.codec.termini import names_of
+from jmsish.engine.events import ASKED, AUTHENTICATED, JUDGED, Event
 from jmsish.sasl.mechanisms import SYSTEM_ERROR
 from jmsish.sasl.negotiation import Answer, ClientMechanism, SaslClient, SaslServer, ServerMechanism, Verdict
 from jmsish.types import Symbol
@@ -40,19 +39,19 @@ from jmsish.types import Symbol
 __all__ = ["SASL_FRAME_LIMIT", "Handshake", "trouble"]
 
 SASL_FRAME_LIMIT = 16 * 1024
-"""Tokens are longer than the 512 octets of Part 5, 5.3.1, so more is let through (W13)."""
+"""Larger than the 512 bytes of Part 5, 5.3.1, because access tokens need more."""
 
-USUAL_SASL_FRAME = 512
-"""What every peer has to take (Part 5, 5.3.1)."""
+STANDARD_SASL_FRAME_SIZE = 512
+"""The frame size that every peer must accept (Part 5, 5.3.1)."""
 
 WAITING_LIMIT = 64 * 1024
-"""What a peer may send behind an answer that is being thought about: its open, and what it does first."""
+"""Bytes that a client may pipeline while its authentication is pending."""
 
-LONGEST_MECHANISM = 20
+MAX_MECHANISM_LENGTH = 20
 """Characters in the name of a mechanism (RFC 4422, 3.1)."""
 
-MOST_ROUNDS = 8
-"""Challenges of one exchange. The longest known here has three."""
+MAX_ROUNDS = 8
+"""Most challenges in one exchange. The supported mechanisms need at most three."""
 
 FIRST_HEADER, SASL_HEADER_AWAITED, MECHANISMS, OUTCOME, INIT, RESPONSE, WAITING, AMQP_HEADER_AWAITED, DONE = range(9)
 
@@ -61,11 +60,11 @@ _MECHANISMS, _INIT, _CHALLENGE, _RESPONSE, _OUTCOME = range(0x40, 0x45)
 _NAMES = {_MECHANISMS: "mechanisms", _INIT: "init", _CHALLENGE: "challenge", _RESPONSE: "response", _OUTCOME: "outcome"}
 _SYMBOLS = {f"amqp:sasl-{name}:list": code for code, name in _NAMES.items()}
 
-_CODES = {
+_FAILURE_REASONS = {
     1: "the credentials were refused",
     2: "a system error at the server",
     3: "a permanent system error at the server",
-    4: "a passing system error at the server",
+    4: "a temporary system error at the server",
 }
 _OK, _AUTH = 0, 1
 
@@ -79,10 +78,11 @@ class Handshake:
         self.hostname = hostname
         self.output: list[bytes] = []
         self.ready = False
-        self._events: list[tuple[Any, ...]] = []
+        self.offered: tuple[str, ...] = ()
+        self._events: list[Event] = []
         self._rounds = 0
-        self._refused: Verdict | None = None
-        """What follows the answer to the last words before it."""
+        self._pending_rejection: Verdict | None = None
+        """The rejection to send once the client has responded to the error challenge."""
         self._is_server = server
         self._exchange: ServerMechanism | None = None
         self._chosen: ClientMechanism | None = None
@@ -99,63 +99,65 @@ class Handshake:
 
     @property
     def done(self) -> bool:
-        """Whether frames of AMQP follow."""
+        """Whether further input consists of AMQP frames."""
         return self.phase == DONE
 
     def advance(self, data: bytes, pos: int) -> int:
-        """Eat what is whole of ``data`` from ``pos`` on, and say how far that was. Raises Fault."""
+        """Consume complete headers and frames from ``pos`` and return the new offset. Raises ProtocolError."""
         while self.phase != DONE:
             if self.phase in (MECHANISMS, OUTCOME, INIT, RESPONSE):
-                end = self._sasl_frame(data, pos)
+                end = self._read_sasl_frame(data, pos)
             elif self.phase == WAITING:
                 if len(data) - pos > WAITING_LIMIT:
-                    raise Fault(FRAMING_ERROR, "the peer sends on and on while it is being authenticated")
+                    raise Fault(FRAMING_ERROR, f"the peer sent more than {WAITING_LIMIT} bytes during authentication")
                 return pos
             else:
-                end = self._header(data, pos)
+                end = self._read_header(data, pos)
             if end == pos:
                 return pos
             pos = end
         return pos
 
-    def take_events(self) -> list[tuple[Any, ...]]:
-        """What a server's owner has to hear of it."""
+    def take_events(self) -> list[Event]:
         events, self._events = self._events, []
         return events
 
-    def cut_off(self, rest: bytes) -> tuple[str, str]:
-        """Condition and sentence where the peer closes the socket now; ``rest`` is what came and was not eaten."""
+    def cut_off(self, unread: bytes) -> tuple[str, str]:
+        """Return the error condition and description for an end of input in the current phase."""
         if self.phase == WAITING:
             return CONNECTION_FORCED, "the peer closed the socket while it was being authenticated"
         if self.phase in (MECHANISMS, OUTCOME, INIT, RESPONSE):
-            return CONNECTION_FORCED, f"the peer closed the socket in the middle of the SASL exchange{self._what_for()}"
-        if rest and not rest.startswith(b"AMQP"[: len(rest)]):
-            return FRAMING_ERROR, f"protocol mismatch: the peer speaks {name_foreign_protocol(rest)}, not AMQP 1.0"
+            return (
+                CONNECTION_FORCED,
+                f"the peer closed the socket in the middle of the SASL exchange{self._describe_init()}",
+            )
+        if unread and not unread.startswith(b"AMQP"[: len(unread)]):
+            return FRAMING_ERROR, f"protocol mismatch: the peer speaks {name_foreign_protocol(unread)}, not AMQP 1.0"
         text = "the peer closed the socket in the middle of the protocol handshake"
-        is_bare = self.client is None or (self.phase == SASL_HEADER_AWAITED and not self.client.layered)
-        if is_bare and not self._is_server:
-            text += ", as a port that expects TLS does"
+        may_need_tls = self.client is None or (self.phase == SASL_HEADER_AWAITED and not self.client.layered)
+        if may_need_tls and not self._is_server:
+            text += "; check whether the port expects TLS"
         return CONNECTION_FORCED, text
 
-    def _what_for(self) -> str:
-        """What the peer has closed upon, where it is our first response."""
+    def _describe_init(self) -> str:
+        """Describe our sasl-init, which may be why the peer disconnected."""
         if self._chosen is None:
             return ""
-        many = f", which has {self._init_size} octets: not every broker takes more than {USUAL_SASL_FRAME}"
-        return f", upon our {self._chosen.name}{many if self._init_size > USUAL_SASL_FRAME else ''}"
+        hint = f" of {self._init_size} bytes (some brokers accept only {STANDARD_SASL_FRAME_SIZE})"
+        return f", after our {self._chosen.name} response{hint if self._init_size > STANDARD_SASL_FRAME_SIZE else ''}"
 
-    # -- headers -------------------------------------------------------------------------------------------------------
+    # Protocol headers
 
     def _write_amqp_header(self) -> None:
         self.output.append(AMQP_HEADER)
         self.ready = True
 
-    def _header(self, data: bytes, pos: int) -> int:
+    def _read_header(self, data: bytes, pos: int) -> int:
         header = data[pos : pos + 8]
         if len(header) < 8:
-            # Wrong from the first octets on: said at once, for the rest may never come. Two octets name TLS.
+            # Reject a wrong prefix immediately, because the rest may never arrive. Two bytes identify TLS.
             if not b"AMQP".startswith(header[:4]) and (len(header) >= 4 or name_foreign_protocol(header) == "TLS"):
-                self._refuse(header)
+                self._reject_header(header)
             return pos
         if self.phase == FIRST_HEADER:
             self._first_header(header)
@@ -165,72 +167,72 @@ class Handshake:
                     CONNECTION_FORCED, "the peer answered the SASL header with a plain AMQP one: it has no SASL"
                 )
             if header != SASL_HEADER:
-                self._refuse(header)
+                self._reject_header(header)
             self.phase = MECHANISMS
         else:
             if header == SASL_HEADER and not self._is_server:
-                raise Fault(UNAUTHORIZED_ACCESS, "the peer demands SASL, and this connection was made without")
+                raise Fault(UNAUTHORIZED_ACCESS, "the peer requires SASL, but it is disabled for this connection")
             if header != AMQP_HEADER:
-                self._refuse(header)
+                self._reject_header(header)
             if self._is_server:
                 self._write_amqp_header()
             self.phase = DONE
         return pos + 8
 
     def _first_header(self, header: bytes) -> None:
-        """A server's choice: what the client asks for, where we have it."""
+        """Accept the protocol layer that the client requests, if the server supports it."""
         if header == SASL_HEADER and self.server is not None:
             self.output.append(SASL_HEADER)
-            self._send(_MECHANISMS, encode_names(self.server.mechanisms))
+            self._send(_MECHANISMS, encode_symbols(self.server.mechanisms))
             self.phase = INIT
         elif header == AMQP_HEADER and (self.server is None or self.server.allow_no_sasl):
             self._write_amqp_header()
             self.phase = DONE
         else:
-            self._refuse(header)
+            self._reject_header(header)
 
-    def _refuse(self, header: bytes) -> None:
-        """Part 2, 2.2: answer with a header that would have been right, then close."""
-        demanded = "AMQP 1.0"
+    def _reject_header(self, header: bytes) -> None:
+        """Reject a header. A server first replies with one that it supports (Part 2, 2.2)."""
+        expected = "AMQP 1.0"
         if self._is_server:
             wants_sasl = self.server is not None and self.phase == FIRST_HEADER
             self.output.append(SASL_HEADER if wants_sasl else AMQP_HEADER)
             if header in (SASL_HEADER, AMQP_HEADER):
-                met = "AMQP 1.0 with SASL" if header == SASL_HEADER else "AMQP 1.0 without SASL"
-                demanded = "AMQP 1.0 with SASL" if wants_sasl else "AMQP 1.0 without SASL"
-                raise Fault(FRAMING_ERROR, f"protocol mismatch: the peer asks for {met}, here is {demanded}")
+                requested = "AMQP 1.0 with SASL" if header == SASL_HEADER else "AMQP 1.0 without SASL"
+                expected = "AMQP 1.0 with SASL" if wants_sasl else "AMQP 1.0 without SASL"
+                raise Fault(FRAMING_ERROR, f"protocol mismatch: the peer requested {requested}, expected {expected}")
         raise Fault(
-            FRAMING_ERROR, f"protocol mismatch: the peer speaks {name_foreign_protocol(header)}, not {demanded}"
+            FRAMING_ERROR, f"protocol mismatch: the peer speaks {name_foreign_protocol(header)}, not {expected}"
         )
 
-    # -- SASL frames ---------------------------------------------------------------------------------------------------
+    # SASL frames
 
     def _send(self, code: int, *fields: bytes) -> None:
         self.output.append(frame(0, composite(code, *fields), SASL_FRAME))
 
-    def _sasl_frame(self, data: bytes, pos: int) -> int:
+    def _read_sasl_frame(self, data: bytes, pos: int) -> int:
         if len(data) - pos < 8:
             return pos
         size: int
-        size, offset, kind, _ = HEADER.unpack_from(data, pos)
+        size, offset, frame_type, _ = HEADER.unpack_from(data, pos)
         if size > SASL_FRAME_LIMIT:
-            raise Fault(FRAMING_ERROR, f"a SASL frame of {size} octets, where {SASL_FRAME_LIMIT} are the most")
+            raise Fault(FRAMING_ERROR, f"SASL frame of {size} bytes exceeds the limit of {SASL_FRAME_LIMIT}")
         if size < 8 or offset < 2 or offset * 4 > size:
-            raise Fault(FRAMING_ERROR, f"a SASL frame of {size} octets with a data offset of {offset} words")
-        if kind != SASL_FRAME:
-            raise Fault(FRAMING_ERROR, f"a frame of type {kind} in the middle of the SASL exchange")
+            raise Fault(FRAMING_ERROR, f"invalid SASL frame of {size} bytes with a data offset of {offset} words")
+        if frame_type != SASL_FRAME:
+            raise Fault(FRAMING_ERROR, f"unexpected frame of type {frame_type} during the SASL exchange")
         end: int = pos + size
         if end > len(data):
             return pos
         try:
-            self._take(data, pos + offset * 4, end)
-        except (DecodeError, IndexError) as fault:
-            raise Fault(DECODE_ERROR, f"a SASL frame that cannot be decoded: {fault}") from None
+            self._on_frame(data, pos + offset * 4, end)
+        except (DecodeError, IndexError) as error:
+            raise Fault(DECODE_ERROR, f"SASL frame cannot be decoded: {error}") from None
         return end
 
-    def _take(self, data: bytes, pos: int, end: int) -> None:
+    def _on_frame(self, data: bytes, pos: int, end: int) -> None:
         if pos == end:
-            raise Fault(FRAMING_ERROR, "an empty SASL frame")
+            raise Fault(FRAMING_ERROR, "received an empty SASL frame")
         descriptor, pos = read_descriptor(data, pos)
         if isinstance(descriptor, str):
             code = _SYMBOLS.get(descriptor, -1)
@@ -239,27 +241,27 @@ class Handshake:
         name = _NAMES.get(code)
         expected = {MECHANISMS: (_MECHANISMS,), OUTCOME: (_CHALLENGE, _OUTCOME), INIT: (_INIT,), RESPONSE: (_RESPONSE,)}
         if name is None or code not in expected[self.phase]:
-            wanted = " or ".join(_NAMES[one] for one in expected[self.phase])
-            raise Fault(FRAMING_ERROR, f"a SASL frame {name or repr(descriptor)} where {wanted} was due")
+            names = " or ".join(_NAMES[allowed] for allowed in expected[self.phase])
+            raise Fault(FRAMING_ERROR, f"unexpected SASL frame {name or repr(descriptor)}, expected {names}")
         fields = decode_list(data, pos, end, f"sasl-{name}")
         if self._is_server:
-            self._serve(fields)
+            self._on_response(fields)
         elif code == _MECHANISMS:
-            self._choose(fields)
+            self._on_mechanisms(fields)
         elif code == _CHALLENGE:
             assert self._chosen is not None
             self._count_round()
             challenge = typed_field(fields, 0, bytes, "sasl-challenge.challenge", True)
             self._send(_RESPONSE, encode_binary(self._chosen.respond(challenge)))
         else:
-            self._conclude(fields)
+            self._on_outcome(fields)
 
-    # -- client --------------------------------------------------------------------------------------------------------
+    # Client
 
-    def _choose(self, fields: list[Any]) -> None:
+    def _on_mechanisms(self, fields: list[Any]) -> None:
         assert self.client is not None
-        offered = names_of(fields[0] if fields else None, "sasl-mechanisms.sasl-server-mechanisms")
-        self._chosen = self.client.choose(offered)
+        self.offered = names_of(fields[0] if fields else None, "sasl-mechanisms.sasl-server-mechanisms")
+        self._chosen = self.client.choose(self.offered)
         initial = self._chosen.start()
         self._send(
             _INIT,
@@ -270,93 +272,93 @@ class Handshake:
         self._init_size = len(self.output[-1])
         self.phase = OUTCOME
 
-    def _conclude(self, fields: list[Any]) -> None:
+    def _on_outcome(self, fields: list[Any]) -> None:
         assert self.client is not None and self._chosen is not None
         code = int(typed_field(fields, 0, int, "sasl-outcome.code", True))
         if code != _OK:
             user = self.client.credentials.username
-            who = f"user {user!r}" if user is not None else "the connection"
-            reason = _CODES.get(code, f"code {code}")
+            subject = f"user {user!r}" if user is not None else "the connection"
+            reason = _FAILURE_REASONS.get(code, f"code {code}")
             if self._chosen.complaint:
                 reason += f" ({self._chosen.complaint})"
             raise Fault(
                 UNAUTHORIZED_ACCESS if code == _AUTH else CONNECTION_FORCED,
-                f"SASL {self._chosen.name} failed for {who}: {reason}",
+                f"SASL {self._chosen.name} failed for {subject}: {reason}",
             )
         self._chosen.finish(typed_field(fields, 1, bytes, "sasl-outcome.additional-data"))
         self._write_amqp_header()
         self.phase = AMQP_HEADER_AWAITED
 
-    # -- server --------------------------------------------------------------------------------------------------------
+    # Server
 
-    def _serve(self, fields: list[Any]) -> None:
+    def _on_response(self, fields: list[Any]) -> None:
         assert self.server is not None
         if self.phase == INIT:
             self._mechanism = str(typed_field(fields, 0, Symbol, "sasl-init.mechanism", True))
             self._exchange = self.server.begin(self._mechanism)
             if self._exchange is None:
-                name = self._mechanism if len(self._mechanism) <= LONGEST_MECHANISM else "of a long name"
-                self._weigh(Verdict(None, reason=f"the mechanism {name!r} was not offered"))
+                name = self._mechanism if len(self._mechanism) <= MAX_MECHANISM_LENGTH else "(name too long)"
+                self._handle_result(Verdict(None, reason=f"the mechanism {name!r} was not offered"))
                 return
             response = typed_field(fields, 1, bytes, "sasl-init.initial-response")
         else:
             self._count_round()
             response = typed_field(fields, 0, bytes, "sasl-response.response", True)
-            if self._refused is not None:
-                self._deny(self._refused)
+            if self._pending_rejection is not None:
+                self._deny(self._pending_rejection)
         assert self._exchange is not None
         try:
-            answer = self._exchange.step(response)
+            result = self._exchange.step(response)
         except Fault:
             raise
-        except Exception as error:  # What decides is the caller's code; the peer hears that it failed, not how.
-            answer = trouble(error)
-        self._weigh(answer)
+        except Exception as error:  # Raised by the application's authenticator. The peer gets no details.
+            result = trouble(error)
+        self._handle_result(result)
 
-    def _weigh(self, answer: Answer) -> None:
-        """Say it, or have the owner say when."""
+    def _handle_result(self, result: Answer) -> None:
+        """Send the result of a step, or hand it to the owner if it is deferred or needs approval."""
         assert self.server is not None
-        if isinstance(answer, Verdict) and self.server.judged:
+        if isinstance(result, Verdict) and self.server.judged:
             self.phase = WAITING
-            self._events.append((JUDGED, answer))
-        elif isinstance(answer, (bytes, Verdict)):
-            self._say(answer)
+            self._events.append((JUDGED, result))
+        elif isinstance(result, (bytes, Verdict)):
+            self._send_result(result)
         else:
             self.phase = WAITING
-            self._events.append((ASKED, answer))
+            self._events.append((ASKED, result))
 
-    def decide(self, answer: bytes | Verdict) -> None:
-        """The answer that was waited for. Raises Fault, as :meth:`advance` does."""
+    def decide(self, result: bytes | Verdict) -> None:
+        """Send the challenge or outcome that the exchange is waiting for. Raises ProtocolError."""
         if self.phase == WAITING:
-            self._say(answer)
+            self._send_result(result)
 
-    def _say(self, answer: bytes | Verdict) -> None:
-        if not isinstance(answer, Verdict):
-            self._send(_CHALLENGE, encode_binary(answer))
+    def _send_result(self, result: bytes | Verdict) -> None:
+        if not isinstance(result, Verdict):
+            self._send(_CHALLENGE, encode_binary(result))
             self.phase = RESPONSE
-        elif answer.identity is not None:
-            additional = answer.additional
+        elif result.identity is not None:
+            additional = result.additional
             self._send(_OUTCOME, encode_ubyte(_OK), NULL if additional is None else encode_binary(additional))
-            self._events.append((AUTHENTICATED, answer.identity, self._mechanism))
+            self._events.append((AUTHENTICATED, result.identity, self._mechanism))
             self.phase = AMQP_HEADER_AWAITED
-        elif answer.parting is not None:
-            self._refused = answer
-            self._send(_CHALLENGE, encode_binary(answer.parting))
+        elif result.parting is not None:
+            self._pending_rejection = result
+            self._send(_CHALLENGE, encode_binary(result.parting))
             self.phase = RESPONSE
         else:
-            self._deny(answer)
+            self._deny(result)
 
     def _count_round(self) -> None:
         self._rounds += 1
-        if self._rounds > MOST_ROUNDS:
-            raise Fault(UNAUTHORIZED_ACCESS, f"the SASL exchange does not end: more than {MOST_ROUNDS} challenges")
+        if self._rounds > MAX_ROUNDS:
+            raise Fault(UNAUTHORIZED_ACCESS, f"the SASL exchange needs more than {MAX_ROUNDS} challenges")
 
-    def _deny(self, verdict: Verdict) -> Any:
-        """W15: the outcome, then the socket closes; nothing else is answered."""
+    def _deny(self, verdict: Verdict) -> None:
+        """Send a failed outcome and close. Pipelined frames get no response."""
         self._send(_OUTCOME, encode_ubyte(verdict.code))
         raise Fault(UNAUTHORIZED_ACCESS, f"SASL {self._mechanism}: {verdict.reason}")
 
 
 def trouble(error: BaseException) -> Verdict:
-    """The verdict where what decides raised. Of the error only its kind is told: its text may hold what was asked."""
-    return Verdict(None, code=SYSTEM_ERROR, reason=f"deciding raised {type(error).__name__}")
+    """Return the verdict for an authenticator that raised. The message is omitted because it may hold secrets."""
+    return Verdict(None, code=SYSTEM_ERROR, reason=f"the authenticator raised {type(error).__name__}")

@@ -1,24 +1,11 @@
-"""Deliveries that are larger than their link takes (Part 2, 2.7.3: max-message-size).
+"""The link state machine: attach and detach, credit and drain, sending and receiving (Part 2, 2.6).
 
-Theory of operation.  What counts is the payload of the transfers of a delivery, octet by octet: the annotated message,
-without frame headers and performatives. The frame that goes beyond the limit is not kept, nor is what came before it,
-so a delivery never costs more than the limit and the frame that is being read. It is reported once, at that frame; what
-still comes of it is read and dropped, and its end is reported again, or that it finds none (``Engine.discard_limit``).
+Both roles store ``limit``, the delivery-count at which credit runs out, and ``credit``. The delivery-count is
+derived from them, so a transfer updates a single number and a drain is just ``credit = 0``. At a sender, ``queued``
+counts deliveries that have reserved credit but still wait for the session window.
 
-A peer may write its open, its attach and its first transfers in one go. Who answers the open then learns of a limit
-when these transfers have been read already: :func:`limit_messages` sets the limit and measures them.
-
-A link of a session: credit, drain, attach and detach, and the sending of messages.
-
-Theory of operation.  Both roles keep their link state as two numbers, ``limit`` and ``credit``: the delivery-count at
-which the credit ends, and what is left of it. The delivery-count is their difference, so that sending or receiving a
-message changes one number only, and a drain, which advances the delivery-count to the end of the credit, is
-``credit = 0`` (Part 2, 2.6.7). At a sender, deliveries that wait for the session window have used credit in the eyes
-of its owner but not of the peer; ``queued`` counts them, and what is told the peer is corrected by it.
-
-A link falls silent (``mute``) when frames from it would mean nothing any more: it was detached on either side, its
-session ended, the engine failed. Its verbs then change the state here and write nothing, because their caller may still
-be working through events that were reported together with the one that silenced it.
+A link is muted once either side detaches, its session ends or the connection fails. Its methods then update local
+state without writing or raising, because the owner may still be handling earlier events from the same batch.
 """
 
 from __future__ import annotations
@@ -29,46 +16,58 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any
 
 from jmsish.codec import NULL
-from jmsish.codec.conditions import FRAME_SIZE_TOO_SMALL, EngineStateError, PeerLimitError
+from jmsish.codec.conditions import (
+    FRAME_SIZE_TOO_SMALL,
+    RESOURCE_LIMIT_EXCEEDED,
+    EngineStateError,
+    Fault,
+    PeerLimitError,
+)
 from jmsish.codec.frames import serial_difference
-from jmsish.codec.performatives import encode_attach, encode_detach
+from jmsish.codec.performatives import Attach, encode_attach
 from jmsish.codec.states import AmqpError, DeliveryState
 from jmsish.codec.termini import Terminus
-from jmsish.engine.events import ABORTED, DELIVERED, DETACHED, OVERSIZE, OVERSIZE_ENDED
+from jmsish.engine.events import ABORTED, ARRIVED, DELIVERED, DETACHED, OVERSIZE_ENDED, PARTIAL, Event
 from jmsish.engine.native import endpoint
 from jmsish.engine.native.delivery import UNSENT, Delivery
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTELY_OPEN, Endpoint
-from jmsish.engine.native.transfers import Outgoing, withdraw
+from jmsish.engine.native.transfers import Outgoing
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.connection import Engine
-    from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.session import EngineSession
 
-__all__ = ["FAST_LAYOUT_SIZE", "Link", "drop", "exceed", "fast_key", "limit_messages"]
+__all__ = ["FAST_LAYOUT_SIZE", "Link", "LinkError"]
 
 
 _MASK = 0xFFFFFFFF
 
-# The transfer frame that we write nearly always, and read fastest: size; 13 octets that are the same for all messages
-# of a link (doff, type, channel, descriptor, list8 of five fields, handle, the code of the id); id; the tag, which is
-# the id again; message-format 0 and settled.
+# The fixed transfer layout of the fast path: frame size; 13 bytes that are constant for a link (data offset, type,
+# channel, descriptor, list header, handle, format code of the id); delivery-id; a tag equal to the id; message-format
+# 0; settled.
 _pack_fast = Struct(">I13sIHIH").pack
 FAST_LAYOUT_SIZE = 29
 _TAG4 = 0xA004
 _UNSETTLED, _SETTLED = 0x4342, 0x4341
 
 _STATE_LIMIT = 128
-"""The longest state that travels the short way; room is left for it in the frame, whether it is there or not."""
+"""Largest encoded delivery state on the fast path. Each frame reserves this many bytes."""
 
 
 def fast_key(channel: int, handle: int) -> bytes:
-    """The 13 octets behind the size of a fast transfer frame; ``handle`` fits one octet."""
+    """Return the 13 constant bytes of a link's fast-path transfers. ``handle`` must be below 256."""
     return b"\x02\x00%c%c\x00\x53\x14\xc0\x10\x05\x52%c\x70" % (channel >> 8, channel & 0xFF, handle)
 
 
+class LinkError(Fault):
+    """A protocol violation that detaches one link."""
+
+    def __init__(self, condition: str, description: str, link: Link) -> None:
+        super().__init__(condition, description)
+        self.link = link
+
+
 class Link(Endpoint):
-    """One direction of messages between two termini."""
+    """A one-way route for messages between a source and a target."""
 
     __slots__ = (
         "available",
@@ -131,20 +130,20 @@ class Link(Endpoint):
         self.name = name
         self.is_sender = is_sender
         self.context = context
-        self._init_remote()
         self.handle = -1
         self.remote_handle = -1
         self.credit = 0
         self.limit = 0
         self.initial_delivery_count = 0
         self.drain = False
-        self.relays_echo = self.echo_asked = False  # the owner answers an echo; the last flow asked for one
+        self.relays_echo = False  # The owner, not the engine, responds to echo requests.
+        self.echo_asked = False
         self.mute = False
-        # Sender: whether its transfers may leave before dispositions that were said before them, so that these gather.
+        # Sender: transfers may be written before earlier dispositions, which lets those form longer ranges.
         self.overtakes = False
-        # What the engine itself detached the link for, where the attach that must come first is not written yet.
+        # Why the engine detached the link. If our attach is still to be sent, the detach follows it.
         self.fault: AmqpError | None = None
-        # Sender: frames waiting for the session window, and what was given up unsent when the link went.
+        # Sender: `held` deliveries wait for revoked credit; `unsent` ones were abandoned when the link closed.
         self.queued = 0
         self.held: deque[Outgoing] = deque()
         self.unsent: list[Delivery] = []
@@ -154,22 +153,21 @@ class Link(Endpoint):
         self.fast_state: DeliveryState | None = None
         self.fast_state_key = b""
         self.fast_state_tail = b""
-        # Receiver: the delivery of which only some frames are read, and octets dropped after our detach.
+        # Receiver: the delivery that is still arriving.
         self.current: Delivery | None = None
-        # The furthest delivery-count up to which credit was ever granted: what was taken back may have been used.
+        # The highest limit ever granted. The sender may have used credit before it was revoked.
         self.granted = 0
         self.discarding = False
         self.discarded = 0
-        # Receiver: a delivery that grows beyond so many octets is reported while it arrives; 0 for never.
+        # Receiver: report PARTIAL when an incomplete delivery exceeds this many bytes; 0 disables it.
         self.stream_from = 0
         self.fast_limit = 0
         self.payload_limit = -1
-
-    def _init_remote(self) -> None:
-        # What the peer's last flow said; of a sender's, the credit that it knew of.
+        # From the peer's latest flow.
         self.available: int | None = None
         self.credit_heard: int | None = None
         self.flow_properties: Mapping[Any, Any] | None = None
+        # From the local and remote attach frames.
         self.source: Terminus | None = None
         self.target: Terminus | None = None
         self.snd_settle_mode = 2
@@ -205,10 +203,10 @@ class Link(Endpoint):
 
     @property
     def delivery_count(self) -> int:
-        """The delivery-count of the link state, as the peer is told it."""
+        """The delivery-count as sent in flow frames."""
         return (self.limit - self.credit - self.queued) & _MASK
 
-    # -- attach and detach ---------------------------------------------------------------------------------------------
+    # Attach and detach
 
     def attach(
         self,
@@ -219,39 +217,39 @@ class Link(Endpoint):
         max_message_size: int | None = None,
         properties: Mapping[Any, Any] | None = None,
     ) -> None:
-        """Answer the peer's attach; a terminus not given is the one the peer asked for, a limit the engine's."""
+        """Accept the peer's attach. The termini default to the peer's, and the size limit to the connection's."""
         self.source = self.remote_source if source is None else source
         self.target = self.remote_target if target is None else target
         self.offered_capabilities = offered_capabilities
         if max_message_size is not None:
             self.max_message_size = max_message_size
         self.properties = properties
-        self._answer()
+        self._respond()
 
     def refuse(self, error: AmqpError | None) -> None:
-        """Part 2, 2.6.3: attach without the terminus that does not come to be, then detach saying why."""
+        """Reject the peer's attach: respond with a null terminus, then detach (Part 2, 2.6.3)."""
         self.source = None if self.is_sender else self.remote_source
         self.target = self.remote_target if self.is_sender else None
-        self._answer()
+        self._respond()
         self.detach(closed=True, error=error)
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         if self.session.silent:
             return
         if self.allows(LOCAL_OPEN):
             try:
                 self.open_local()
             except PeerLimitError as error:
-                self._answer_less(error)
+                self._refuse_over_limit(error)
             if self.fault is not None and self.local_open:
                 self._close_local(True, self.fault)
         elif not self.mute:
-            raise EngineStateError(f"the link {self.name!r} is attached already")
+            raise EngineStateError(f"the link {self.name!r} is already attached")
 
-    def _answer_less(self, limit: PeerLimitError) -> None:
-        """The answer is more than the peer takes: the link is refused for that, or where that is too much the session.
+    def _refuse_over_limit(self, limit: PeerLimitError) -> None:
+        """Refuse a link whose attach response exceeds the peer's limits, and report it as detached.
 
-        The owner, who thinks it attached, hears that it is detached.
+        If even a minimal response cannot be sent, end the session.
         """
         error = AmqpError(limit.condition, limit.description)
         self.source = self.target = None
@@ -267,13 +265,13 @@ class Link(Endpoint):
             self.session.engine.report((DETACHED, self, True, error))
 
     def open_local(self, initial_delivery_count: int = 0) -> None:
-        """Write our attach."""
+        """Send the attach frame."""
         session = self.session
         if not session.local_open:
             raise EngineStateError("a link needs a session that has begun and not ended")
         handle = session.free_handle()
         if self.is_sender:
-            # Credit may have come in a flow pipelined behind the peer's attach: it stays, and counts from here.
+            # Keep any credit from a flow that was pipelined behind the peer's attach.
             self.initial_delivery_count = initial_delivery_count
             self.limit = (initial_delivery_count + self.credit) & _MASK
         body = encode_attach(
@@ -295,11 +293,12 @@ class Link(Endpoint):
         self.advance(LOCAL_OPEN)
         self.handle = handle
         session.links[handle] = self
-        session.write(body)
+        session.flush_dispositions()
+        session.engine.out_size += session.engine.backend.write_attach(self, body)
         self.arm()
 
     def arm(self) -> None:
-        """Both ends are attached: open the short ways for transfers, as far as they apply."""
+        """Enable the fast paths for transfers if the link's state allows them."""
         if self.state != endpoint.OPENED or self.mute or self.session.mute:
             return
         engine, session = self.session.engine, self.session
@@ -314,14 +313,13 @@ class Link(Endpoint):
             engine.fast[self.fast_key] = self
 
     def disarm(self) -> None:
-        """Close the short ways."""
         self.fast_size = -1
         self.payload_limit = -1
         if not self.is_sender:
             self.session.engine.fast.pop(self.fast_key, None)
 
     def detach(self, *, closed: bool = True, error: AmqpError | None = None) -> None:
-        """Detach our end, once; what was queued and not sent is given up and listed in ``unsent``."""
+        """Send the detach frame, unless already detached. Queued deliveries move to ``unsent``."""
         if self.allows(LOCAL_CLOSE):
             self._close_local(closed, error)
         elif self.allows(LOCAL_OPEN) and self.state != endpoint.UNMAPPED and not self.session.silent:
@@ -334,23 +332,40 @@ class Link(Endpoint):
         self.discarding = True
         self.session.link_closed(self)
         if not silent:
-            self.session.write(encode_detach(self.handle, closed, self.session.engine.fit(error)))
+            engine = self.session.engine
+            self.session.flush_dispositions()
+            engine.out_size += engine.backend.write_detach(self, closed, engine.fit(error))
 
     def forget_current(self) -> None:
-        """At a receiver that has detached: the end of the delivery in transit is not awaited any more."""
+        """Stop waiting for the rest of the delivery that is arriving."""
         if self.current is not None:
             self.session.forget(self.current)
             self.current = None
 
     def silence(self) -> None:
-        """Nothing further is written for this link, but its detach."""
+        """Stop writing frames other than the detach, and move queued deliveries to ``unsent``."""
         self.mute = True
         self.disarm()
-        if self.is_sender:
-            withdraw(self)
+        session = self.session
+        if not self.is_sender or not (session.backlog or self.held):
+            return
+        abandoned = [item.delivery for item in (*session.backlog, *self.held) if item.delivery.link is self]
+        session.backlog = deque(item for item in session.backlog if item.delivery.link is not self)
+        self.held.clear()
+        self.queued = 0
+        for delivery in abandoned:
+            session.forget(delivery)
+        self.unsent += abandoned
+
+    def dispose(self) -> None:
+        """Break the reference cycles of a detached link."""
+        self.context = self.current = None
+        for delivery in self.unsent:
+            delivery.context = None
+        self.unsent.clear()
 
     def fail(self, error: AmqpError) -> None:
-        """The engine detaches the link for what the peer did, or because it was stolen."""
+        """Detach the link after a protocol error, or because it was stolen."""
         self.discarding = True
         self.current = None
         if self.allows(LOCAL_CLOSE):
@@ -362,12 +377,12 @@ class Link(Endpoint):
         self.session.engine.report((DETACHED, self, True, error))
         self.fault = error
 
-    # -- credit --------------------------------------------------------------------------------------------------------
+    # Credit
 
     def flow(
         self, credit: int, *, drain: bool = False, echo: bool = False, properties: Mapping[Any, Any] | None = None
     ) -> None:
-        """At a receiver: the credit is ``credit`` from now on, whatever it was."""
+        """Set a receiver's credit to the absolute value ``credit``."""
         if self.is_sender:
             raise EngineStateError("only a receiver grants credit")
         if not self.attached and not (self.mute or self.session.silent):
@@ -380,7 +395,7 @@ class Link(Endpoint):
         self.session.write_link_flow(self, echo=True if echo else None, properties=properties)
 
     def drained(self) -> None:
-        """At a sender, asked to drain: nothing more is there. All credit is used up, and the peer is told."""
+        """Complete a requested drain: give up the sender's remaining credit and notify the peer."""
         if not self.drain or self.mute:
             return
         if self.queued > len(self.held):
@@ -392,9 +407,9 @@ class Link(Endpoint):
         self.session.write_link_flow(self)
         self.drain = False
 
-    # -- sending -------------------------------------------------------------------------------------------------------
+    # Sending
 
-    # hot: the first branch is what each message costs.
+    # Hot path: the first branch runs once per message.
     def send(
         self,
         payload: bytes,
@@ -405,7 +420,7 @@ class Link(Endpoint):
         tag: bytes | None = None,
         message_format: int = 0,
     ) -> Delivery:
-        """Send a message, or queue it where the session window is closed. Uses one credit."""
+        """Send a message, or queue it if the session window is closed. Uses one credit."""
         session = self.session
         size = len(payload) + FAST_LAYOUT_SIZE
         window = session.remote_left
@@ -417,39 +432,42 @@ class Link(Endpoint):
             and tag is None
             and message_format == 0
             and not session.backlog
-            and (state is None or state is self.fast_state or self._learn_state(state))
+            and (state is None or state is self.fast_state or self._cache_state(state))
         ):
-            number = session.next_delivery_id
-            session.next_delivery_id = (number + 1) & _MASK
+            delivery_id = session.next_delivery_id
+            session.next_delivery_id = (delivery_id + 1) & _MASK
             session.remote_left = window - 1
             self.credit = credit - 1
             if session.batch_state is not None and not self.overtakes:
                 session.flush_dispositions()
             engine = session.engine
-            delivery = Delivery(self, number, None, payload, settled, False, context)
-            if state is None:
+            delivery = Delivery(self, delivery_id, None, payload, settled, False, context)
+            if not engine.backend.inline:
+                delivery.state = state
+                size = engine.backend.write_transfer(delivery, payload, True, False)
+            elif state is None:
                 tail = _SETTLED if settled else _UNSETTLED
-                engine.out += (_pack_fast(size, self.fast_key, number, _TAG4, number, tail), payload)
+                engine.out += (_pack_fast(size, self.fast_key, delivery_id, _TAG4, delivery_id, tail), payload)
             else:
                 delivery.state = state
                 tail = _SETTLED if settled else _UNSETTLED
                 size += len(self.fast_state_tail)
-                head = _pack_fast(size, self.fast_state_key, number, _TAG4, number, tail)
+                head = _pack_fast(size, self.fast_state_key, delivery_id, _TAG4, delivery_id, tail)
                 engine.out += (head, self.fast_state_tail, payload)
             engine.out_size += size
             if not settled:
-                session.outgoing[number] = delivery
+                session.outgoing[delivery_id] = delivery
             return delivery
-        return self._send_any(payload, state, settled, context, tag, message_format)
+        return self._enqueue(payload, state, settled, context, tag, message_format)
 
     def send_anew(
         self, head: bytes, payload: bytes, start: int, *, state: DeliveryState | None, settled: bool, context: Any
     ) -> Delivery:
-        """Send ``head``, and then the payload from ``start`` on, without making one of the two: for what is large."""
-        return self._send_any(payload, state, settled, context, None, 0, head, start)
+        """Send ``head + payload[start:]`` without copying a large payload to join them."""
+        return self._enqueue(payload, state, settled, context, None, 0, head, start)
 
-    def _learn_state(self, state: DeliveryState) -> bool:
-        """Prepare the transfers of one transaction: three fields more than the plain ones, the state the last."""
+    def _cache_state(self, state: DeliveryState) -> bool:
+        """Prepare the fast-path layout for transfers with this state. Return False if it is too large."""
         tail = b"\x42\x40" + state.encoded
         if len(tail) > _STATE_LIMIT:
             return False
@@ -459,7 +477,7 @@ class Link(Endpoint):
         self.fast_state = state
         return True
 
-    def _send_any(
+    def _enqueue(
         self,
         payload: bytes,
         state: DeliveryState | None,
@@ -492,66 +510,138 @@ class Link(Endpoint):
         return delivery
 
     def abort(self, delivery: Delivery) -> None:
-        """Give up an outgoing delivery that is not wholly sent; one not begun gives its credit back."""
+        """Abort a delivery that is not completely sent. Its credit is restored if no frame was written."""
         self.session.abort(delivery)
 
+    # Incoming frames, passed on by the session
 
-def drop(link: Link, delivery: Delivery, size: int, more: bool) -> None:
-    """A frame of ``size`` octets by which a delivery is beyond its link's limit, or which comes after that."""
-    if not more:
-        link.current = None
-        link.arm()
-    elif link.current is None:
-        link.current = delivery
-        link.disarm()
-    engine = link.session.engine
-    if not delivery.oversize:
-        delivery.complete = not more
-        engine.report(exceed(link, delivery))
-        return
-    before = link.discarded
-    link.discarded += size
-    if not more:
+    def on_attach(self, attach: Attach) -> None:
+        """Record the fields of the peer's attach."""
+        self.remote_handle = attach.handle
+        self.remote_source = attach.source
+        self.remote_target = attach.target
+        self.remote_snd_settle_mode = attach.snd_settle_mode
+        self.remote_rcv_settle_mode = attach.rcv_settle_mode
+        self.remote_max_message_size = attach.max_message_size
+        self.remote_properties = attach.properties
+        self.remote_offered_capabilities = attach.offered_capabilities
+        self.remote_desired_capabilities = attach.desired_capabilities
+        self.remote_unsettled = attach.unsettled
+        self.incomplete_unsettled = attach.incomplete_unsettled
+        if not self.is_sender:
+            # Rebase credit that was granted before the initial delivery-count was known.
+            start = attach.initial_delivery_count or 0
+            self.limit = (start + self.credit) & _MASK
+            self.granted = (start + self.granted) & _MASK
+
+    def on_receiver_flow(self, count: int | None, credit: int | None, drain: bool) -> None:
+        """Apply a receiver's flow to this sender, using the link-credit formula of Part 2, 2.6.7."""
+        self.drain = drain
+        self.awaiting_drain = self.awaiting_drain and drain
+        if credit is None:
+            return
+        sent = self.delivery_count
+        # The delivery-count is absent if the peer has not seen our attach yet.
+        base = self.initial_delivery_count if count is None else count
+        left = serial_difference(base, sent) + credit
+        # Negative if the peer revoked credit that queued deliveries had reserved. They wait for more.
+        self.credit = left - self.queued
+        self.limit = (sent + left) & _MASK
+        if self.held and left > 0:
+            # Held deliveries go back in front of the link's later ones.
+            backlog = self.session.backlog
+            later = (index for index, item in enumerate(backlog) if item.delivery.link is self and not item.started)
+            position = next(later, len(backlog))
+            while self.held:
+                backlog.insert(position, self.held.pop())
+
+    def on_sender_flow(self, count: int | None) -> None:
+        """Apply a sender's flow to this receiver. Draining advances the delivery-count; it never goes back."""
+        if count is None:
+            return
+        advance = serial_difference(count, self.delivery_count)
+        if advance <= 0:
+            return
+        if advance > self.credit:
+            self.limit = count  # The sender's count is authoritative, even beyond the credit granted.
+        self.credit = max(self.credit - advance, 0)
+
+    def on_payload(self, delivery: Delivery, payload: bytes, more: bool, aborted: bool) -> None:
+        """Add one frame's payload to an incoming delivery, and report the delivery if it is complete."""
+        report = self.session.engine.report
+        if aborted:
+            # An aborted delivery is implicitly settled and its data is discarded (Part 2, 2.6.14).
+            delivery.aborted = delivery.complete = True
+            delivery.settled = delivery.remote_settled = True
+            delivery.parts = delivery.gathered = None
+            self.session.forget(delivery)
+            self.current = None
+            self.arm()
+            report((ABORTED, self, delivery))
+            return
+        delivery.size += len(payload)
+        if self.max_message_size and delivery.size > self.max_message_size:
+            self._discard_oversize(delivery, len(payload), more)
+            return
+        if delivery.stream is not None:
+            delivery.stream.add(payload)
+            if not more:
+                self.current = None
+                self.arm()
+                delivery.complete = True
+                report((ARRIVED, self, delivery))
+            return
+        delivery.add_part(payload)
+        if more:
+            self.session.engine.count_unfinished(len(payload))
+            if self.current is None:
+                self.current = delivery
+                self.disarm()
+            if self.stream_from and delivery.size > self.stream_from and not delivery.announced:
+                delivery.announced = True
+                report((PARTIAL, self, delivery))
+            return
+        self.current = None
+        self.arm()
+        delivery.payload = delivery.join_parts()
         delivery.complete = True
-    elif not before <= engine.discard_limit < link.discarded:
-        return
-    engine.report((OVERSIZE_ENDED, link, delivery))
+        report((DELIVERED, self, delivery))
+
+    def _discard_oversize(self, delivery: Delivery, size: int, more: bool) -> None:
+        """Discard a frame of a delivery whose payload exceeds max-message-size (Part 2, 2.7.3).
+
+        The first such frame is reported as OVERSIZE. OVERSIZE_ENDED follows at the last frame, or when the connection's
+        discard limit is reached.
+        """
+        if not more:
+            self.current = None
+            self.arm()
+        elif self.current is None:
+            self.current = delivery
+            self.disarm()
+        engine = self.session.engine
+        if not delivery.oversize:
+            delivery.complete = not more
+            engine.report(delivery.mark_oversize())
+            return
+        before = self.discarded
+        self.discarded += size
+        if not more:
+            delivery.complete = True
+        elif not before <= engine.discard_limit < self.discarded:
+            return
+        engine.report((OVERSIZE_ENDED, self, delivery))
+
+    def count_discarded(self, size: int) -> None:
+        """Count bytes that arrive after the local detach against the connection's discard limit."""
+        self.discarded += size
+        limit = self.session.engine.discard_limit
+        if self.discarded > limit:
+            raise Fault(
+                RESOURCE_LIMIT_EXCEEDED,
+                f"received more than {limit} bytes on the link {self.name!r} after it was detached",
+            )
 
 
-def exceed(link: Link, delivery: Delivery) -> tuple[Any, ...]:
-    """Forget what came of a delivery that is too large; the event that says so."""
-    delivery.oversize = True
-    delivery.payload = b""
-    delivery.parts = delivery.gathered = None
-    if delivery.stream is not None:
-        delivery.stream.drop()
-    return (OVERSIZE, link, delivery)
-
-
-def limit_messages(engine: Engine, limit: int, events: list[tuple[Any, ...]]) -> None:
-    """From now on the links that the peer makes take messages of so many octets at most; 0 lifts the limit.
-
-    ``events`` are those that were taken and not acted on yet: what they report is measured too, also where the sender
-    has taken it back since.
-    """
-    engine.max_message_size = limit
-    if not limit:
-        return
-    for index, event in enumerate(events):
-        if event[0] == DELIVERED:
-            size = len(event[2].payload)
-        elif event[0] == ABORTED:
-            size = event[2].size
-        else:
-            continue
-        if size > limit:
-            events[index] = exceed(event[1], event[2])
-    for session in engine.remote_sessions.values():
-        for link in session.remote_links.values():
-            if link.is_sender:
-                continue
-            link.max_message_size = limit
-            link.arm()
-            partial = link.current
-            if partial is not None and partial.size > limit and not partial.oversize:
-                events.append(exceed(link, partial))
+def limit_messages(engine: Any, limit: int, events: list[Event]) -> None:
+    engine.limit_message_size(limit, events)

@@ -20,7 +20,7 @@ _SHARE = 16
 
 
 def weigh_unfinished(engine: Engine, size: int) -> None:
-    """So many octets more are held of messages that are not whole; Fault if it is too much."""
+    """So many bytes more are held of messages that are not whole; Fault if it is too much."""
     limit = engine.limits.max_unfinished
     engine.unweighed += size
     if not limit or engine.unweighed <= limit // _SHARE:
@@ -34,5 +34,5 @@ def weigh_unfinished(engine: Engine, size: int) -> None:
                 sizes.append(delivery.size)
     held = sum(sizes) - max(sizes, default=0)
     if held > limit:
-        text = f"{len(sizes)} messages are not whole, beside the largest of them {held} octets, where {limit} may be"
+        text = f"{len(sizes)} messages are not whole, beside the largest of them {held} bytes, where {limit} may be"
         raise Fault(RESOURCE_LIMIT_EXCEEDED, text)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from jmsish.codec import encode_binary, encode_string, encode_symbol, encode_uint
 from jmsish.codec.frames import AMQP_HEADER, EMPTY_FRAME, SASL_FRAME, frame
-from jmsish.codec.performatives import encode_attach, encode_close, encode_disposition, encode_flow, encode_open
+from jmsish.codec.performatives import Flow, encode_attach, encode_close, encode_disposition, encode_open
 from jmsish.codec.states import AmqpError, composite
 from jmsish.codec.transactions import ACCEPTED, Modified, Source, Target, TransactionalState
 from jmsish.engine.native.connection import Engine
@@ -83,7 +83,7 @@ def test_control_messages_are_shown() -> None:
 
 
 def test_a_flow_of_a_link() -> None:
-    assert lines(frame(0, encode_flow(1, 2, 3, 4, (0, 9, 10, None, True)))) == [
+    assert lines(frame(0, Flow(1, 2, 3, 4, 0, 9, 10, None, True).encode())) == [
         "ch 0 flow next-incoming-id=1 incoming-window=2 next-outgoing-id=3 outgoing-window=4 handle=0 "
         "delivery-count=9 link-credit=10 drain=true"
     ]
