@@ -1,4 +1,4 @@
-"""Two engines joined in memory, and one engine against frames made by hand."""
+"""In-memory harnesses: two connected engines, and one engine with a peer that sends raw frames."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
-from tests.support.protocol.frames import AMQP_HEADER, Frame, read, trace, write
+from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, read, trace, write
 
 SOURCE = Source(address="q")
 TARGET = Target(address="q")
 
 
 class Pair:
-    """A client and a server; ``pump`` carries octets both ways until both are silent."""
+    """A client and a server engine. ``pump`` exchanges their output until both are idle."""
 
     def __init__(self, client: dict[str, Any] | None = None, server: dict[str, Any] | None = None) -> None:
         self.client = Engine(server=False, **{"container_id": "client", **(client or {})})
@@ -26,21 +26,21 @@ class Pair:
     def pump(self) -> None:
         for _ in range(10_000):
             up = self.client.take_output()
-            self._note(">", up)
+            self._record(">", up)
             self.server.receive(up)
             down = self.server.take_output()
-            self._note("<", down)
+            self._record("<", down)
             self.client.receive(down)
             if not up and not down:
                 return
-        raise AssertionError("the engines never fall silent")
+        raise AssertionError("the exchange does not end")
 
-    def _note(self, arrow: str, octets: bytes) -> None:
-        self.frames.extend((arrow, frame) for frame in read(octets))
+    def _record(self, arrow: str, data: bytes) -> None:
+        self.frames.extend((arrow, frame) for frame in read(data))
 
     def sent(self, arrow: str, name: str) -> list[Frame]:
-        """The frames of that name that went up (``>``) or down (``<``)."""
-        return [frame for way, frame in self.frames if way == arrow and frame.name == name]
+        """Return the named frames sent by the client (``>``) or the server (``<``)."""
+        return [frame for direction, frame in self.frames if direction == arrow and frame.name == name]
 
     def trace(self) -> str:
         return "\n".join(f"{arrow} {frame}" for arrow, frame in self.frames)
@@ -50,11 +50,11 @@ class Pair:
         self.pump()
         self.server.open()
         self.pump()
-        assert kinds(self.client) == ["OPENED"] and kinds(self.server) == ["OPENED"]
+        assert event_names(self.client) == ["OPENED"] and event_names(self.server) == ["OPENED"]
         return self
 
     def begin(self, **kwargs: Any) -> tuple[EngineSession, EngineSession]:
-        """A session, both ends."""
+        """Begin a session and return both ends."""
         session = self.client.begin(**kwargs)
         self.pump()
         [(_, other)] = expect(self.server, events.BEGUN)
@@ -66,7 +66,7 @@ class Pair:
     def link(
         self, session: EngineSession, name: str = "link", *, sender: bool = True, credit: int = 100, **kwargs: Any
     ) -> tuple[Link, Link]:
-        """A link attached by the client, both ends; the receiving one grants credit."""
+        """Attach a link from the client, grant credit, and return both ends."""
         attach = session.sender if sender else session.receiver
         link = attach(name, source=SOURCE, target=TARGET, **kwargs)
         self.pump()
@@ -93,19 +93,19 @@ class Pair:
         assert self.client.error is None and self.server.error is None
 
 
-class Wire:
-    """One engine, and a peer that writes its frames by hand."""
+class RawPeer:
+    """An engine whose peer sends raw frames."""
 
     def __init__(self, server: bool = True, **kwargs: Any) -> None:
         self.engine = Engine(server=server, **{"container_id": "engine", **kwargs})
         self.frames: list[Frame] = []
 
     def send(self, name: str, /, channel: int = 0, payload: bytes = b"", **fields: Any) -> list[Frame]:
-        """Write a frame, and read what comes back at once."""
+        """Send a frame and return the engine's immediate response."""
         return self.raw(write(name, channel, payload, **fields))
 
-    def raw(self, octets: bytes) -> list[Frame]:
-        self.engine.receive(octets)
+    def raw(self, data: bytes) -> list[Frame]:
+        self.engine.receive(data)
         return self.read()
 
     def read(self) -> list[Frame]:
@@ -119,7 +119,7 @@ class Wire:
     def trace(self) -> str:
         return trace(b"".join(frame.octets for frame in self.frames))
 
-    def open(self, **fields: Any) -> Wire:
+    def open(self, **fields: Any) -> RawPeer:
         self.raw(AMQP_HEADER)
         self.send("open", **{"container_id": "peer", **fields})
         self.engine.open()
@@ -128,7 +128,7 @@ class Wire:
         return self
 
     def begin(self, channel: int = 0, incoming_window: int = 1000, next_outgoing_id: int = 0) -> EngineSession:
-        """A session that the peer begins, accepted."""
+        """Begin a session from the peer and accept it."""
         self.send(
             "begin",
             channel,
@@ -143,7 +143,7 @@ class Wire:
         return session
 
     def attach(self, channel: int = 0, *, role: bool, handle: int = 0, name: str = "link", **fields: Any) -> Link:
-        """A link that the peer attaches, accepted."""
+        """Attach a link from the peer and accept it."""
         if not role:
             fields.setdefault("initial_delivery_count", 0)
         self.send("attach", channel, name=name, handle=handle, role=role, **fields)
@@ -154,13 +154,37 @@ class Wire:
         return link
 
 
-def kinds(engine: Engine) -> list[str]:
-    """The names of the events, which are taken."""
+def event_names(engine: Engine) -> list[str]:
+    """Take the pending events and return their names."""
     return [events.NAMES[event[0]] for event in engine.take_events()]
 
 
 def expect(engine: Engine, *wanted: int) -> list[tuple[Any, ...]]:
-    """The events, which must be exactly of these kinds."""
+    """Take the pending events, assert their types and return them."""
     found = engine.take_events()
     assert [event[0] for event in found] == list(wanted), [(events.NAMES[event[0]], *event[1:]) for event in found]
     return found
+
+
+def receiving(credit: int = 100, **kwargs: Any) -> tuple[RawPeer, Link]:
+    """Return a raw peer and the engine's receiving link on handle 0."""
+    max_message_size = kwargs.pop("max_message_size", 0)
+    peer = RawPeer(**kwargs).open()
+    peer.begin()
+    peer.send("attach", name="link", handle=0, role=SENDER, initial_delivery_count=0)
+    [(_, link)] = expect(peer.engine, events.ATTACHED)
+    link.attach(max_message_size=max_message_size)
+    link.flow(credit)
+    peer.read()
+    return peer, link
+
+
+def sending(credit: int = 100, max_frame_size: int = 1 << 20, window: int = 1000) -> tuple[RawPeer, Link]:
+    """Return a raw peer and the engine's sending link on handle 0."""
+    peer = RawPeer().open(max_frame_size=max_frame_size)
+    peer.begin(incoming_window=window)
+    link = peer.attach(role=RECEIVER)
+    peer.send("flow", next_incoming_id=0, incoming_window=window, next_outgoing_id=0, outgoing_window=0, handle=0,
+              delivery_count=0, link_credit=credit)  # fmt: skip
+    peer.events()
+    return peer, link

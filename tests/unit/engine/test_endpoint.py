@@ -1,4 +1,4 @@
-"""The table of endpoint states, over the full product of states and inputs."""
+"""Exhaustive tests of the endpoint state table."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from jmsish.engine.native.endpoint import (
 STEPS = (LOCAL_OPEN, REMOTE_OPEN, LOCAL_CLOSE, REMOTE_CLOSE)
 
 
-def ends_of(history: tuple[int, ...]) -> tuple[str, str] | None:
-    """Where both ends are after a history of steps, by what open and close mean; ``None`` when it is not allowed."""
+def expected_states(history: tuple[int, ...]) -> tuple[str, str] | None:
+    """Return the expected local and remote states after ``history``, or None if it is invalid."""
     ends = {"local": "new", "remote": "new"}
     for step in history:
         side = "local" if step in (LOCAL_OPEN, LOCAL_CLOSE) else "remote"
@@ -33,12 +33,11 @@ def ends_of(history: tuple[int, ...]) -> tuple[str, str] | None:
     return ends["local"], ends["remote"]
 
 
-def test_every_history_leads_where_its_ends_are() -> None:
-    """All histories of up to five steps: the table allows exactly the sane ones, and one state is one pair of ends."""
+def test_table_matches_the_reference_model() -> None:
     pairs: dict[int, tuple[str, str]] = {}
     for length in range(6):
         for history in itertools.product(STEPS, repeat=length):
-            expected = ends_of(history)
+            expected = expected_states(history)
             endpoint = Endpoint()
             try:
                 for step in history:
@@ -58,7 +57,7 @@ def test_every_history_leads_where_its_ends_are() -> None:
 
 @pytest.mark.parametrize("state", range(len(TABLE)), ids=STATE_NAMES)
 @pytest.mark.parametrize("step", STEPS)
-def test_allows_says_what_advance_does(state: int, step: int) -> None:
+def test_allows_agrees_with_advance(state: int, step: int) -> None:
     endpoint = Endpoint()
     endpoint.state = state
     if endpoint.allows(step):

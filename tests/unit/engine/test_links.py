@@ -10,11 +10,11 @@ from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.transactions import MODIFIED_FAILED, AmqpError, Coordinator, Source, Target, UnknownState
 from jmsish.engine import events
 from jmsish.types import Described, Symbol, UInt, ULong
-from tests.support.engine.pair import SOURCE, TARGET, Pair, Wire, expect, kinds
+from tests.support.engine.pair import SOURCE, TARGET, Pair, RawPeer, event_names, expect
 from tests.support.protocol.frames import RECEIVER, SENDER, Raw, composite, write
 
 
-def test_everything_an_attach_says_arrives() -> None:
+def test_attach_fields_round_trip() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     source = Source(
@@ -58,21 +58,21 @@ def test_everything_an_attach_says_arrives() -> None:
     assert link.attached and link.remote_attached
 
 
-def test_a_coordinator_and_unknown_termini() -> None:
-    wire = Wire().open()
-    wire.begin()
-    link = wire.attach(role=SENDER, target=composite("coordinator", capabilities=["amqp:local-transactions"]))
+def test_coordinator_and_unknown_termini_are_decoded() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    link = peer.attach(role=SENDER, target=composite("coordinator", capabilities=["amqp:local-transactions"]))
     assert link.remote_target == Coordinator(("amqp:local-transactions",))
-    link = wire.attach(role=SENDER, handle=1, name="b", target=Described(Symbol("com.example:odd"), [1]))
+    link = peer.attach(role=SENDER, handle=1, name="b", target=Described(Symbol("com.example:odd"), [1]))
     assert link.remote_target is not None and "odd" in repr(link.remote_target)
-    link = wire.attach(role=RECEIVER, handle=2, name="c", source=composite("source", symbolic=True, address="a"))
+    link = peer.attach(role=RECEIVER, handle=2, name="c", source=composite("source", symbolic=True, address="a"))
     assert link.remote_source == Source(address="a")
 
 
-def test_default_outcomes_are_kept_whatever_they_are() -> None:
-    """W4: the broker refuses them by kind, so it has to see them."""
-    wire = Wire().open()
-    wire.begin()
+def test_invalid_default_outcomes_are_preserved() -> None:
+    """The broker needs their type to reject them."""
+    peer = RawPeer().open()
+    peer.begin()
     odd = {
         "unknown": Described(ULong(0x9999), []),
         "source": composite("source"),
@@ -82,7 +82,7 @@ def test_default_outcomes_are_kept_whatever_they_are() -> None:
     found: dict[str, Any] = {}
     for handle, (name, value) in enumerate(odd.items()):
         source = composite("source", address="q", default_outcome=value)
-        link = wire.attach(role=RECEIVER, handle=handle, name=name, source=source)
+        link = peer.attach(role=RECEIVER, handle=handle, name=name, source=source)
         assert isinstance(link.remote_source, Source)
         found[name] = link.remote_source.default_outcome
     assert found["unknown"] == UnknownState(0x9999, [])
@@ -90,8 +90,7 @@ def test_default_outcomes_are_kept_whatever_they_are() -> None:
     assert found["accepted"].encoded == b"\x00\x53\x24\x45"
 
 
-def test_refusing_a_link() -> None:
-    """Part 2, 2.6.3: the attach without the terminus that does not come to be, then the detach that says why."""
+def test_refusal_sends_null_terminus_and_detach() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     error = AmqpError("amqp:not-found", "no such queue")
@@ -108,10 +107,10 @@ def test_refusing_a_link() -> None:
     sender.detach()
     receiver.detach()
     pair.pump()
-    assert kinds(pair.server) == ["DETACHED", "DETACHED"]
+    assert event_names(pair.server) == ["DETACHED", "DETACHED"]
 
 
-def test_detach_keeps_the_link_alive_for_the_peer_and_close_does_not() -> None:
+def test_detach_carries_the_closed_flag() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     for closed in (False, True):
@@ -127,7 +126,7 @@ def test_detach_keeps_the_link_alive_for_the_peer_and_close_does_not() -> None:
         assert not session.links and not session.remote_links
 
 
-def test_a_handle_is_used_again_after_both_detached() -> None:
+def test_handle_is_reused_after_both_detach() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     first, other = pair.link(session, "first")
@@ -148,7 +147,7 @@ def test_a_handle_is_used_again_after_both_detached() -> None:
     assert [event[1] for event in pair.server.take_events() if event[0] == events.DELIVERED] == [far]
 
 
-def test_a_name_is_used_again_after_detach() -> None:
+def test_name_is_reusable_after_detach() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     for _ in range(3):
@@ -158,21 +157,21 @@ def test_a_name_is_used_again_after_detach() -> None:
         pair.pump()
         other.detach()
         pair.pump()
-        assert kinds(pair.client) == ["DETACHED"] and kinds(pair.server) == ["DETACHED"]
+        assert event_names(pair.client) == ["DETACHED"] and event_names(pair.server) == ["DETACHED"]
         assert not other_session.links
 
 
-def test_the_same_name_in_both_directions() -> None:
+def test_names_are_unique_per_direction() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     sender, _ = pair.link(session, "x")
     receiver, _ = pair.link(session, "x", sender=False)
     assert sender.attached and receiver.attached
-    with pytest.raises(EngineStateError, match="attached already"):
+    with pytest.raises(EngineStateError, match="already attached"):
         session.sender("x", source=SOURCE, target=TARGET)
 
 
-def test_links_pipelined_by_one_name_are_answered_in_order() -> None:
+def test_same_name_attaches_are_matched_in_order() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     first = session.sender("x", source=SOURCE, target=TARGET)
@@ -189,64 +188,64 @@ def test_links_pipelined_by_one_name_are_answered_in_order() -> None:
     assert pair.client.take_events() == [(events.DETACHED, first, True, None), (events.ATTACHED, second)]
 
 
-def test_an_attach_on_a_handle_in_use_ends_the_session() -> None:
-    wire = Wire().open()
-    wire.begin()
-    wire.attach(role=SENDER, name="a")
-    [end] = wire.send("attach", name="b", handle=0, role=SENDER, initial_delivery_count=0)
+def test_handle_in_use_ends_the_session() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    peer.attach(role=SENDER, name="a")
+    [end] = peer.send("attach", name="b", handle=0, role=SENDER, initial_delivery_count=0)
     assert (end.name, end.condition) == ("end", "amqp:session:handle-in-use")
 
 
 @pytest.mark.parametrize("name", ["flow", "transfer", "detach"])
-def test_a_frame_on_a_handle_never_attached_ends_the_session(name: str) -> None:
-    wire = Wire().open()
-    wire.begin()
-    other = wire.begin(1)
+def test_unattached_handle_ends_the_session(name: str) -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    other = peer.begin(1)
     fields: dict[str, Any] = {"handle": 3}
     if name == "flow":
         fields |= {"next_incoming_id": 0, "incoming_window": 1, "next_outgoing_id": 0, "outgoing_window": 0}
-    [end] = wire.send(name, **fields)
+    [end] = peer.send(name, **fields)
     assert (end.name, end.condition) == ("end", "amqp:session:unattached-handle")
     assert "3" in end.description and other.local_open
 
 
-def test_a_transfer_where_the_peer_receives_ends_the_session() -> None:
-    wire = Wire().open()
-    wire.begin()
-    wire.attach(role=RECEIVER)
-    [end] = wire.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t")
+def test_transfer_from_a_receiver_ends_the_session() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    peer.attach(role=RECEIVER)
+    [end] = peer.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t")
     assert (end.name, end.condition) == ("end", "amqp:not-allowed")
 
 
 @pytest.mark.parametrize("missing", ["name", "handle", "role"])
-def test_an_attach_without_a_mandatory_field_closes(missing: str) -> None:
-    wire = Wire().open()
-    wire.begin()
+def test_attach_without_a_mandatory_field_closes(missing: str) -> None:
+    peer = RawPeer().open()
+    peer.begin()
     fields: dict[str, Any] = {"name": "x", "handle": 0, "role": RECEIVER}
     del fields[missing]
-    [close] = wire.send("attach", **fields)
+    [close] = peer.send("attach", **fields)
     assert (close.name, close.condition) == ("close", "amqp:decode-error")
     assert f"attach.{missing} is missing" in close.description
 
 
-def test_a_senders_attach_without_an_initial_delivery_count_ends_the_session() -> None:
-    wire = Wire().open()
-    wire.begin()
-    [end] = wire.send("attach", name="x", handle=0, role=SENDER)
+def test_missing_delivery_count_ends_the_session() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    [end] = peer.send("attach", name="x", handle=0, role=SENDER)
     assert (end.name, end.condition) == ("end", "amqp:invalid-field")
 
 
-def test_a_handle_beyond_our_limit_closes() -> None:
-    wire = Wire().open()
-    wire.begin()
-    [close] = wire.send("attach", name="x", handle=1 << 20, role=RECEIVER)
+def test_handle_beyond_our_limit_closes() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    [close] = peer.send("attach", name="x", handle=1 << 20, role=RECEIVER)
     assert close.condition == "amqp:connection:framing-error"
 
 
-def test_no_more_links_than_the_peer_allows() -> None:
-    wire = Wire().open()
-    wire.send("begin", next_outgoing_id=0, incoming_window=1, outgoing_window=1, handle_max=0)
-    [(_, session)] = expect(wire.engine, events.BEGUN)
+def test_peer_handle_max_is_respected() -> None:
+    peer = RawPeer().open()
+    peer.send("begin", next_outgoing_id=0, incoming_window=1, outgoing_window=1, handle_max=0)
+    [(_, session)] = expect(peer.engine, events.BEGUN)
     session.accept_begin()
     session.sender("a", source=SOURCE, target=TARGET)
     with pytest.raises(EngineStateError, match="1 links"):
@@ -254,60 +253,60 @@ def test_no_more_links_than_the_peer_allows() -> None:
 
 
 @pytest.mark.parametrize("same_session", [True, False])
-def test_a_link_attached_anew_is_stolen(same_session: bool) -> None:
-    wire = Wire().open()
-    session = wire.begin()
+def test_second_attach_steals_the_link(same_session: bool) -> None:
+    peer = RawPeer().open()
+    session = peer.begin()
     channel = 0
     if not same_session:
-        wire.begin(1)
+        peer.begin(1)
         channel = 1
-    old = wire.attach(role=SENDER)
-    frames = wire.send("attach", channel, name="link", handle=5, role=SENDER, initial_delivery_count=0)
+    old = peer.attach(role=SENDER)
+    frames = peer.send("attach", channel, name="link", handle=5, role=SENDER, initial_delivery_count=0)
     [detach] = frames
     assert (detach.name, detach.condition, detach.closed) == ("detach", "amqp:link:stolen", True)
     assert detach.channel == session.channel
-    detached, attached = expect(wire.engine, events.DETACHED, events.ATTACHED)
+    detached, attached = expect(peer.engine, events.DETACHED, events.ATTACHED)
     assert detached[1] is old and detached[3].condition == "amqp:link:stolen" and attached[1] is not old
     attached[1].attach()
-    [attach] = wire.read()
+    [attach] = peer.read()
     assert attach.name == "attach"
-    # What still comes for the old one is dropped, and its detach is the answer to ours.
-    assert wire.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t") == []
-    assert wire.send("detach", handle=0) == [] and wire.events() == []
+    # Transfers for the old link are discarded, and its detach is not reported again.
+    assert peer.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t") == []
+    assert peer.send("detach", handle=0) == [] and peer.events() == []
     assert old.state != attached[1].state
 
 
-def test_an_attach_too_large_for_the_peer_is_refused_here() -> None:
-    wire = Wire().open(max_frame_size=512)
-    session = wire.begin()
-    with pytest.raises(EngineStateError, match=r"amqp:frame-size-too-small: the attach takes \d+ octets.*512"):
+def test_oversize_attach_raises() -> None:
+    peer = RawPeer().open(max_frame_size=512)
+    session = peer.begin()
+    with pytest.raises(EngineStateError, match=r"amqp:frame-size-too-small: attach frame of \d+ bytes.*512"):
         session.sender("n" * 500, source=SOURCE, target=TARGET)
-    assert wire.read() == [] and not session.links
+    assert peer.read() == [] and not session.links
     session.sender("n", source=SOURCE, target=TARGET)
 
 
-def test_an_error_too_large_for_the_peer_is_cut() -> None:
-    wire = Wire().open(max_frame_size=512)
-    wire.begin()
-    link = wire.attach(role=RECEIVER)
+def test_oversize_error_is_truncated() -> None:
+    peer = RawPeer().open(max_frame_size=512)
+    peer.begin()
+    link = peer.attach(role=RECEIVER)
     link.detach(error=AmqpError("amqp:internal-error", "é" * 1000, {"more": "x" * 1000}))
-    [detach] = wire.read()
+    [detach] = peer.read()
     assert len(detach.octets) <= 512 and detach.condition == "amqp:internal-error"
     assert detach.description.startswith("é" * 100)
 
 
-def test_a_link_refused_or_closed_by_the_peer_before_it_is_answered() -> None:
-    wire = Wire().open()
-    wire.begin()
-    wire.raw(write("attach", name="x", handle=0, role=RECEIVER) + write("detach", handle=0, closed=True))
-    attached, detached = expect(wire.engine, events.ATTACHED, events.DETACHED)
+def test_pipelined_attach_and_detach_are_answered() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    peer.raw(write("attach", name="x", handle=0, role=RECEIVER) + write("detach", handle=0, closed=True))
+    attached, detached = expect(peer.engine, events.ATTACHED, events.DETACHED)
     attached[1].attach()
     detached[1].detach()
-    assert [frame.name for frame in wire.read()] == ["attach", "detach"]
+    assert [frame.name for frame in peer.read()] == ["attach", "detach"]
     assert not attached[1].session.links
 
 
-def test_wrong_verbs_are_refused() -> None:
+def test_invalid_operations_raise() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     sender, receiver = pair.link(session)
@@ -315,7 +314,7 @@ def test_wrong_verbs_are_refused() -> None:
         sender.flow(1)
     with pytest.raises(EngineStateError, match="cannot send"):
         receiver.send(b"")
-    with pytest.raises(EngineStateError, match="attached already"):
+    with pytest.raises(EngineStateError, match="already attached"):
         receiver.attach()
     with pytest.raises(ValueError, match="no credit"):
         for _ in range(101):
@@ -328,7 +327,7 @@ def test_wrong_verbs_are_refused() -> None:
         session.sender("x", source=SOURCE, target=TARGET)
 
 
-def test_a_send_on_a_link_the_peer_has_detached_is_told_as_unsent() -> None:
+def test_send_after_remote_detach_is_unsent() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     link, other = pair.link(session)
@@ -337,15 +336,15 @@ def test_a_send_on_a_link_the_peer_has_detached_is_told_as_unsent() -> None:
     delivery = link.send(b"late")
     assert link.unsent == [delivery] and delivery.id == -1
     pair.pump()
-    assert kinds(pair.server) == []
+    assert event_names(pair.server) == []
 
 
-def test_the_unsettled_map_is_kept_and_answered_empty() -> None:
-    wire = Wire().open()
-    wire.begin()
-    link = wire.attach(role=SENDER, unsettled={b"tag": None}, incomplete_unsettled=True)
+def test_unsettled_map_is_kept_and_answered_empty() -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    link = peer.attach(role=SENDER, unsettled={b"tag": None}, incomplete_unsettled=True)
     assert link.remote_unsettled == {b"tag": None} and link.incomplete_unsettled
-    [attach] = [frame for frame in wire.frames if frame.name == "attach"]
+    [attach] = [frame for frame in peer.frames if frame.name == "attach"]
     assert attach.unsettled == {}
-    link = wire.attach(role=SENDER, handle=1, name="b", source=Raw(b"\x40"))
+    link = peer.attach(role=SENDER, handle=1, name="b", source=Raw(b"\x40"))
     assert link.remote_unsettled is None and link.remote_source is None

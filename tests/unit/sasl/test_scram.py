@@ -1,4 +1,4 @@
-"""SCRAM, both ends: who gets in, who does not, and what neither of them learns."""
+"""SCRAM authentication, client and server."""
 
 from __future__ import annotations
 
@@ -17,43 +17,43 @@ from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 from jmsish.sasl.scram import LONGEST_MESSAGE, LONGEST_TEXT, SCRAM_MECHANISMS, ScramKey, ScramServer, normalise
-from tests.support.engine.pair import Pair, Wire, expect
+from tests.support.engine.pair import Pair, RawPeer, expect
 from tests.support.protocol.frames import SASL_HEADER, Frame, read, write
 
 BOTH = pytest.mark.parametrize("mechanism", SCRAM_MECHANISMS)
 SALT = bytes(range(16))
 
 
-def keyed(mechanism: str, password: str, iterations: int = 4096) -> User:
+def user_with_key(mechanism: str, password: str, iterations: int = 4096) -> User:
     return User(None, {mechanism: ScramKey.parse(mechanism, scram_key(mechanism, password, iterations=iterations))})
 
 
-def asked(users: dict[str, User]) -> SaslServer:
-    """What a broker with these users asks of a connection, told without a broker around it."""
+def sasl_server(users: dict[str, User]) -> SaslServer:
+    """Return a broker's SASL settings for these users, without the deferred verdict."""
     server = Authentication(AuthenticationConfig(), users).offer(trusted=False)
     server.judged, server.prepare = False, None
     return server
 
 
 def opened(users: dict[str, User], **client: Any) -> Pair:
-    pair = Pair(client={"sasl": SaslClient(**client)}, server={"sasl": asked(users)})
+    pair = Pair(client={"sasl": SaslClient(**client)}, server={"sasl": sasl_server(users)})
     pair.client.open()
     pair.pump()
     return pair
 
 
 def identity(pair: Pair) -> tuple[Any, ...]:
-    heard = pair.server.take_events()
-    while heard and heard[0][0] == events.ASKED:
-        pair.server.decide(heard[0][1]())
+    received = pair.server.take_events()
+    while received and received[0][0] == events.ASKED:
+        pair.server.decide(received[0][1]())
         pair.pump()
-        heard = pair.server.take_events()
-    return next((event[1:] for event in heard if event[0] == events.AUTHENTICATED), ())
+        received = pair.server.take_events()
+    return next((event[1:] for event in received if event[0] == events.AUTHENTICATED), ())
 
 
 @BOTH
 @pytest.mark.parametrize("name", ["u", "a=b,c", "Jürgen", "ⅸ"])
-def test_a_password_is_proven_and_not_sent(mechanism: str, name: str) -> None:
+def test_password_is_proven_and_not_sent(mechanism: str, name: str) -> None:
     pair = opened({name: User("päss,=w")}, username=name, password="päss,=w", mechanisms=[mechanism])
     assert identity(pair) == (name, mechanism)
     assert not any("ss,=w" in repr(frame) for _, frame in pair.frames)
@@ -62,8 +62,8 @@ def test_a_password_is_proven_and_not_sent(mechanism: str, name: str) -> None:
 
 
 @BOTH
-def test_a_key_in_place_of_a_password(mechanism: str) -> None:
-    users = {"u": keyed(mechanism, "secret", 5000)}
+def test_stored_key_replaces_the_password(mechanism: str) -> None:
+    users = {"u": user_with_key(mechanism, "secret", 5000)}
     assert identity(opened(users, username="u", password="secret")) == ("u", mechanism)
     assert identity(opened(users, username="u", password="secret", mechanisms=["PLAIN"])) == ("u", "PLAIN")
     for refused in ("Secret", "", "\x07"):
@@ -72,49 +72,51 @@ def test_a_key_in_place_of_a_password(mechanism: str) -> None:
             assert identity(pair) == () and expect(pair.client, events.FAILED)
 
 
-def test_only_what_every_user_can_use_is_offered() -> None:
-    both, less, more = User("x"), keyed("SCRAM-SHA-256", "x"), keyed("SCRAM-SHA-512", "x")
+def test_offered_mechanisms_suit_every_user() -> None:
+    both, less, more = User("x"), user_with_key("SCRAM-SHA-256", "x"), user_with_key("SCRAM-SHA-512", "x")
     assert Users({"a": both}).mechanisms == ("SCRAM-SHA-512", "SCRAM-SHA-256")
     assert Users({"a": both, "b": less}).mechanisms == ("SCRAM-SHA-256",)
     assert Users({"a": more, "b": less}).mechanisms == ()
     assert identity(opened({"a": more, "b": less}, username="b", password="x")) == ("b", "PLAIN")
 
 
-def test_where_nobody_is_asked_scram_is_not_offered() -> None:
-    """Any password is good there, and SCRAM could not prove it."""
+def test_open_broker_does_not_offer_scram() -> None:
+    """It accepts any password, which SCRAM cannot do."""
     assert identity(opened({}, username="u", password="any")) == ("u", "PLAIN")
 
 
-def test_characters_that_scram_forbids_go_another_way() -> None:
+def test_forbidden_characters_fall_back_to_plain() -> None:
     pair = opened({"u": User("\U0001f642"), "v": User("x")}, username="u", password="\U0001f642")
     assert identity(pair) == ("u", "PLAIN")
 
 
 @BOTH
-@pytest.mark.parametrize("kind", [lambda mechanism: User("secret"), lambda mechanism: keyed(mechanism, "secret", 6000)])
-def test_an_unknown_name_hears_what_a_wrong_password_hears(mechanism: str, kind: Any) -> None:
-    users = {"alice": kind(mechanism)}
+@pytest.mark.parametrize(
+    "make_user", [lambda mechanism: User("secret"), lambda mechanism: user_with_key(mechanism, "secret", 6000)]
+)
+def test_unknown_user_looks_like_wrong_password(mechanism: str, make_user: Any) -> None:
+    users = {"alice": make_user(mechanism)}
     broker = Authentication(AuthenticationConfig(), users)
-    said = {name: talk(broker, mechanism, name, "wrong") for name in ("alice", "nobody")}
-    assert [shape(frames) for frames in said["alice"]] == [shape(frames) for frames in said["nobody"]]
-    assert talk(broker, mechanism, "nobody", "wrong")[1].challenge.split(b",")[1:] == fields(said["nobody"])[1:]
-    others = talk(broker, mechanism, "somebody", "wrong")
-    assert fields(others)[1] != fields(said["nobody"])[1], "a salt for each name"
-    assert fields(said["alice"])[2] == fields(said["nobody"])[2], "as many iterations"
+    text = {name: failed_login(broker, mechanism, name, "wrong") for name in ("alice", "nobody")}
+    assert [shape(frames) for frames in text["alice"]] == [shape(frames) for frames in text["nobody"]]
+    assert failed_login(broker, mechanism, "nobody", "wrong")[1].challenge.split(b",")[1:] == fields(text["nobody"])[1:]
+    others = failed_login(broker, mechanism, "somebody", "wrong")
+    assert fields(others)[1] != fields(text["nobody"])[1], "a salt for each name"
+    assert fields(text["alice"])[2] == fields(text["nobody"])[2], "as many iterations"
 
 
-def talk(broker: Authentication, mechanism: str, name: str, password: str) -> list[Frame]:
+def failed_login(broker: Authentication, mechanism: str, name: str, password: str) -> list[Frame]:
     server = broker.offer(trusted=False)
     server.judged, server.prepare = False, None
-    wire = Wire(sasl=server)
-    frames = wire.raw(SASL_HEADER)[1:]
+    peer = RawPeer(sasl=server)
+    frames = peer.raw(SASL_HEADER)[1:]
     client = scramp.ScramClient([mechanism], name, password)
     first = client.get_client_first().encode()
-    [challenge] = wire.send("sasl-init", mechanism=mechanism, initial_response=first)
+    [challenge] = peer.send("sasl-init", mechanism=mechanism, initial_response=first)
     client.set_server_first(challenge.challenge.decode())
-    [outcome] = wire.send("sasl-response", response=client.get_client_final().encode())
-    assert outcome.code == 1 and outcome.additional_data is None and wire.engine.closed
-    assert password not in str(wire.engine.error) and name not in str(wire.engine.error)
+    [outcome] = peer.send("sasl-response", response=client.get_client_final().encode())
+    assert outcome.code == 1 and outcome.additional_data is None and peer.engine.closed
+    assert password not in str(peer.engine.error) and name not in str(peer.engine.error)
     return [*frames, challenge, outcome]
 
 
@@ -129,34 +131,34 @@ def shape(frame: Frame) -> tuple[str, list[int]]:
 
 
 @pytest.mark.parametrize(
-    "octets",
+    "data",
     [b"", b"n", b"n,,", b"n,,n=u", b"n,,n=u,r=", b"n,,n=u,r=\xff", b"p=tls-unique,,n=u,r=abc", b"n,a=v,n=u,r=abc",
      b"n,,n==2,r=abc", b"n,,m=x,n=u,r=abc", b"\0u\0secret", b"n,,n=,r=abc", b"x" * 9000],
-    ids=lambda octets: repr(octets[:20]),
+    ids=lambda data: repr(data[:20]),
 )  # fmt: skip
-def test_a_first_message_that_is_none(octets: bytes) -> None:
-    wire = Wire(sasl=asked({"u": User("secret")}))
-    wire.raw(SASL_HEADER)
-    [outcome] = wire.send("sasl-init", mechanism="SCRAM-SHA-256", initial_response=octets)
-    assert outcome.code == 1 and wire.engine.closed
+def test_malformed_first_message_is_rejected(data: bytes) -> None:
+    peer = RawPeer(sasl=sasl_server({"u": User("secret")}))
+    peer.raw(SASL_HEADER)
+    [outcome] = peer.send("sasl-init", mechanism="SCRAM-SHA-256", initial_response=data)
+    assert outcome.code == 1 and peer.engine.closed
 
 
 @pytest.mark.parametrize(
-    "octets", [b"", b"c=biws", b"c=biws,r=abc,p=AAAA", b"c=?,r=%s,p=AAAA", b"c=biws,r=%s,p=AAAA", b"\xff"]
+    "data", [b"", b"c=biws", b"c=biws,r=abc,p=AAAA", b"c=?,r=%s,p=AAAA", b"c=biws,r=%s,p=AAAA", b"\xff"]
 )
-def test_a_final_message_that_is_none(octets: bytes) -> None:
-    wire = Wire(sasl=asked({"u": User("secret")}))
-    wire.raw(SASL_HEADER)
-    [empty] = wire.send("sasl-init", mechanism="SCRAM-SHA-512")
+def test_malformed_final_message_is_rejected(data: bytes) -> None:
+    peer = RawPeer(sasl=sasl_server({"u": User("secret")}))
+    peer.raw(SASL_HEADER)
+    [empty] = peer.send("sasl-init", mechanism="SCRAM-SHA-512")
     assert (empty.name, empty.challenge) == ("sasl-challenge", b"")
-    [challenge] = wire.send("sasl-response", response=b"n,,n=u,r=abc")
+    [challenge] = peer.send("sasl-response", response=b"n,,n=u,r=abc")
     nonce = challenge.challenge.split(b",")[0].removeprefix(b"r=")
-    [outcome] = wire.send("sasl-response", response=octets.replace(b"%s", nonce))
-    assert outcome.code == 1 and wire.engine.closed
+    [outcome] = peer.send("sasl-response", response=data.replace(b"%s", nonce))
+    assert outcome.code == 1 and peer.engine.closed
 
 
-class Server:
-    """A server made by hand, at which our client is."""
+class FakeServer:
+    """A scripted SCRAM server connected to a client engine."""
 
     def __init__(self, password: str = "secret") -> None:
         self.exchange = scramp.ScramMechanism("SCRAM-SHA-256").make_server(self.find)
@@ -181,8 +183,8 @@ class Server:
         return str(self.client.error)
 
 
-def test_the_servers_proof_may_come_as_a_challenge() -> None:
-    server = Server()
+def test_servers_proof_may_come_as_a_challenge() -> None:
+    server = FakeServer()
     server.challenge()
     server.client.receive(write("sasl-challenge", challenge=server.exchange.get_server_final().encode()))
     [response] = read(server.client.take_output())
@@ -192,38 +194,38 @@ def test_the_servers_proof_may_come_as_a_challenge() -> None:
 
 
 @pytest.mark.parametrize(
-    ("additional", "said"),
-    [(None, "not prove"), (b"", "not prove"), (b"v=AAAA", "does not hold"), (b"e=other-error", "does not hold")],
+    ("additional", "text"),
+    [(None, "not prove"), (b"", "not prove"), (b"v=AAAA", "is invalid"), (b"e=other-error", "is invalid")],
 )
-def test_a_server_that_does_not_prove_itself_is_left(additional: bytes | None, said: str) -> None:
-    server = Server()
+def test_invalid_server_signature_fails(additional: bytes | None, text: str) -> None:
+    server = FakeServer()
     server.challenge()
     server.client.receive(write("sasl-outcome", code=0, additional_data=additional))
-    assert said in server.failure()
+    assert text in server.failure()
 
 
-def test_a_server_that_says_yes_at_once_is_left() -> None:
-    server = Server()
+def test_premature_success_fails() -> None:
+    server = FakeServer()
     server.client.receive(write("sasl-outcome", code=0, additional_data=b"v=AAAA"))
-    assert "does not hold" in server.failure()
+    assert "is invalid" in server.failure()
 
 
-@pytest.mark.parametrize("octets", [b"", b"\xff", b"r=other,s=AAAA,i=4096", b"e=unknown-user", b"r=x,s=%%,i=1"])
-def test_a_challenge_that_is_none(octets: bytes) -> None:
-    server = Server()
-    server.client.receive(write("sasl-challenge", challenge=octets))
+@pytest.mark.parametrize("data", [b"", b"\xff", b"r=other,s=AAAA,i=4096", b"e=unknown-user", b"r=x,s=%%,i=1"])
+def test_malformed_challenge_fails(data: bytes) -> None:
+    server = FakeServer()
+    server.client.receive(write("sasl-challenge", challenge=data))
     assert "SCRAM-SHA-256: the server's message" in server.failure()
 
 
 def test_few_iterations_are_refused() -> None:
-    """Else a false server could ask for a proof that is quickly searched."""
-    server = Server()
+    """An impostor could otherwise obtain a proof that is cheap to brute-force."""
+    server = FakeServer()
     first = server.exchange.get_server_first().replace("i=4096", "i=1")
     server.client.receive(write("sasl-challenge", challenge=first.encode()))
-    assert "does not hold" in server.failure()
+    assert "is invalid" in server.failure()
 
 
-def test_scram_is_taken_before_plain_unless_the_caller_says_otherwise() -> None:
+def test_scram_is_preferred_to_plain() -> None:
     offered = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "SCRAM-SHA-256-PLUS"]
     assert SaslClient(username="u", password="p").choose(offered).name == "SCRAM-SHA-512"
     assert SaslClient(["PLAIN"], username="u", password="p").choose(offered).name == "PLAIN"
@@ -232,7 +234,7 @@ def test_scram_is_taken_before_plain_unless_the_caller_says_otherwise() -> None:
 
 
 @BOTH
-def test_a_key_is_read_as_it_is_written(mechanism: str) -> None:
+def test_key_text_round_trips(mechanism: str) -> None:
     key = ScramKey.derive(mechanism, "secret", salt=SALT, iterations=7000)
     assert ScramKey.parse(mechanism, key.text()) == key
     assert repr(key) == "ScramKey(iterations=7000)" == str(key)
@@ -244,25 +246,25 @@ GOOD = ScramKey.derive("SCRAM-SHA-256", "secret", salt=SALT).text().split(":")
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "text"),
     [
         ("", "iterations:salt:stored-key:server-key"),
         (":".join(["x", *GOOD[1:]]), "number of iterations"),
         (":".join(["100", *GOOD[1:]]), "4096 to"),
         (":".join(["99999999", *GOOD[1:]]), "4096 to"),
-        (":".join([GOOD[0], "AAAA", *GOOD[2:]]), "12 octets"),
+        (":".join([GOOD[0], "AAAA", *GOOD[2:]]), "12 bytes"),
         (":".join([*GOOD[:3], "?"]), "base64"),
-        (":".join([*GOOD[:3], "AAAA"]), "32 octets"),
+        (":".join([*GOOD[:3], "AAAA"]), "32 bytes"),
     ],
 )
-def test_a_key_that_is_none(text: str, said: str) -> None:
+def test_malformed_key_raises(text: str, text: str) -> None:
     with pytest.raises(ValueError) as raised:
         ScramKey.parse("SCRAM-SHA-256", text)
-    assert said in str(raised.value)
+    assert text in str(raised.value)
     assert not any(part in str(raised.value) for part in GOOD[1:])
 
 
-def test_the_library_is_imported_only_for_an_exchange() -> None:
+def test_library_is_imported_only_for_an_exchange() -> None:
     program = """
 import sys, jmsish
 with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url):
@@ -271,11 +273,11 @@ with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url):
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
-# What somebody who is nobody yet can have us compute.
+# Limits on work for unauthenticated clients
 
 
 LIGATURE = "\ufdfa"
-"""Eighteen characters by SASLprep, each of which is looked at."""
+"""SASLprep expands this to eighteen characters."""
 
 
 @pytest.mark.parametrize(
@@ -287,33 +289,34 @@ LIGATURE = "\ufdfa"
         ("SCRAM-SHA-512", "n,,n=" + "a" * 15_000 + ",r=abc"),
     ],
 )
-@pytest.mark.parametrize("user", [User("pässword"), keyed("SCRAM-SHA-256", "pässword")], ids=["password", "keys"])
-def test_long_names_and_passwords_are_not_looked_at(
+@pytest.mark.parametrize(
+    "user", [User("pässword"), user_with_key("SCRAM-SHA-256", "pässword")], ids=["password", "keys"]
+)
+def test_long_credentials_skip_saslprep(
     mechanism: str, response: str, user: User, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One frame of 15 KB, before anybody has logged in, took a quarter of a second of everybody's time."""
-    looked: list[str] = []
+    prepared: list[str] = []
     prepare = scramp.core.saslprep
-    monkeypatch.setattr(scramp.core, "saslprep", lambda text: looked.append(text) or prepare(text))
-    wire = Wire(sasl=asked({"alice": user, "bob": keyed("SCRAM-SHA-512", "x")}))
-    wire.raw(SASL_HEADER)
-    wire.send("sasl-init", mechanism=mechanism, initial_response=response.encode())
-    for event in wire.events():
+    monkeypatch.setattr(scramp.core, "saslprep", lambda text: prepared.append(text) or prepare(text))
+    peer = RawPeer(sasl=sasl_server({"alice": user, "bob": user_with_key("SCRAM-SHA-512", "x")}))
+    peer.raw(SASL_HEADER)
+    peer.send("sasl-init", mechanism=mechanism, initial_response=response.encode())
+    for event in peer.events():
         if event[0] == events.ASKED:
-            wire.engine.decide(event[1]())
-    wire.read()
-    outcome = wire.frames[-1]
+            peer.engine.decide(event[1]())
+    peer.read()
+    outcome = peer.frames[-1]
     assert outcome.name == "sasl-outcome" and outcome.fields["code"] == 1
-    assert max(map(len, looked), default=0) <= LONGEST_TEXT
+    assert max(map(len, prepared), default=0) <= LONGEST_TEXT
 
 
-def test_what_is_too_long_for_saslprep() -> None:
+def test_saslprep_length_is_limited() -> None:
     assert normalise("ä" * LONGEST_TEXT) == "ä" * LONGEST_TEXT and normalise("ä" * (LONGEST_TEXT + 1)) is None
-    with pytest.raises(ValueError, match=f"where {LONGEST_TEXT} are the most"):
+    with pytest.raises(ValueError, match=f"the limit is {LONGEST_TEXT}"):
         ScramKey.derive("SCRAM-SHA-256", "p" * (LONGEST_TEXT + 1), salt=SALT)
 
 
-def test_a_message_of_a_client_is_short() -> None:
+def test_client_message_size_is_limited() -> None:
     server = ScramServer("SCRAM-SHA-256", lambda mechanism, name: (KEY, None))
     assert isinstance(server.step(b"n,,n=a,r=" + b"b" * (LONGEST_MESSAGE - 9)), bytes)
     server = ScramServer("SCRAM-SHA-256", lambda mechanism, name: (KEY, None))

@@ -1,8 +1,4 @@
-"""The engine against another one: Qpid Proton's, in memory, in both roles.
-
-Proton lays out its frames differently (small ids, fields left out), so this is also a test of the general way to read
-them, by frames that were not written here.
-"""
+"""Interoperability with Proton's Python API, in memory and in both roles."""
 
 from __future__ import annotations
 
@@ -20,8 +16,8 @@ pytestmark = pytest.mark.interop
 proton: Any = pytest.importorskip("proton", reason="python-qpid-proton is not installed (extra `peers`)")
 
 
-class Joined:
-    """One of our engines and one of proton's, joined in memory."""
+class ProtonPair:
+    """A jmsish engine connected to a Proton transport."""
 
     def __init__(self, ours_is_server: bool, max_frame_size: int = 1 << 16, sasl: bool = False) -> None:
         ours: Any = None
@@ -50,13 +46,13 @@ class Joined:
     def pump(self) -> None:
         for _ in range(100_000):
             moved = False
-            octets = self.engine.take_output()
-            moved = moved or bool(octets)
-            while octets:
+            data = self.engine.take_output()
+            moved = moved or bool(data)
+            while data:
                 room = self.transport.capacity()
                 assert room > 0, "proton has closed its input"
-                self.transport.push(octets[:room])
-                octets = octets[room:]
+                self.transport.push(data[:room])
+                data = data[room:]
             pending = self.transport.pending()
             if pending > 0:
                 moved = True
@@ -64,10 +60,10 @@ class Joined:
                 self.transport.pop(pending)
             if not moved:
                 return
-        raise AssertionError("never silent")
+        raise AssertionError("the exchange does not end")
 
     def opened(self) -> Any:
-        """Both connections open, and a session on each side that is the same."""
+        """Open the connection and one session on both sides."""
         self.connection.open()
         self.engine.open()
         session = self.connection.session()
@@ -81,59 +77,59 @@ class Joined:
 
 
 @pytest.fixture(params=[True, False], ids=["we serve", "we connect"])
-def joined(request: pytest.FixtureRequest) -> Iterator[Joined]:
-    world = Joined(request.param)
-    yield world
-    assert world.engine.error is None
-    world.engine.close()
-    world.connection.close()
-    world.pump()
-    assert world.engine.closed and world.connection.remote_condition is None
+def pair(request: pytest.FixtureRequest) -> Iterator[ProtonPair]:
+    pair = ProtonPair(request.param)
+    yield pair
+    assert pair.engine.error is None
+    pair.engine.close()
+    pair.connection.close()
+    pair.pump()
+    assert pair.engine.closed and pair.connection.remote_condition is None
 
 
 @pytest.mark.parametrize("ours_is_server", [True, False])
-def test_sasl_and_open(ours_is_server: bool) -> None:
-    world = Joined(ours_is_server, sasl=True)
-    world.connection.open()
-    world.engine.open()
-    world.pump()
-    found = [event[0] for event in world.engine.take_events()]
+def test_sasl_and_open_succeed(ours_is_server: bool) -> None:
+    pair = ProtonPair(ours_is_server, sasl=True)
+    pair.connection.open()
+    pair.engine.open()
+    pair.pump()
+    found = [event[0] for event in pair.engine.take_events()]
     assert found == ([events.AUTHENTICATED] if ours_is_server else []) + [events.OPENED]
-    assert world.engine.remote is not None and world.engine.remote.container_id == "proton"
-    assert world.connection.remote_container == "ours"
+    assert pair.engine.remote is not None and pair.engine.remote.container_id == "proton"
+    assert pair.connection.remote_container == "ours"
 
 
-def receiver_from_proton(world: Joined, ours: Any) -> tuple[Any, Any]:
-    sender = world.session.sender("to-us")
+def receiver_from_proton(pair: ProtonPair, ours: Any) -> tuple[Any, Any]:
+    sender = pair.session.sender("to-us")
     sender.target.address = "q"
     sender.open()
-    world.pump()
-    [(kind, link)] = world.engine.take_events()
+    pair.pump()
+    [(kind, link)] = pair.engine.take_events()
     assert kind == events.ATTACHED and link.remote_target.address == "q"
     link.attach()
     link.flow(1000)
-    world.pump()
+    pair.pump()
     return sender, link
 
 
 @pytest.mark.parametrize("size", [0, 10, 245, 300_000])
-def test_receiving(joined: Joined, size: int) -> None:
-    ours = joined.opened()
-    sender, link = receiver_from_proton(joined, ours)
+def test_receives_from_proton(pair: ProtonPair, size: int) -> None:
+    ours = pair.opened()
+    sender, link = receiver_from_proton(pair, ours)
     deliveries = []
     for number in range(300):
         delivery = sender.delivery(f"tag-{number}")
         sender.stream(b"x" * size if number < 10 else b"%d" % number)
         sender.advance()
         deliveries.append(delivery)
-    joined.pump()
-    received = [event[2] for event in joined.engine.take_events()]
+    pair.pump()
+    received = [event[2] for event in pair.engine.take_events()]
     assert len(received) == 300 and received[0].payload == b"x" * size and received[299].payload == b"299"
     assert [delivery.tag for delivery in received] == [b"tag-%d" % number for number in range(300)]
     for number, delivery in enumerate(received):
         outcome = (ACCEPTED, MODIFIED_FAILED, Rejected(AmqpError("a:b", "so")))[number // 100]
         ours.disposition(delivery, outcome)
-    joined.pump()
+    pair.pump()
     assert all(delivery.settled for delivery in deliveries)
     states = [deliveries[number].remote_state for number in (0, 100, 200)]
     assert states == [proton.Delivery.ACCEPTED, proton.Delivery.MODIFIED, proton.Delivery.REJECTED]
@@ -142,17 +138,17 @@ def test_receiving(joined: Joined, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 10, 245, 300_000])
-def test_sending(joined: Joined, size: int) -> None:
-    ours = joined.opened()
+def test_sends_to_proton(pair: ProtonPair, size: int) -> None:
+    ours = pair.opened()
     link = ours.sender("to-them", source=Source(address="q"), target=Target(address="q"))
-    joined.pump()
-    receiver = joined.session.connection.link_head(proton.Endpoint.REMOTE_ACTIVE)
+    pair.pump()
+    receiver = pair.session.connection.link_head(proton.Endpoint.REMOTE_ACTIVE)
     receiver.open()
     receiver.flow(400)
-    joined.pump()
-    joined.engine.take_events()
+    pair.pump()
+    pair.engine.take_events()
     sent = [link.send(b"y" * size if number < 10 else b"%d" % number) for number in range(300)]
-    joined.pump()
+    pair.pump()
     bodies = []
     for number in range(300):
         delivery = receiver.current
@@ -162,54 +158,54 @@ def test_sending(joined: Joined, size: int) -> None:
         delivery.update(proton.Delivery.ACCEPTED if number < 200 else proton.Delivery.RELEASED)
         delivery.settle()
     assert bodies == [b"y" * size if number < 10 else b"%d" % number for number in range(300)]
-    joined.pump()
+    pair.pump()
     assert all(delivery.remote_settled for delivery in sent) and not ours.outgoing
     assert sent[0].remote_state is ACCEPTED and sent[299].remote_state is not ACCEPTED
     assert link.credit == 100
 
 
-def test_drain_both_ways(joined: Joined) -> None:
-    ours = joined.opened()
-    sender, link = receiver_from_proton(joined, ours)
+def test_drain_both_ways(pair: ProtonPair) -> None:
+    ours = pair.opened()
+    sender, link = receiver_from_proton(pair, ours)
     link.flow(10, drain=True)
-    joined.pump()
+    pair.pump()
     sender.drained()
-    joined.pump()
+    pair.pump()
     assert link.credit == 0
 
     out = ours.sender("out", source=Source(address="q"), target=Target(address="q"))
-    joined.pump()
-    for remote in [joined.session.connection.link_head(proton.Endpoint.LOCAL_UNINIT)]:
+    pair.pump()
+    for remote in [pair.session.connection.link_head(proton.Endpoint.LOCAL_UNINIT)]:
         remote.open()
         remote.drain(7)
-    joined.pump()
+    pair.pump()
     assert out.credit == 7 and out.drain
     out.send(b"one")
     out.drained()
-    joined.pump()
+    pair.pump()
     assert remote.draining() is False and remote.credit == 1 and out.credit == 0
 
 
-def test_detach_end_and_errors(joined: Joined) -> None:
-    ours = joined.opened()
-    sender, link = receiver_from_proton(joined, ours)
+def test_detach_end_and_errors(pair: ProtonPair) -> None:
+    ours = pair.opened()
+    sender, link = receiver_from_proton(pair, ours)
     link.detach(error=AmqpError("amqp:link:message-size-exceeded", "too large", {"limit": 5}))
-    joined.pump()
+    pair.pump()
     assert sender.remote_condition.name == "amqp:link:message-size-exceeded"
     sender.close()
-    joined.pump()
-    assert [event[0] for event in joined.engine.take_events()] == [events.DETACHED]
-    joined.session.close()
-    joined.pump()
-    assert [event[0] for event in joined.engine.take_events()] == [events.ENDED]
+    pair.pump()
+    assert [event[0] for event in pair.engine.take_events()] == [events.DETACHED]
+    pair.session.close()
+    pair.pump()
+    assert [event[0] for event in pair.engine.take_events()] == [events.ENDED]
     ours.end()
-    joined.pump()
-    assert not joined.engine.sessions
+    pair.pump()
+    assert not pair.engine.sessions
 
 
-def test_many_small_messages_past_both_windows(joined: Joined) -> None:
-    ours = joined.opened()
-    sender, link = receiver_from_proton(joined, ours)
+def test_many_messages_cross_both_windows(pair: ProtonPair) -> None:
+    ours = pair.opened()
+    sender, link = receiver_from_proton(pair, ours)
     total = 0
     for _ in range(12):
         sent = []
@@ -217,13 +213,13 @@ def test_many_small_messages_past_both_windows(joined: Joined) -> None:
             sent.append(sender.delivery(str(number)))
             sender.stream(b"m" * 100)
             sender.advance()
-        joined.pump()
-        for event in joined.engine.take_events():
+        pair.pump()
+        for event in pair.engine.take_events():
             if event[0] == events.DELIVERED:
                 total += 1
                 ours.disposition(event[2], ACCEPTED)
         link.flow(1000)
-        joined.pump()
+        pair.pump()
         assert all(delivery.remote_state == proton.Delivery.ACCEPTED for delivery in sent)
         for delivery in sent:
             delivery.settle()

@@ -1,4 +1,4 @@
-"""A model of the maximum message size: deliveries in any frames, interleaved on two links, some of them aborted."""
+"""Property test of max-message-size with interleaved, multi-frame and aborted deliveries."""
 
 from __future__ import annotations
 
@@ -8,16 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsish.engine import events
-from jmsish.engine.native.link import limit_messages
-from tests.support.engine.pair import Wire
+from tests.support.engine.pair import RawPeer
 from tests.support.protocol.frames import SENDER
 
 FRAME = st.integers(0, 12)
 DELIVERY = st.tuples(st.lists(FRAME, min_size=1, max_size=5), st.booleans(), st.booleans())
-"""The octets of its frames, whether it is aborted at its end, whether it is sent settled."""
+"""Frame sizes, whether the delivery is aborted, and whether it is pre-settled."""
 
 
-def held(delivery: Any) -> int:
+def buffered_size(delivery: Any) -> int:
     gathered = 0 if delivery.gathered is None else len(delivery.gathered.getvalue())
     return sum(map(len, delivery.parts or ())) + gathered
 
@@ -28,42 +27,42 @@ def held(delivery: Any) -> int:
     plans=st.tuples(st.lists(DELIVERY, max_size=4), st.lists(DELIVERY, max_size=4)),
     turns=st.lists(st.integers(0, 1), max_size=40),
 )
-def test_a_delivery_passes_exactly_if_its_octets_do(
+def test_only_deliveries_within_the_limit_arrive(
     limit: int, early: bool, plans: tuple[list[Any], list[Any]], turns: list[int]
 ) -> None:
-    """Each is reported once, at the frame that passes the limit, and never is more of it kept than the limit."""
-    wire = Wire().open()
+    """An oversize delivery is reported once, and no more than the limit is ever buffered."""
+    peer = RawPeer().open()
     if early:
-        limit_messages(wire.engine, limit, [])
-    wire.begin()
-    links = [wire.attach(role=SENDER, handle=handle, name=f"l{handle}") for handle in (0, 1)]
+        peer.engine.limit_message_size(limit, [])
+    peer.begin()
+    links = [peer.attach(role=SENDER, handle=handle, name=f"l{handle}") for handle in (0, 1)]
     if not early:
-        limit_messages(wire.engine, limit, [])
+        peer.engine.limit_message_size(limit, [])
     for link in links:
         link.flow(100)
-    wire.events()
+    peer.events()
     steps = [frames_of(handle, plan) for handle, plan in enumerate(plans)]
-    numbers, following = {}, 0
+    numbers, next_id = {}, 0
     for turn in [*turns, *[0] * 40, *[1] * 40]:
         if not steps[turn]:
             continue
         index, size, so_far, fields = steps[turn].pop(0)
         key = (turn, index)
         if key not in numbers:
-            numbers[key], following = following, following + 1
+            numbers[key], next_id = next_id, next_id + 1
             fields |= {"delivery_id": numbers[key], "delivery_tag": b"t%d" % numbers[key]}
-        wire.send("transfer", payload=b"x" * size, handle=turn, **fields)
-        found = [(events.NAMES[kind], delivery) for kind, _, delivery in wire.events()]
+        peer.send("transfer", payload=b"x" * size, handle=turn, **fields)
+        found = [(events.NAMES[kind], delivery) for kind, _, delivery in peer.events()]
         assert [name for name, _ in found] == expected(size, so_far, limit, fields)
         for _, delivery in found:
             assert delivery.id == numbers[key] and delivery.oversize == (so_far > limit)
             assert len(delivery.payload) == (so_far if delivery.complete and so_far <= limit else 0) or delivery.aborted
-        assert all(link.current is None or held(link.current) <= limit for link in links)
-    assert wire.engine.error is None
+        assert all(link.current is None or buffered_size(link.current) <= limit for link in links)
+    assert peer.engine.error is None
 
 
 def frames_of(handle: int, plan: list[Any]) -> list[Any]:
-    """The frames of a link: which delivery, its octets, those of the delivery up to here, and its fields."""
+    """Return the delivery index, size, cumulative size and fields of each frame."""
     frames: list[Any] = []
     for index, (sizes, aborted, settled) in enumerate(plan):
         so_far = 0

@@ -1,4 +1,4 @@
-"""Frames that are broken, and how far the damage goes."""
+"""Malformed frames, and the engine's behaviour after a failure."""
 
 from __future__ import annotations
 
@@ -7,32 +7,31 @@ from typing import Any
 import pytest
 
 from jmsish.engine import events
-from tests.support.engine.pair import Pair, Wire, expect, kinds
+from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiving
 from tests.support.protocol.frames import SENDER, Raw, composite, wrap, write
-from tests.unit.engine.test_transfers import receiving
 
 
 @pytest.mark.parametrize(
-    ("octets", "said"),
+    ("data", "text"),
     [
-        (b"\x00\x00\x00\x07\x02\x00\x00\x00", "7 octets"),
+        (b"\x00\x00\x00\x07\x02\x00\x00\x00", "7 bytes"),
         (b"\x00\x00\x00\x08\x01\x00\x00\x00", "data offset of 1"),
         (b"\x00\x00\x00\x08\x03\x00\x00\x00", "data offset of 3"),
         (b"\x00\x00\x00\x08\x02\x01\x00\x00", "type 1"),
         (b"\x00\x00\x00\x08\x02\x09\x00\x00", "type 9"),
-        (b"\xff\xff\xff\xff", "4294967295 octets"),
-        (b"\x00\x10\x00\x01", "1048577 octets"),
-        (b"HTTP/1.1", "octets"),
+        (b"\xff\xff\xff\xff", "4294967295 bytes"),
+        (b"\x00\x10\x00\x01", "1048577 bytes"),
+        (b"HTTP/1.1", "bytes"),
     ],
 )
-def test_a_broken_frame_header_closes(octets: bytes, said: str) -> None:
-    wire = Wire().open()
-    [close] = wire.raw(octets)
+def test_broken_frame_header_closes(data: bytes, text: str) -> None:
+    peer = RawPeer().open()
+    [close] = peer.raw(data)
     assert (close.name, close.condition) == ("close", "amqp:connection:framing-error")
-    assert said in close.description
-    [(_, error)] = expect(wire.engine, events.FAILED)
-    assert wire.engine.error == error and wire.engine.closed
-    assert wire.raw(write("close")) == [] and wire.events() == []
+    assert text in close.description
+    [(_, error)] = expect(peer.engine, events.FAILED)
+    assert peer.engine.error == error and peer.engine.closed
+    assert peer.raw(write("close")) == [] and peer.events() == []
 
 
 @pytest.mark.parametrize(
@@ -64,12 +63,12 @@ def test_a_broken_frame_header_closes(octets: bytes, said: str) -> None:
         b"\x00\x53\x12" + b"\xc0\x03\x01" * 100,
     ],
 )
-def test_a_body_that_cannot_be_decoded_closes(body: bytes) -> None:
-    wire = Wire().open()
-    wire.begin()
-    [close] = wire.raw(wrap(body))
+def test_undecodable_body_closes(body: bytes) -> None:
+    peer = RawPeer().open()
+    peer.begin()
+    [close] = peer.raw(wrap(body))
     assert (close.name, close.condition) == ("close", "amqp:decode-error") and close.description
-    expect(wire.engine, events.FAILED)
+    expect(peer.engine, events.FAILED)
 
 
 @pytest.mark.parametrize(
@@ -95,91 +94,89 @@ def test_a_body_that_cannot_be_decoded_closes(body: bytes) -> None:
         ("close", {"error": composite("error", condition="a:b", info=Raw(b"\x43"))}, "info"),
     ],
 )  # fmt: skip
-def test_a_field_of_the_wrong_type_is_named(name: str, fields: dict[str, Any], field: str) -> None:
-    wire = Wire().open()
-    wire.begin()
+def test_error_names_the_mistyped_field(name: str, fields: dict[str, Any], field: str) -> None:
+    peer = RawPeer().open()
+    peer.begin()
     if name == "attach":
         fields = {"name": "x", "handle": 0, "role": SENDER, "initial_delivery_count": 0, **fields}
     elif name == "detach":
-        wire.attach(role=SENDER)
+        peer.attach(role=SENDER)
         fields = {"handle": 0, **fields}
-    [close] = wire.send(name, **fields)
+    [close] = peer.send(name, **fields)
     assert (close.name, close.condition) == ("close", "amqp:decode-error")
     assert field in close.description and name in close.description
 
 
-def test_frames_before_a_broken_one_count() -> None:
-    wire, _ = receiving()
+def test_frames_before_an_error_are_processed() -> None:
+    peer, _ = receiving()
     good = write("transfer", 0, b"m", handle=0, delivery_id=0, delivery_tag=b"t")
-    wire.raw(good + b"\x00\x00\x00\x01" + good)
-    assert kinds(wire.engine) == ["DELIVERED", "FAILED"]
+    peer.raw(good + b"\x00\x00\x00\x01" + good)
+    assert event_names(peer.engine) == ["DELIVERED", "FAILED"]
 
 
-def test_verbs_after_failure_are_silent() -> None:
-    """Their caller may still be at work on the events before the failure."""
-    wire, link = receiving()
-    wire.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t")
-    wire.raw(b"\x00\x00\x00\x01")
-    delivered, _ = expect(wire.engine, events.DELIVERED, events.FAILED)
+def test_operations_after_failure_write_nothing() -> None:
+    """The owner may still be handling earlier events."""
+    peer, link = receiving()
+    peer.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t")
+    peer.raw(b"\x00\x00\x00\x01")
+    delivered, _ = expect(peer.engine, events.DELIVERED, events.FAILED)
     link.session.disposition(delivered[2], None)
     link.flow(5)
     link.detach()
     link.session.end()
-    wire.engine.close()
-    assert wire.read() == [] and wire.engine.closed
-    assert wire.engine.error is not None and wire.engine.error.condition == "amqp:connection:framing-error"
+    peer.engine.close()
+    assert peer.read() == [] and peer.engine.closed
+    assert peer.engine.error is not None and peer.engine.error.condition == "amqp:connection:framing-error"
 
 
-def test_a_failure_while_a_begin_and_an_attach_wait_for_their_answers() -> None:
-    wire = Wire().open()
-    octets = write("begin", next_outgoing_id=0, incoming_window=9, outgoing_window=9)
-    octets += write("attach", name="x", handle=0, role=SENDER, initial_delivery_count=0)
-    wire.raw(octets + b"\x00\x00\x00\x01")
-    begun, attached, _ = expect(wire.engine, events.BEGUN, events.ATTACHED, events.FAILED)
+def test_failure_suppresses_pending_responses() -> None:
+    peer = RawPeer().open()
+    data = write("begin", next_outgoing_id=0, incoming_window=9, outgoing_window=9)
+    data += write("attach", name="x", handle=0, role=SENDER, initial_delivery_count=0)
+    peer.raw(data + b"\x00\x00\x00\x01")
+    begun, attached, _ = expect(peer.engine, events.BEGUN, events.ATTACHED, events.FAILED)
     begun[1].accept_begin()
     attached[1].attach()
     attached[1].flow(5)
-    assert wire.read() == []
+    assert peer.read() == []
 
 
-def test_faults_of_a_session_and_a_link_that_are_not_answered_yet() -> None:
-    """The answer comes first, then the end or detach that says what was wrong."""
-    wire = Wire().open()
+def test_pipelined_error_follows_the_response() -> None:
+    peer = RawPeer().open()
     begin = write("begin", next_outgoing_id=0, incoming_window=9, outgoing_window=9)
     attach = write("attach", name="x", handle=0, role=SENDER, initial_delivery_count=0)
-    wire.raw(begin + attach + write("transfer", handle=7, delivery_id=0, delivery_tag=b"t"))
-    begun, attached, _ = expect(wire.engine, events.BEGUN, events.ATTACHED, events.ENDED)
+    peer.raw(begin + attach + write("transfer", handle=7, delivery_id=0, delivery_tag=b"t"))
+    begun, attached, _ = expect(peer.engine, events.BEGUN, events.ATTACHED, events.ENDED)
     begun[1].accept_begin()
     attached[1].attach()
-    frames = wire.read()
+    frames = peer.read()
     assert [frame.name for frame in frames] == ["begin", "end"]
     assert frames[1].condition == "amqp:session:unattached-handle"
-    wire.send("end")
+    peer.send("end")
 
-    wire.raw(begin + attach + write("transfer", handle=0, delivery_id=0, delivery_tag=b"t", resume=True))
-    begun, attached, _ = expect(wire.engine, events.BEGUN, events.ATTACHED, events.DETACHED)
+    peer.raw(begin + attach + write("transfer", handle=0, delivery_id=0, delivery_tag=b"t", resume=True))
+    begun, attached, _ = expect(peer.engine, events.BEGUN, events.ATTACHED, events.DETACHED)
     begun[1].accept_begin()
     attached[1].attach()
-    frames = wire.read()
+    frames = peer.read()
     assert [frame.name for frame in frames] == ["begin", "attach", "detach"]
     assert frames[2].condition == "amqp:not-implemented"
-    assert wire.send("detach", handle=0, closed=True) == [] and wire.events() == []
+    assert peer.send("detach", handle=0, closed=True) == [] and peer.events() == []
 
 
-def test_after_our_close_only_the_peers_close_counts() -> None:
-    wire, _ = receiving()
-    wire.engine.close()
-    assert [frame.name for frame in wire.read()] == ["close"]
-    wire.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t")
-    wire.send("flow", 77)
-    wire.send("begin", 3, next_outgoing_id=0, incoming_window=9, outgoing_window=9)
-    assert wire.events() == [] and not wire.engine.closed
-    wire.send("close")
-    assert kinds(wire.engine) == ["CLOSED"] and wire.engine.closed
+def test_frames_after_local_close_are_ignored() -> None:
+    peer, _ = receiving()
+    peer.engine.close()
+    assert [frame.name for frame in peer.read()] == ["close"]
+    peer.send("transfer", handle=0, delivery_id=0, delivery_tag=b"t")
+    peer.send("flow", 77)
+    peer.send("begin", 3, next_outgoing_id=0, incoming_window=9, outgoing_window=9)
+    assert peer.events() == [] and not peer.engine.closed
+    peer.send("close")
+    assert event_names(peer.engine) == ["CLOSED"] and peer.engine.closed
 
 
-def test_engines_share_nothing() -> None:
-    """A failure here is none elsewhere, and a long life leaves nothing behind."""
+def test_engines_are_isolated_and_do_not_leak() -> None:
     pair, other = Pair().open(), Pair().open()
     pair.server.receive(b"\x00\x00\x00\x01")
     assert pair.server.error is not None

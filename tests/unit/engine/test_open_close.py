@@ -10,13 +10,11 @@ from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.types import Symbol
-from tests.support.engine.pair import Pair, Wire, expect, kinds
+from tests.support.engine.pair import Pair, RawPeer, event_names, expect
 from tests.support.protocol.frames import AMQP_HEADER, SASL_HEADER, Raw, composite, read, wrap, write
 
-# -- without SASL ------------------------------------------------------------------------------------------------------
 
-
-def test_a_client_writes_its_header_and_open_at_once() -> None:
+def test_client_writes_its_header_and_open_at_once() -> None:
     client = Engine(server=False, container_id="c", hostname="h")
     client.open()
     header, frame = read(client.take_output())
@@ -24,7 +22,7 @@ def test_a_client_writes_its_header_and_open_at_once() -> None:
     assert (frame.name, frame.container_id, frame.hostname, frame.channel) == ("open", "c", "h", 0)
 
 
-def test_what_both_opens_say_arrives() -> None:
+def test_open_fields_round_trip() -> None:
     pair = Pair(
         client={"max_frame_size": 4096, "channel_max": 7, "desired_capabilities": ("a", "b"), "properties": {"p": 1}},
         server={"offered_capabilities": ("x",), "idle_timeout": 60.0},
@@ -38,7 +36,7 @@ def test_what_both_opens_say_arrives() -> None:
     assert pair.client.remote.idle_time_out == 30_000
 
 
-def test_close_carries_its_error_and_both_ends_are_closed_after_the_answer() -> None:
+def test_close_handshake_carries_the_error() -> None:
     pair = Pair().open()
     pair.client.close(AmqpError("amqp:connection:forced", "so"))
     pair.pump()
@@ -47,10 +45,10 @@ def test_close_carries_its_error_and_both_ends_are_closed_after_the_answer() -> 
     pair.server.close()
     pair.pump()
     assert pair.server.closed and pair.client.closed
-    assert kinds(pair.client) == ["CLOSED"]
+    assert event_names(pair.client) == ["CLOSED"]
 
 
-def test_verbs_after_close() -> None:
+def test_begin_after_close_raises() -> None:
     pair = Pair().open()
     pair.client.close()
     pair.client.close()
@@ -58,15 +56,15 @@ def test_verbs_after_close() -> None:
         pair.client.begin()
 
 
-def test_a_session_needs_an_open_connection() -> None:
+def test_session_needs_an_open_connection() -> None:
     with pytest.raises(EngineStateError, match="open"):
         Engine(server=False, container_id="c").begin()
 
 
-def test_everything_pipelined_by_the_client_is_answered_in_order() -> None:
-    """The close of the peer does not silence the answers to what came before it (Part 2, 2.4.6: CLOSE RCVD)."""
-    wire = Wire()
-    wire.engine.receive(
+def test_pipelined_frames_are_answered_in_order() -> None:
+    """Responses are still written after the peer's close (Part 2, 2.4.6)."""
+    peer = RawPeer()
+    peer.engine.receive(
         AMQP_HEADER
         + write("open", container_id="c")
         + write("begin", 37, next_outgoing_id=0, incoming_window=0, outgoing_window=0)
@@ -75,22 +73,22 @@ def test_everything_pipelined_by_the_client_is_answered_in_order() -> None:
         + write("close")
     )
     _, begun, attached, delivered, _ = expect(
-        wire.engine, events.OPENED, events.BEGUN, events.ATTACHED, events.DELIVERED, events.CLOSED
+        peer.engine, events.OPENED, events.BEGUN, events.ATTACHED, events.DELIVERED, events.CLOSED
     )
-    wire.engine.open()
+    peer.engine.open()
     begun[1].accept_begin()
     attached[1].attach()
     attached[1].flow(10)
-    wire.engine.close()
-    answers = wire.read()
+    peer.engine.close()
+    answers = peer.read()
     assert [frame.name for frame in answers] == ["header", "open", "begin", "attach", "flow", "close"]
     assert answers[2].remote_channel == 37
     assert answers[4].delivery_count == 1, "the pipelined delivery counts"
     assert delivered[2].payload == b"foo" and delivered[2].settled
-    assert wire.engine.closed
+    assert peer.engine.closed
 
 
-def test_the_end_of_the_stream_before_close_is_a_failure() -> None:
+def test_eof_before_close_fails() -> None:
     pair = Pair().open()
     pair.client.receive_eof()
     [(_, error)] = expect(pair.client, events.FAILED)
@@ -99,26 +97,23 @@ def test_the_end_of_the_stream_before_close_is_a_failure() -> None:
     assert pair.client.error == error
 
 
-def test_the_end_of_the_stream_after_close_is_not() -> None:
+def test_eof_after_close_is_clean() -> None:
     pair = Pair().open()
     pair.server.close()
     pair.pump()
     pair.client.receive_eof()
-    assert kinds(pair.client) == ["CLOSED"] and pair.client.error is None
+    assert event_names(pair.client) == ["CLOSED"] and pair.client.error is None
 
 
-def test_after_failure_verbs_say_why() -> None:
+def test_operations_after_failure_give_the_cause() -> None:
     pair = Pair().open()
     pair.client.receive_eof()
     with pytest.raises(EngineStateError, match="without an AMQP close"):
         pair.client.begin()
 
 
-# -- wrong headers -----------------------------------------------------------------------------------------------------
-
-
 @pytest.mark.parametrize(
-    ("octets", "name"),
+    ("data", "name"),
     [
         (b"HTTP/1.1 400 Bad Request\r\n", "HTTP"),
         (b"GET / HTTP/1.1\r\n", "HTTP"),
@@ -130,42 +125,39 @@ def test_after_failure_verbs_say_why() -> None:
         (b"\x16\x03\x01\x02\x00\x01\x00\x01", "TLS"),
         (b"\x15\x03\x01\x00\x02\x02\x0a", "TLS"),
         (b"\x15\x03", "TLS"),
-        (b"SSH-2.0-x", "no AMQP header"),
+        (b"SSH-2.0-x", "unknown protocol"),
     ],
 )
 @pytest.mark.parametrize("server", [False, True])
-def test_a_foreign_protocol_is_named(octets: bytes, name: str, server: bool) -> None:
+def test_foreign_protocol_is_named(data: bytes, name: str, server: bool) -> None:
     engine = Engine(server=server, container_id="c")
     engine.take_output()
-    engine.receive(octets)
+    engine.receive(data)
     [(_, error)] = expect(engine, events.FAILED)
     assert error.condition == "amqp:connection:framing-error"
     assert name in error.description and "protocol mismatch" in error.description
     answer = engine.take_output()
-    # Part 2, 2.2: a server answers with the header it would have taken, then closes.
+    # A server replies with a supported header before closing (Part 2, 2.2).
     assert answer == (AMQP_HEADER if server else b"")
     assert engine.closed
 
 
-def test_a_foreign_header_cut_off_by_the_end_is_named() -> None:
+def test_truncated_foreign_header_is_named() -> None:
     engine = Engine(server=True, container_id="c")
     engine.receive(b"\x16")
     engine.receive_eof()
     assert engine.error is not None and "TLS" in (engine.error.description or "")
 
 
-def test_a_header_in_single_octets() -> None:
+def test_header_may_arrive_byte_by_byte() -> None:
     engine = Engine(server=True, container_id="c")
-    for octet in AMQP_HEADER:
-        engine.receive(bytes((octet,)))
+    for byte in AMQP_HEADER:
+        engine.receive(bytes((byte,)))
     assert engine.take_output() == AMQP_HEADER and engine.error is None
 
 
-# -- open --------------------------------------------------------------------------------------------------------------
-
-
 @pytest.mark.parametrize(
-    ("octets", "condition"),
+    ("data", "condition"),
     [
         (write("open"), "amqp:decode-error"),
         (write("open", container_id=Raw(b"\x43")), "amqp:decode-error"),
@@ -178,78 +170,75 @@ def test_a_header_in_single_octets() -> None:
         (wrap(b"", kind=1), "amqp:connection:framing-error"),
     ],
 )
-def test_a_bad_first_frame_is_answered_by_open_and_close(octets: bytes, condition: str) -> None:
-    wire = Wire()
-    wire.raw(AMQP_HEADER)
-    opened, closed = wire.raw(octets)
+def test_bad_first_frame_gets_open_and_close(data: bytes, condition: str) -> None:
+    peer = RawPeer()
+    peer.raw(AMQP_HEADER)
+    opened, closed = peer.raw(data)
     assert (opened.name, closed.name, closed.condition) == ("open", "close", condition)
     assert closed.description
-    expect(wire.engine, events.FAILED)
-    assert wire.engine.closed
+    expect(peer.engine, events.FAILED)
+    assert peer.engine.closed
 
 
-def test_a_huge_size_is_refused_before_its_octets_come() -> None:
-    wire = Wire()
-    wire.raw(AMQP_HEADER)
-    frames = wire.raw(b"\x7f\xff\xff\xff")
+def test_huge_frame_is_rejected_by_its_size() -> None:
+    peer = RawPeer()
+    peer.raw(AMQP_HEADER)
+    frames = peer.raw(b"\x7f\xff\xff\xff")
     assert frames[-1].condition == "amqp:connection:framing-error" and "512" in frames[-1].description
 
 
-def test_a_second_open_closes() -> None:
-    wire = Wire().open()
-    [close] = wire.send("open", container_id="again")
+def test_second_open_closes() -> None:
+    peer = RawPeer().open()
+    [close] = peer.send("open", container_id="again")
     assert (close.name, close.condition) == ("close", "amqp:not-allowed")
 
 
-def test_open_with_512_is_obeyed() -> None:
-    wire = Wire().open(max_frame_size=512)
-    wire.begin()
-    link = wire.attach(role=True)
-    wire.send("flow", next_incoming_id=0, incoming_window=100, next_outgoing_id=0, outgoing_window=1, handle=0,
+def test_minimum_frame_size_is_respected() -> None:
+    peer = RawPeer().open(max_frame_size=512)
+    peer.begin()
+    link = peer.attach(role=True)
+    peer.send("flow", next_incoming_id=0, incoming_window=100, next_outgoing_id=0, outgoing_window=1, handle=0,
               delivery_count=0, link_credit=10)  # fmt: skip
     link.send(b"x" * 2000)
-    frames = wire.read()
+    frames = peer.read()
     assert all(len(frame.octets) <= 512 for frame in frames)
     assert b"".join(frame.payload for frame in frames) == b"x" * 2000
 
 
-def test_an_open_of_ours_that_is_too_long_is_refused_here() -> None:
+def test_oversize_open_raises() -> None:
     with pytest.raises(EngineStateError, match="frame-size-too-small"):
         Engine(server=False, container_id="c" * 600).open()
     with pytest.raises(ValueError, match="512"):
         Engine(server=False, container_id="c", max_frame_size=511)
 
 
-def test_empty_frames_and_extended_headers_are_passed_over() -> None:
-    wire = Wire()
-    wire.raw(AMQP_HEADER)
-    wire.raw(wrap(composite("open", container_id="c").octets, offset=4))
-    wire.raw(wrap(b"", 5))
-    assert kinds(wire.engine) == ["OPENED"]
+def test_empty_frames_and_extended_headers_are_ignored() -> None:
+    peer = RawPeer()
+    peer.raw(AMQP_HEADER)
+    peer.raw(wrap(composite("open", container_id="c").octets, offset=4))
+    peer.raw(wrap(b"", 5))
+    assert event_names(peer.engine) == ["OPENED"]
 
 
-def test_symbolic_descriptors_mean_the_same() -> None:
-    wire = Wire()
-    wire.raw(AMQP_HEADER)
-    wire.send("open", container_id="c", symbolic=True)
-    wire.engine.open()
-    wire.send("begin", next_outgoing_id=0, incoming_window=5, outgoing_window=5, symbolic=True)
-    assert kinds(wire.engine) == ["OPENED", "BEGUN"]
-
-
-# -- edges of the verbs ------------------------------------------------------------------------------------------------
+def test_symbolic_descriptors_are_accepted() -> None:
+    peer = RawPeer()
+    peer.raw(AMQP_HEADER)
+    peer.send("open", container_id="c", symbolic=True)
+    peer.engine.open()
+    peer.send("begin", next_outgoing_id=0, incoming_window=5, outgoing_window=5, symbolic=True)
+    assert event_names(peer.engine) == ["OPENED", "BEGUN"]
 
 
 def test_closing_before_opening_opens_first() -> None:
     """Part 2, 2.4.3: a connection that is refused is opened and closed at once."""
-    wire = Wire()
-    wire.raw(AMQP_HEADER)
-    wire.engine.close(AmqpError("amqp:connection:forced", "full"))
-    opened, closed = wire.read()
+    peer = RawPeer()
+    peer.raw(AMQP_HEADER)
+    peer.engine.close(AmqpError("amqp:connection:forced", "full"))
+    opened, closed = peer.read()
     assert (opened.name, closed.condition) == ("open", "amqp:connection:forced")
 
 
-def test_closing_before_the_handshake_is_over_writes_nothing_more() -> None:
+def test_close_during_handshake_writes_nothing() -> None:
     client = Engine(server=False, container_id="c", sasl=SaslClient())
     client.take_output()
     client.close()
@@ -258,10 +247,10 @@ def test_closing_before_the_handshake_is_over_writes_nothing_more() -> None:
     assert client.take_events() == []
 
 
-def test_opening_twice_or_too_late() -> None:
+def test_open_twice_or_after_failure_raises() -> None:
     client = Engine(server=False, container_id="c")
     client.open()
-    with pytest.raises(EngineStateError, match="open already"):
+    with pytest.raises(EngineStateError, match="already open"):
         client.open()
     failed = Engine(server=False, container_id="c")
     failed.receive(b"HTTP/1.1")
@@ -271,7 +260,7 @@ def test_opening_twice_or_too_late() -> None:
     assert failed.take_output() == AMQP_HEADER and failed.closed
 
 
-def test_output_size_says_what_waits() -> None:
+def test_output_size_matches_pending_output() -> None:
     pair = Pair()
     assert pair.client.output_size == 8
     pair.open()
@@ -284,17 +273,17 @@ def test_output_size_says_what_waits() -> None:
     assert pair.client.output_size == 0 and pair.client.take_output() == b""
 
 
-def test_the_end_of_the_stream_in_the_handshake() -> None:
-    for octets in (b"", b"AMQ", AMQP_HEADER[:7]):
+def test_eof_during_handshake_fails() -> None:
+    for data in (b"", b"AMQ", AMQP_HEADER[:7]):
         client = Engine(server=False, container_id="c")
-        client.receive(octets)
+        client.receive(data)
         client.receive_eof()
         client.receive_eof()
         [(_, error)] = expect(client, events.FAILED)
         assert error.condition == "amqp:connection:forced" and "handshake" in error.description
 
 
-def test_the_end_of_the_stream_instead_of_an_answer_to_close() -> None:
+def test_eof_instead_of_close_response_fails() -> None:
     pair = Pair().open()
     pair.client.close()
     pair.client.take_output()
@@ -303,20 +292,20 @@ def test_the_end_of_the_stream_instead_of_an_answer_to_close() -> None:
     assert "without answering our close" in error.description
 
 
-def test_an_unusable_open_of_ours_does_not_get_in_the_way_of_a_failure() -> None:
-    wire = Wire(properties={"long": "x" * 600})
-    wire.raw(AMQP_HEADER)
-    assert wire.raw(b"\x00\x00\x00\x01") == []
-    expect(wire.engine, events.FAILED)
-    assert wire.engine.closed
+def test_failure_is_reported_despite_oversize_open() -> None:
+    peer = RawPeer(properties={"long": "x" * 600})
+    peer.raw(AMQP_HEADER)
+    assert peer.raw(b"\x00\x00\x00\x01") == []
+    expect(peer.engine, events.FAILED)
+    assert peer.engine.closed
 
 
-def test_an_open_that_announces_a_close_may_be_empty_else() -> None:
-    """As Broker-J refuses a container id in use, or everybody while it starts: what counts is the reason behind it."""
-    wire = Wire(server=False)
-    wire.engine.open()
-    wire.raw(AMQP_HEADER)
-    wire.send("open", container_id="b", max_frame_size=0, channel_max=0)
-    wire.send("close", error=composite("error", condition=Symbol("amqp:invalid-field"), description="in use"))
-    _, (_, error) = expect(wire.engine, events.OPENED, events.CLOSED)
-    assert error.condition == "amqp:invalid-field" and wire.engine.error is None
+def test_all_zero_open_before_close_is_accepted() -> None:
+    """Qpid Broker-J rejects connections this way, with the reason in the close."""
+    peer = RawPeer(server=False)
+    peer.engine.open()
+    peer.raw(AMQP_HEADER)
+    peer.send("open", container_id="b", max_frame_size=0, channel_max=0)
+    peer.send("close", error=composite("error", condition=Symbol("amqp:invalid-field"), description="in use"))
+    _, (_, error) = expect(peer.engine, events.OPENED, events.CLOSED)
+    assert error.condition == "amqp:invalid-field" and peer.engine.error is None

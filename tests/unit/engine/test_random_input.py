@@ -1,4 +1,4 @@
-"""Whatever comes in: no exception comes out, nothing is called an internal error, and cuts make no difference."""
+"""Random input never raises or causes an internal error, however it is split."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ ANY_FRAME = st.one_of(
     st.binary(max_size=12).map(lambda body: wrap(body)),
 )  # fmt: skip
 
-SANE_FRAME = st.one_of(
+VALID_FRAME = st.one_of(
     st.builds(
         lambda number, body, more: write("transfer", 0, body, handle=0, delivery_id=number, delivery_tag=b"tttt",
                                          settled=True, more=more),
@@ -70,8 +70,8 @@ SANE_FRAME = st.one_of(
 )  # fmt: skip
 
 
-def answer(engine: Engine) -> list[str]:
-    """What an owner would do with the events, and their names; every verb is tried."""
+def handle_events(engine: Engine) -> list[str]:
+    """Respond to the events as a broker would, and return their names."""
     seen = []
     for event in engine.take_events():
         kind = event[0]
@@ -86,7 +86,7 @@ def answer(engine: Engine) -> list[str]:
                 if not event[1].is_sender:
                     event[1].flow(20)
             elif kind == events.FLOWED and event[1].is_sender:
-                for _ in range(min(event[1].credit, 30)):  # what waits for the window is in no ledger yet
+                for _ in range(min(event[1].credit, 30)):  # Bounded: the credit may be huge.
                     event[1].send(b"m" * 600)
                 event[1].drained()
             elif kind in (events.DELIVERED, events.OVERSIZE):
@@ -102,22 +102,22 @@ def answer(engine: Engine) -> list[str]:
     return seen
 
 
-def fed(octets: bytes, cuts: list[int], **kwargs: Any) -> tuple[Engine, list[str], bytes]:
-    """An engine that was given the octets in pieces, the events, and what it wrote."""
+def feed(data: bytes, cuts: list[int], **kwargs: Any) -> tuple[Engine, list[str], bytes]:
+    """Feed ``data`` in pieces; return the engine, its event names and its output."""
     engine = Engine(server=True, container_id="s", **kwargs)
     seen: list[str] = []
     written = b""
-    bounds = [0, *sorted({cut % (len(octets) + 1) for cut in cuts}), len(octets)]
+    bounds = [0, *sorted({cut % (len(data) + 1) for cut in cuts}), len(data)]
     for begin, end in zip(bounds, bounds[1:], strict=False):
-        engine.receive(octets[begin:end])
-        seen += answer(engine)
+        engine.receive(data[begin:end])
+        seen += handle_events(engine)
         written += engine.take_output()
     engine.receive_eof()
-    seen += answer(engine)
+    seen += handle_events(engine)
     return engine, seen, written + engine.take_output()
 
 
-def assert_sound(engine: Engine) -> None:
+def assert_failed_cleanly(engine: Engine) -> None:
     error = engine.error
     assert error is not None and error.condition != "amqp:internal-error", error
     assert engine.closed
@@ -127,43 +127,45 @@ cuts = st.lists(st.integers(0, 10_000), max_size=8)
 
 
 @given(st.binary(max_size=200), cuts)
-def test_random_octets(octets: bytes, cuts: list[int]) -> None:
-    assert_sound(fed(octets, cuts)[0])
-    assert_sound(fed(octets, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0])
+def test_random_bytes_fail_cleanly(data: bytes, cuts: list[int]) -> None:
+    assert_failed_cleanly(feed(data, cuts)[0])
+    assert_failed_cleanly(feed(data, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0])
 
 
 @given(st.binary(max_size=200), cuts)
-def test_random_octets_behind_an_opening(octets: bytes, cuts: list[int]) -> None:
-    assert_sound(fed(OPENING + BEGIN + octets, cuts)[0])
-    assert_sound(fed(SASL_HEADER + octets, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0])
+def test_random_bytes_after_open_fail_cleanly(data: bytes, cuts: list[int]) -> None:
+    assert_failed_cleanly(feed(OPENING + BEGIN + bytes, cuts)[0])
+    assert_failed_cleanly(
+        feed(SASL_HEADER + bytes, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0]
+    )
 
 
 @given(st.lists(ANY_FRAME, max_size=25), cuts)
-def test_random_frames(found: list[bytes], cuts: list[int]) -> None:
+def test_random_frames_fail_cleanly(found: list[bytes], cuts: list[int]) -> None:
     attach = write("attach", name="a", handle=0, role=SENDER, initial_delivery_count=0)
     attach += write("attach", name="a", handle=1, role=RECEIVER)
-    assert_sound(fed(OPENING + BEGIN + attach + b"".join(found), cuts)[0])
+    assert_failed_cleanly(feed(OPENING + BEGIN + attach + b"".join(found), cuts)[0])
 
 
 @given(st.lists(ANY_FRAME, max_size=8), st.lists(st.tuples(st.integers(0, 5000), st.integers(0, 255)), max_size=6))
-def test_changed_octets(found: list[bytes], changes: list[tuple[int, int]]) -> None:
-    octets = bytearray(OPENING + BEGIN + b"".join(found))
+def test_mutated_frames_fail_cleanly(found: list[bytes], changes: list[tuple[int, int]]) -> None:
+    data = bytearray(OPENING + BEGIN + b"".join(found))
     for place, value in changes:
-        octets[place % len(octets)] = value
-    assert_sound(fed(bytes(octets), [])[0])
+        data[place % len(data)] = value
+    assert_failed_cleanly(feed(bytes(data), [])[0])
 
 
-@given(st.lists(SANE_FRAME, max_size=30), cuts)
-def test_cuts_make_no_difference(found: list[bytes], cuts: list[int]) -> None:
-    octets = OPENING + BEGIN + write("attach", name="in", handle=0, role=SENDER, initial_delivery_count=0)
-    octets += write("attach", name="out", handle=1, role=RECEIVER)
-    # The opening in one piece: what comes before our answers to it is judged more leniently.
-    start = len(octets)
-    octets += b"".join(found)
-    frames_of = [start]
+@given(st.lists(VALID_FRAME, max_size=30), cuts)
+def test_input_splits_do_not_change_the_result(found: list[bytes], cuts: list[int]) -> None:
+    data = OPENING + BEGIN + write("attach", name="in", handle=0, role=SENDER, initial_delivery_count=0)
+    data += write("attach", name="out", handle=1, role=RECEIVER)
+    # Keep the opening in one piece, because pipelined frames are validated more leniently.
+    start = len(data)
+    data += b"".join(found)
+    boundaries = [start]
     for one in found:
-        frames_of.append(frames_of[-1] + len(one))
-    _, whole, written = fed(octets, frames_of)
-    _, seen, again = fed(octets, [*frames_of, *(start + cut % (len(octets) - start + 1) for cut in cuts)])
+        boundaries.append(boundaries[-1] + len(one))
+    _, whole, written = feed(data, boundaries)
+    _, seen, again = feed(data, [*boundaries, *(start + cut % (len(data) - start + 1) for cut in cuts)])
     assert seen == whole
     assert again == written
