@@ -676,8 +676,8 @@ class EngineSession(Endpoint):
         next_id, window, peer_outgoing_id, _, handle, count, credit, available, drain, echo, properties = check_fields(
             fields, FLOW_FIELDS, "flow"
         )
-        # Some peers send an inaccurate next-outgoing-id in link flows, so only session flows are checked. The local count
-        # is always right on an ordered connection.
+        # Some peers send an inaccurate next-outgoing-id in link flows, so only session flows are checked.
+        # The local count is always right on an ordered connection.
         if handle is None and serial_difference(peer_outgoing_id, self.next_incoming_id) < 0:
             text = f"flow.next-outgoing-id {peer_outgoing_id} is behind the expected {self.next_incoming_id}"
             raise SessionFault(WINDOW_VIOLATION, text)

@@ -47,7 +47,7 @@ def test_a_begun_frame_has_its_time() -> None:
     peer.connection.tick(1000.0)
     peer.connection.tick(1005.0)
     closing = read(peer.connection.take_output())[-1]
-    assert closing.condition == LIMIT and "did not come whole within 5 s" in closing.description
+    assert closing.condition == LIMIT and "not completed within 5 s" in closing.description
 
 
 def test_a_begun_frame_of_a_neighbour_has_its_time() -> None:
@@ -56,7 +56,7 @@ def test_a_begun_frame_of_a_neighbour_has_its_time() -> None:
     stranger.connection.receive(b"\x00\x00\x10\x00\x02")
     stranger.connection.tick(1000.0)
     stranger.connection.tick(1005.0)
-    assert "did not come whole within 5 s" in str(stranger.connection.engine.error)
+    assert "not completed within 5 s" in str(stranger.connection.engine.error)
 
 
 def test_what_the_open_says() -> None:

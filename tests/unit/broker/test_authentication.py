@@ -122,7 +122,7 @@ def test_what_is_no_name_is_a_fault_and_lets_nobody_in(answer: Any, caplog: pyte
     with caplog.at_level(logging.WARNING, "jmsish.broker"):
         peer = world.connect(sasl=SaslClient(token="t0ken"), trusted=False)
     assert peer.failed[0].condition == "amqp:connection:forced", "no refusal: a system error"
-    assert "the authenticator answered" in caplog.text and "t0ken" not in caplog.text
+    assert "the authenticator returned" in caplog.text and "t0ken" not in caplog.text
 
 
 # Certificates.

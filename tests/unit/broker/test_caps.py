@@ -80,7 +80,7 @@ def test_a_begun_frame_has_its_time() -> None:
     clock.advance(0)
     clock.advance(5)
     [error] = peer.closed
-    assert error is not None and error.condition == LIMIT and "did not come whole within 5 s" in str(error)
+    assert error is not None and error.condition == LIMIT and "not completed within 5 s" in str(error)
 
 
 def test_the_idle_time_is_told_by_half() -> None:

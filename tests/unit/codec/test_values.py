@@ -197,35 +197,35 @@ def test_a_value_that_contains_itself_is_refused() -> None:
 
 
 WRONG_OCTETS = [
-    ("", "end inside a value"),
-    ("01", "0x01 is no format code"),
-    ("3f", "is no format code"),
-    ("5602", "a boolean of 0x02"),
-    ("73 00110000", "is no character"),
-    ("73 0000d800", "is no character"),
-    ("a1 02 c328", "text that is not utf-8"),
-    ("a3 01 e9", "text that is not ascii"),
-    ("b1 ffffffff 61", "end inside a value"),
-    ("c0 01 01", "1 items in 0 octets"),
-    ("c0 02 01", "end inside a value"),
+    ("", "truncated"),
+    ("01", "format code 0x01"),
+    ("3f", "unknown format code"),
+    ("5602", "boolean 0x02"),
+    ("73 00110000", "invalid character"),
+    ("73 0000d800", "invalid character"),
+    ("a1 02 c328", "not valid utf-8"),
+    ("a3 01 e9", "not valid ascii"),
+    ("b1 ffffffff 61", "truncated"),
+    ("c0 01 01", "1 items .* 0 bytes"),
+    ("c0 02 01", "truncated"),
     ("c0 03 01 4141", "does not match its items"),
     ("c0 02 01 7100000001", "does not match its items"),
-    ("c0 00", "end inside a value"),
-    ("c0 00 00", "too small for its count"),
-    ("d0 00000003 00000000", "too small for its count"),
-    ("d0 00000004 ffffffff", "4294967295 items in 0 octets"),
-    ("d0 ffffffff 00000001 40", "end inside a value"),
+    ("c0 00", "truncated"),
+    ("c0 00 00", "too small"),
+    ("d0 00000003 00000000", "too small"),
+    ("d0 00000004 ffffffff", "4294967295 items .* 0 bytes"),
+    ("d0 ffffffff 00000001 40", "truncated"),
     ("c1 02 01 40", "keys and values"),
-    ("c1 09 04 a10161 40 a10161 40", "the key 'a' twice"),
-    ("c1 03 02 45 40", "a map key that is a list or a map"),
+    ("c1 09 04 a10161 40 a10161 40", "the key 'a' appears twice"),
+    ("c1 03 02 45 40", "map key"),
     ("c1 04 02 40 40 40", "does not match its items"),
     ("e0 02 01 71", "an array of 1 elements"),
-    ("e0 03 01 00 53", "end inside a value"),
+    ("e0 03 01 00 53", "truncated"),
     ("f0 00000005 ffffffff 41", "an array of 4294967295 elements"),
     ("f0 00000005 00000100 40", "an array of 256 elements"),
     ("e0 04 01 53 05 05", "does not match its elements"),
-    ("00 53", "end inside a value"),
-    ("00 53 24", "end inside a value"),
+    ("00 53", "truncated"),
+    ("00 53 24", "truncated"),
 ]
 
 
@@ -234,7 +234,7 @@ def test_broken_octets_are_refused_with_a_reason(octets: str, text: str) -> None
     for read in (decode, decode_plain):
         with pytest.raises(DecodeError, match=text) as caught:
             read(bytes.fromhex(octets), 0)
-        assert caught.value.position >= 0 and "at octet" in str(caught.value)
+        assert caught.value.position >= 0 and "at byte" in str(caught.value)
 
 
 @pytest.mark.parametrize("level", ["c0ff01", "00", "c1ff0240", "e0ff01c0"])
@@ -379,5 +379,5 @@ def test_forms_for_performatives() -> None:
 
 
 def test_an_array_without_elements_has_elements_of_some_type_all_the_same() -> None:
-    with pytest.raises(DecodeError, match="0xff is no format code"):
+    with pytest.raises(DecodeError, match="format code 0xff"):
         decode(b"\xe0\x02\x00\xff")

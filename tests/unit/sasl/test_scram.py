@@ -246,7 +246,7 @@ GOOD = ScramKey.derive("SCRAM-SHA-256", "secret", salt=SALT).text().split(":")
 
 
 @pytest.mark.parametrize(
-    ("text", "text"),
+    ("text", "reason"),
     [
         ("", "iterations:salt:stored-key:server-key"),
         (":".join(["x", *GOOD[1:]]), "number of iterations"),
@@ -257,10 +257,10 @@ GOOD = ScramKey.derive("SCRAM-SHA-256", "secret", salt=SALT).text().split(":")
         (":".join([*GOOD[:3], "AAAA"]), "32 bytes"),
     ],
 )
-def test_malformed_key_raises(text: str, text: str) -> None:
+def test_malformed_key_raises(text: str, reason: str) -> None:
     with pytest.raises(ValueError) as raised:
         ScramKey.parse("SCRAM-SHA-256", text)
-    assert text in str(raised.value)
+    assert reason in str(raised.value)
     assert not any(part in str(raised.value) for part in GOOD[1:])
 
 
