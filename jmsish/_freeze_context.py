@@ -1,13 +1,13 @@
-"""What the thread or task that runs holds frozen, so that who publishes from inside a freeze need not wait for itself.
+"""Tracks the freezes that enclose the running code, so that a send inside one fails instead of deadlocking.
 
-A context variable says it: tasks and ``asyncio.to_thread`` calls that are begun inside the block have it from there,
-and to wait for them would be to wait for oneself.
+A context variable is used because tasks and ``asyncio.to_thread`` calls started in the block inherit it, and
+awaiting them would deadlock too.
 """
 
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from jmsish.destination import Destination, wire_name
 from jmsish.errors import FreezeReentryError
@@ -16,45 +16,46 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from jmsish.broker.exchanges.freeze import Freezes
+    from jmsish.client.connection import ClientConnection
 
 
 class Held(Protocol):
-    """A freeze as it is seen by who publishes, and by who wants to change what it holds."""
+    """A freeze whose block has been entered."""
 
     @property
     def is_held(self) -> bool:
-        """Whether it still holds."""
+        """Whether the freeze is still in effect."""
 
-    def stands_before(self, peer: str, address: str, kind: str, payload: bytes) -> str | None:
-        """The exchange at which it would make a message for this address wait, at the broker ``peer``; or None."""
+    def stands_before(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
+        """Return the exchange at which this freeze would block a message sent to the broker ``peer``, or None."""
 
-    def keeps_out(self, freezes: Freezes, names: Iterable[str], who: object) -> str | None:
-        """Which of these exchanges, of the broker with these freezes, it holds against ``who``; None for none."""
+    def keeps_out(self, freezes: Freezes, names: Iterable[str], caller: object) -> str | None:
+        """Return the first of the named exchanges for which this freeze would block ``caller``, or None."""
 
 
 HELD: Final[ContextVar[tuple[Held, ...]]] = ContextVar("jmsish_held", default=())
-"""The freezes inside whose blocks the running code is, the outermost first."""
+"""The freezes enclosing the running code, outermost first."""
 ANY: Final[dict[Held, None]] = {}
-"""Freezes of this process that hold, or did: nothing more is looked at on behalf of a send while there are none."""
+"""All entered freezes in the process. While this is empty, sends skip the deadlock check."""
 
 
 def enter(freeze: Held) -> None:
-    """The block begins."""
+    """Record that a freeze's block has begun."""
     ANY[freeze] = None
-    HELD.set((*(each for each in HELD.get() if each.is_held), freeze))
+    HELD.set((*(outer for outer in HELD.get() if outer.is_held), freeze))
 
 
 def leave(freeze: Held) -> None:
-    """The block ends."""
+    """Record that a freeze's block has ended."""
     ANY.pop(freeze, None)
-    HELD.set(tuple(each for each in HELD.get() if each is not freeze))
+    HELD.set(tuple(outer for outer in HELD.get() if outer is not freeze))
 
 
-def refuse_reentry(connection: Any, destination: Destination, payload: bytes) -> None:
-    """Raises `FreezeReentryError` where a message, sent from inside a freeze over `vm://`, would wait for its end."""
+def refuse_reentry(connection: ClientConnection, destination: Destination, payload: bytes) -> None:
+    """Raise FreezeReentryError if a ``vm://`` send would wait for the freeze that encloses it."""
     for freeze in list(ANY):
         if not freeze.is_held:
-            ANY.pop(freeze, None)  # its holder died, or was lifted, and has not left the block yet
+            ANY.pop(freeze, None)  # it expired, or its owner died without leaving the block
     peer = connection.peer
     if not peer.startswith("vm://"):
         return

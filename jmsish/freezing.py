@@ -1,4 +1,4 @@
-"""Freezing exchanges: nothing is routed by them while their bindings are changed, which happens in one step.
+"""Freezes pause routing through exchanges while their bindings are changed atomically.
 
 ::
 
@@ -6,7 +6,7 @@
         frozen.unbind("old", key="eu.#")
         frozen.bind("new", key="eu.#")
 
-The same object is used with ``with`` by threads and with ``async with`` by tasks.
+In a coroutine, use ``async with``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from jmsish import _freeze_context as _holding
+from jmsish import _freeze_context
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.exchanges.changeset import Changes, Item
 from jmsish.drivers.server.driver import BrokerDriver
@@ -35,7 +35,7 @@ _T = TypeVar("_T")
 
 
 class Named(Protocol):
-    """What bears a name: a view of a queue or an exchange, a `jmsish.Queue`."""
+    """An object with a name, such as a queue view or a :class:`jmsish.Queue`."""
 
     @property
     def name(self) -> str:
@@ -43,19 +43,19 @@ class Named(Protocol):
 
 
 Name = str | Named
-"""How a queue or an exchange is said: by its name, or by what bears it, such as the view that `declare_queue` gave."""
+"""A queue or exchange, given by name or as an object that has one."""
 
 
-def name_of(what: Name) -> str:
-    """The name that is meant.  ``TypeError`` for what is neither a text nor bears one."""
-    name = what if isinstance(what, str) else getattr(what, "name", None)
+def name_of(node: Name) -> str:
+    """Return the name of a queue or exchange; raise TypeError if there is none."""
+    name = node if isinstance(node, str) else getattr(node, "name", None)
     if not isinstance(name, str):
-        raise TypeError(f"a queue or an exchange is said by its name, a str, not by {type(what).__name__}")
+        raise TypeError(f"expected a queue, an exchange or its name as a str, not {type(node).__name__}")
     return name
 
 
 def named_items(items: Iterable[Item]) -> list[Item]:
-    """The items of a rebind, each with the name of what is bound in place of what bears it."""
+    """Replace queue objects with their names in the items of a rebind."""
     return [
         (name_of(item[0]), *item[1:]) if isinstance(item, (tuple, list)) and item else item
         for item in items
@@ -63,7 +63,7 @@ def named_items(items: Iterable[Item]) -> list[Item]:
 
 
 def owner() -> object:
-    """Who holds what is frozen now: the task that runs, else the thread."""
+    """Return the owner for a new freeze: the current task, or else the current thread."""
     asyncio = _asyncio()
     try:
         task = None if asyncio is None else asyncio.current_task()
@@ -73,17 +73,17 @@ def owner() -> object:
 
 
 def _asyncio() -> Any:
-    """The module, if anybody in this process has imported it: else no loop runs, and we need not be the first."""
+    """Return asyncio if it is already imported. Otherwise no loop can be running, so skip the slow import."""
     return sys.modules.get("asyncio")
 
 
-def _life_of(owner: Any) -> Callable[[], bool]:
+def _liveness_check(owner: Any) -> Callable[[], bool]:
     if isinstance(owner, threading.Thread):
         return owner.is_alive
     return lambda: not (owner.done() or owner.get_loop().is_closed())
 
 
-def _loop_runs() -> bool:
+def _in_event_loop() -> bool:
     asyncio = _asyncio()
     if asyncio is None:
         return False
@@ -94,66 +94,69 @@ def _loop_runs() -> bool:
     return True
 
 
-def seconds(value: float | None, what: str, *, positive: bool = False) -> float | None:
-    """A number of seconds, or None. ``ValueError`` or ``TypeError`` for what is none."""
+def seconds(value: float | None, name: str, *, positive: bool = False) -> float | None:
+    """Validate an optional duration; raise TypeError or ValueError if it is invalid."""
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise TypeError(f"{what} is a number of seconds or None, not {type(value).__name__}")
+        raise TypeError(f"{name} must be a number of seconds or None, not {type(value).__name__}")
     if not value >= 0 or positive and not value > 0:
-        raise ValueError(f"{what} must be {'more than 0' if positive else '0 or more'} seconds, not {value!r}")
+        raise ValueError(f"{name} must be {'more than 0' if positive else '0 or more'} seconds, not {value!r}")
     return float(value)
 
 
 def _call(driver: BrokerDriver, function: Callable[[], _T]) -> _T:
-    """Run something as the owner of the broker; FreezeReentryError from inside the broker itself, instead of a hang."""
+    """Run a function under the broker lock; raise FreezeReentryError if this thread already holds it."""
     if driver.runs_here():
-        raise FreezeReentryError("this was called from inside the broker, while it routes: it would wait for itself")
+        raise FreezeReentryError("cannot freeze or change an exchange from inside the broker: it would deadlock")
     return driver.call(function)
 
 
 def change(
     driver: BrokerDriver, freezes: Freezes, exchange: Exchange, action: Callable[[], _T], timeout: float | None
 ) -> _T:
-    """Change the bindings of an exchange: when its gate lets us in, at the latest after ``timeout`` seconds."""
+    """Run a binding change once the exchange is not frozen, waiting up to ``timeout`` seconds. For internal use."""
     limit = seconds(timeout, "timeout")
-    who = owner()
-    _refuse_own(freezes, (exchange.name,), who)
-    change: Change = _call(driver, lambda: freezes.write(exchange, action, who, timeout=limit))
+    caller = owner()
+    _check_reentry(freezes, (exchange.name,), caller)
+    change: Change = _call(driver, lambda: freezes.write(exchange, action, caller, timeout=limit))
     try:
         result: _T = _wait(change.done)
     except BaseException:
         if not change.done.done():
-            driver.call(lambda: change.fail(IllegalStateError("nobody waits for it any more")))
+            driver.call(lambda: change.fail(IllegalStateError("the change was abandoned")))
         raise
     return result
 
 
-def _refuse_own(freezes: Freezes, names: Iterable[str], who: object) -> None:
-    """Raises FreezeReentryError in a task or a thread that was begun inside the block of a freeze, where it would wait
-    for the end of that block: who waits for it there would wait for itself."""
-    for freeze in _holding.HELD.get():
-        name = freeze.keeps_out(freezes, names, who)
+def _check_reentry(freezes: Freezes, names: Iterable[str], caller: object) -> None:
+    """Raise FreezeReentryError if a task or thread started inside a freeze would wait for that freeze."""
+    for freeze in _freeze_context.HELD.get():
+        name = freeze.keeps_out(freezes, names, caller)
         if name is not None:
             raise FreezeReentryError(
-                f"this was begun inside the block that holds the exchange {name!r}, and would wait for its end: "
-                "change it by the freeze itself"
+                f"this task or thread was started inside the block that freezes the exchange {name!r}, so waiting"
+                " could deadlock: make the change through the freeze"
             )
 
 
 def _wait(future: Future[_T]) -> _T:
-    if not future.done() and _loop_runs():
+    if not future.done() and _in_event_loop():
         raise IllegalStateError(
-            "an exchange is frozen by somebody else, and to wait for it here would stop the event loop: "
-            "use 'async with' for a freeze, asyncio.to_thread for a change"
+            "the exchange is frozen by another owner, and waiting would block the event loop: use 'async with' "
+            "for a freeze, or asyncio.to_thread for a change"
         )
     return future.result()
 
 
 class FrozenExchange:
-    """One exchange inside a freeze: what is changed here is in force when the block ends, and not at all if it raises.
+    """One exchange in a :class:`Freeze`. Changes take effect when the block ends without an exception.
 
-    The calls are those of :class:`~jmsish.embedded.ExchangeView`, and raise the same.
+    The methods have the arguments, results and errors of :class:`~jmsish.embedded.ExchangeView`, without
+    ``timeout``. They also raise :class:`~jmsish.errors.FreezeExpiredError` if the freeze has expired.
+
+    Attributes:
+        name: The exchange name.
     """
 
     __slots__ = ("_freeze", "name")
@@ -166,50 +169,50 @@ class FrozenExchange:
         return self._freeze._stage(self.name, action)
 
     def bindings(self) -> list[Binding]:
-        """The bindings as they will be."""
-        return self._stage(lambda changes: [bound.binding for bound in changes.table])
+        """Return the bindings with the staged changes applied."""
+        return self._stage(lambda changes: [active.binding for active in changes.table])
 
     def bind(
         self, queue: Name, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
     ) -> bool:
-        """Bind a queue; False where this binding is there already and asks the same."""
+        """Stage a queue binding; see :meth:`.ExchangeView.bind`."""
         name = name_of(queue)
         return self._stage(
             lambda changes: changes.bind(changes.exchange.home.queue(name), key, None, arguments, replace=replace)
         )
 
     def unbind(self, queue: Name, key: str = "") -> bool:
-        """Take a binding away; False where there was none. Any spelling of a pattern will do."""
+        """Stage the removal of a queue binding; see :meth:`.ExchangeView.unbind`."""
         name = name_of(queue)
         return self._stage(lambda changes: changes.unbind(changes.exchange.home.queue(name), key))
 
     def bind_exchange(
         self, name: Name, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
     ) -> bool:
-        """Bind another exchange, which is given what matches."""
+        """Stage an exchange binding; see :meth:`.ExchangeView.bind_exchange`."""
         other = name_of(name)
         return self._stage(
             lambda changes: changes.bind(changes.exchange.home.named(other), key, None, arguments, replace=replace)
         )
 
     def unbind_exchange(self, name: Name, key: str = "") -> bool:
-        """Take the binding of another exchange away; False where there was none."""
+        """Stage the removal of an exchange binding; see :meth:`.ExchangeView.unbind_exchange`."""
         other = name_of(name)
         return self._stage(lambda changes: changes.unbind(changes.exchange.home.named(other), key))
 
     def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
-        """Take the bindings in ``remove`` away and add those in ``add``; if one is wrong, none of them is staged."""
-        added, gone = named_items(add), named_items(remove)
+        """Stage several changes, or none if one is invalid; see :meth:`.ExchangeView.rebind`."""
+        added, removed = named_items(add), named_items(remove)
 
         def stage(changes: Changes) -> None:
-            mark = changes.mark()
+            savepoint = changes.mark()
             try:
-                for item in gone:
+                for item in removed:
                     changes.remove(item)
                 for item in added:
                     changes.add(item)
             except Exception:
-                changes.back_to(mark)
+                changes.back_to(savepoint)
                 raise
 
         self._stage(stage)
@@ -219,15 +222,18 @@ class FrozenExchange:
 
 
 class Freeze:
-    """A freeze of one exchange or of several, for one block: ``with`` in a thread, ``async with`` in a task.
+    """A single-use context manager, sync or async, that freezes one or more exchanges.
 
-    Entering waits until nobody else holds the exchanges, at most ``timeout`` seconds
-    (:class:`~jmsish.errors.FreezeTimeoutError`; 0 does not wait, None waits as long as it takes). Inside, messages for
-    the exchanges wait at the broker, and so do changes of their bindings by others; queues and other exchanges go on.
-    The block changes the bindings of its exchange, or with several those of :meth:`exchange`. At its end all of it is
-    in force in one step; if the block raises, nothing of it. After ``max_hold`` seconds (30 unless given, by the
-    broker's clock) the broker thaws the exchanges by itself, and the block ends with
-    :class:`~jmsish.errors.FreezeExpiredError`, nothing changed.
+    Create one with :meth:`.ExchangeView.freeze` or :meth:`.EmbeddedBroker.freeze`. Inside the block, messages and
+    other callers' binding changes for these exchanges wait at the broker; queues and other exchanges keep working.
+    Changes staged in the block are committed atomically when it ends, or discarded if it raises. If several
+    exchanges are frozen, select one with :meth:`exchange`.
+
+    Raises:
+        FreezeTimeoutError: On entry, another owner held an exchange for longer than ``timeout``.
+        FreezeReentryError: On entry, waiting would deadlock.
+        FreezeExpiredError: On exit, ``max_hold`` had passed on the broker's clock. Nothing was changed.
+        InvalidDestinationError: An exchange does not exist, or the target of a staged binding was deleted.
     """
 
     def __init__(
@@ -249,26 +255,26 @@ class Freeze:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of its exchanges."""
+        """The names of the exchanges."""
         return self._names
 
     @property
     def is_held(self) -> bool:
-        """Whether it holds now: the block was entered, and neither left nor lifted."""
+        """Whether the block has been entered and the freeze has neither ended nor expired."""
         freeze = self._freeze
         return freeze is not None and freeze.is_held
 
-    # The block.
+    # Context management.
 
     def _acquire(self) -> BrokerFreeze:
         if self._freeze is not None:
-            raise IllegalStateError("a freeze is for one block: ask for another one")
-        who = owner()
-        _refuse_own(self._freezes, self._names, who)
+            raise IllegalStateError("a freeze can be used for only one block: call freeze() again")
+        caller = owner()
+        _check_reentry(self._freezes, self._names, caller)
         self._freeze = _call(
             self._driver,
             lambda: self._freezes.acquire(
-                self._names, who, timeout=self._timeout, max_hold=self._max_hold, alive=_life_of(who)
+                self._names, caller, timeout=self._timeout, max_hold=self._max_hold, alive=_liveness_check(caller)
             ),
         )
         return self._freeze
@@ -280,11 +286,11 @@ class Freeze:
         freeze = self._freeze
         if freeze is None:
             raise IllegalStateError("this freeze was not entered")
-        _holding.leave(self)
+        _freeze_context.leave(self)
         if freeze.owner is not owner():
             self._cancel(freeze)
-            raise IllegalStateError("a freeze ends where it began: in the same thread, or the same task")
-        if commit or freeze.is_held:  # else the block raises already, and says why
+            raise IllegalStateError("a freeze must end in the same thread or task in which it began")
+        if commit or freeze.is_held:  # do not mask the block's exception with FreezeExpiredError
             self._driver.call(lambda: self._freezes.release(freeze, commit=commit))
 
     def __enter__(self) -> Freeze:
@@ -294,7 +300,7 @@ class Freeze:
         except BaseException:
             self._cancel(freeze)
             raise
-        _holding.enter(self)
+        _freeze_context.enter(self)
         return self
 
     def __exit__(
@@ -309,7 +315,7 @@ class Freeze:
         except BaseException:
             self._cancel(freeze)
             raise
-        _holding.enter(self)
+        _freeze_context.enter(self)
         return self
 
     async def __aexit__(
@@ -317,48 +323,55 @@ class Freeze:
     ) -> None:
         self._release(commit=kind is None)
 
-    # Inside.
+    # Staging changes.
 
     def exchange(self, name: Name) -> FrozenExchange:
-        """One of its exchanges; ``ValueError`` for others."""
+        """Return one of the frozen exchanges, to stage changes on it.
+
+        Args:
+            name: The exchange or its name.
+
+        Raises:
+            ValueError: The exchange is not part of this freeze.
+        """
         name = name_of(name)
         if name not in self._names:
             raise ValueError(f"{name!r} is not among the exchanges of this freeze: {', '.join(map(repr, self._names))}")
         return FrozenExchange(self, name)
 
     @property
-    def _only(self) -> FrozenExchange:
+    def _sole_exchange(self) -> FrozenExchange:
         if len(self._names) > 1:
-            raise ValueError("this freeze has several exchanges: say which, by its method exchange(name)")
+            raise ValueError("this freeze has several exchanges: select one with exchange(name)")
         return FrozenExchange(self, self._names[0])
 
     def bindings(self) -> list[Binding]:
-        """The bindings of its exchange as they will be."""
-        return self._only.bindings()
+        """Return the bindings with the staged changes applied."""
+        return self._sole_exchange.bindings()
 
     def bind(
         self, queue: Name, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
     ) -> bool:
-        """Bind a queue when the block ends; False where this binding is there already and asks the same."""
-        return self._only.bind(queue, key, arguments, replace=replace)
+        """Stage a queue binding; see :meth:`.ExchangeView.bind`."""
+        return self._sole_exchange.bind(queue, key, arguments, replace=replace)
 
     def unbind(self, queue: Name, key: str = "") -> bool:
-        """Take a binding away when the block ends; False where there is none."""
-        return self._only.unbind(queue, key)
+        """Stage the removal of a queue binding; see :meth:`.ExchangeView.unbind`."""
+        return self._sole_exchange.unbind(queue, key)
 
     def bind_exchange(
         self, name: Name, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
     ) -> bool:
-        """Bind another exchange when the block ends."""
-        return self._only.bind_exchange(name, key, arguments, replace=replace)
+        """Stage an exchange binding; see :meth:`.ExchangeView.bind_exchange`."""
+        return self._sole_exchange.bind_exchange(name, key, arguments, replace=replace)
 
     def unbind_exchange(self, name: Name, key: str = "") -> bool:
-        """Take the binding of another exchange away when the block ends; False where there is none."""
-        return self._only.unbind_exchange(name, key)
+        """Stage the removal of an exchange binding; see :meth:`.ExchangeView.unbind_exchange`."""
+        return self._sole_exchange.unbind_exchange(name, key)
 
     def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
-        """Take bindings away and add others when the block ends; if one is wrong, none of them."""
-        self._only.rebind(add, remove)
+        """Stage several changes, or none if one is invalid; see :meth:`.ExchangeView.rebind`."""
+        self._sole_exchange.rebind(add, remove)
 
     def _stage(self, name: str, action: Callable[[Changes], _T]) -> _T:
         freeze = self._freeze
@@ -366,17 +379,17 @@ class Freeze:
             raise IllegalStateError("nothing is frozen before the block is entered")
         return _call(self._driver, lambda: action(freeze.hold_of(name).changes))
 
-    def stands_before(self, peer: str, address: str, kind: str, payload: bytes) -> str | None:
-        """The exchange at which it would make a message for this address wait, at the broker ``peer``; or None."""
+    def stands_before(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
+        """Return the exchange at which this freeze would block a message, or None. For internal use."""
         freeze = self._freeze
         if freeze is None or not freeze.is_held or peer != f"vm://{self._driver.name}":
             return None
-        return _call(self._driver, lambda: self._freezes.obstacle(freeze, address, kind, payload))
+        return _call(self._driver, lambda: self._freezes.obstacle(freeze, address, capability, payload))
 
-    def keeps_out(self, freezes: Freezes, names: Iterable[str], who: object) -> str | None:
-        """Which of these exchanges, of the broker with these freezes, it holds against ``who``; None for none."""
+    def keeps_out(self, freezes: Freezes, names: Iterable[str], caller: object) -> str | None:
+        """Return the first named exchange for which this freeze would block ``caller``, or None. For internal use."""
         freeze = self._freeze
-        if freeze is None or not freeze.is_held or freezes is not self._freezes or freeze.owner is who:
+        if freeze is None or not freeze.is_held or freezes is not self._freezes or freeze.owner is caller:
             return None
         return next((name for name in names if name in self._names), None)
 

@@ -1,22 +1,12 @@
-"""A broker inside the program: no port, no process, started in less than a millisecond; and a port if wanted."""
+"""An in-process broker, and thread-safe views of its queues, exchanges, policy and router."""
 
-from jmsish.embedded.broker import (
-    Authenticator,
-    Binding,
-    Config,
-    ConnectionView,
-    Connector,
-    EmbeddedBroker,
-    ExchangeView,
-    Freeze,
-    FrozenExchange,
-    Listener,
-    Policy,
-    QueueView,
-    Router,
-    SubscriptionView,
-    TransactionView,
-)
+from jmsish.broker import Binding, ConnectionView, SubscriptionView, TransactionView
+from jmsish.drivers.server.listener import Listener
+from jmsish.embedded.broker import Authenticator, Config, EmbeddedBroker
+from jmsish.embedded.policy import Policy
+from jmsish.embedded.router import Connector, Router
+from jmsish.embedded.views import ExchangeView, QueueView
+from jmsish.freezing import Freeze, FrozenExchange
 
 __all__ = [
     "Authenticator",

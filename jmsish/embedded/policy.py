@@ -1,4 +1,4 @@
-"""The policy of an embedded broker, or router, as a program sees and changes it: live, from any thread."""
+"""Thread-safe access to the policy of an embedded broker or router."""
 
 from __future__ import annotations
 
@@ -17,11 +17,10 @@ _T = TypeVar("_T")
 
 
 class Policy:
-    """Who may come in and what they may do.
+    """The virtual hosts, user groups and limits of a broker; see :attr:`EmbeddedBroker.policy`.
 
-    Settings are those of the configuration, by the same names and checked in the same way; ``None`` takes one back to
-    what holds where nothing is said. What is granted to a connection is granted when it opens: those that are open keep
-    it. Names that are not there, and settings that are wrong, raise ``ValueError``, which names all of them.
+    Settings have the same names and validation as in the configuration, and None resets one to its default. Open
+    connections keep the permissions they were admitted with.
     """
 
     __slots__ = ("_broker", "_driver")
@@ -32,21 +31,36 @@ class Policy:
 
     @property
     def settings(self) -> dict[str, Any]:
-        """What holds for the whole broker: the section ``[policy]``."""
+        """A copy of the broker-wide ``[policy]`` settings."""
         return self._call(self._broker.admission.described)
 
     def change(self, **settings: Any) -> None:
-        """Change some of what holds for the whole broker. Sizes and the virtual host are of connections to come; how
-        many connections and queues there may be, and what holds for transactions, is asked anew from now on.
+        """Change broker-wide settings.
+
+        Message size limits and the default virtual host apply to new connections. Connection, queue and transaction
+        limits apply from now on.
+
+        Args:
+            **settings: Keys of the ``[policy]`` section.
+
+        Raises:
+            ConfigurationError: A setting is invalid. Nothing is changed.
         """
         self._call(lambda: self._broker.change_policy(settings))
 
     def vhosts(self) -> list[str]:
-        """The names of the virtual hosts."""
+        """Return the names of the virtual hosts."""
         return self._call(lambda: list(self._broker.admission.vhosts))
 
     def vhost(self, name: str) -> dict[str, Any]:
-        """The settings of a virtual host, its groups among them."""
+        """Return the settings of a virtual host, including its groups, in configuration format.
+
+        Args:
+            name: The virtual host.
+
+        Raises:
+            ValueError: The virtual host does not exist.
+        """
 
         def describe() -> dict[str, Any]:
             groups = self._broker.admission.groups_of(name)
@@ -56,52 +70,105 @@ class Policy:
         return self._call(describe)
 
     def declare_vhost(self, name: str, **settings: Any) -> None:
-        """Make a virtual host, or give the one that is there these settings; ``groups`` are given as a whole."""
+        """Create a virtual host, or change the given settings of an existing one.
+
+        Args:
+            name: The virtual host.
+            **settings: Keys of a ``[vhosts.NAME]`` table. ``groups`` replaces all groups.
+
+        Raises:
+            ConfigurationError: The name or a setting is invalid. Nothing is changed.
+        """
         self._call(lambda: self._broker.admission.put_vhost(name, settings))
 
     def delete_vhost(self, name: str) -> None:
-        """Take a virtual host away. Who is connected to it stays connected."""
+        """Delete a virtual host. Its connections stay open.
+
+        Args:
+            name: The virtual host.
+
+        Raises:
+            ValueError: The virtual host does not exist.
+        """
         self._call(lambda: self._broker.admission.delete_vhost(name))
 
     def declare_group(self, vhost: str, name: str, **settings: Any) -> None:
-        """Make a group of a virtual host, or give the one that is there these settings."""
+        """Create a user group, or change the given settings of an existing one.
+
+        Args:
+            vhost: The virtual host.
+            name: The group.
+            **settings: Keys of a ``[vhosts.NAME.groups.NAME]`` table.
+
+        Raises:
+            ValueError: The virtual host does not exist, or a setting is invalid.
+        """
         self._call(lambda: self._broker.admission.put_group(vhost, name, settings))
 
     def delete_group(self, vhost: str, name: str) -> None:
-        """Take a group away; its users are in another one, or unknown, when they connect again. ``ValueError`` for the
-        group ``$default`` where unknown users are allowed: without it they could do more."""
+        """Delete a user group. On their next connection, its users count as unlisted.
+
+        Args:
+            vhost: The virtual host.
+            name: The group.
+
+        Raises:
+            ValueError: The group does not exist, or it is ``$default`` and unknown users are allowed. Deleting it
+                would then lift their restrictions.
+        """
         self._call(lambda: self._broker.admission.delete_group(vhost, name))
 
-    # What it does.
+    # Inspection.
 
-    def grant(self, user: str, *, host: str = INSIDE, vhost: str | None = None) -> Grant:
-        """What a connection of this user would be granted now; :class:`~jmsish.errors.JMSSecurityError` says why none.
+    def permissions_for(self, user: str, *, host: str = INSIDE, vhost: str | None = None) -> Grant:
+        """Evaluate the policy for a connection without opening one.
 
-        ``host`` is the address it comes from, or ``localhost``; ``vhost`` the hostname it asks for. ``ValueError`` for
-        a host by another name: such names are not looked up.
+        Args:
+            user: The user name.
+            host: The client's IP address, or ``"localhost"``.
+            vhost: The hostname that the client requests. None selects the default virtual host.
+
+        Returns:
+            The permissions and limits that the connection would get.
+
+        Raises:
+            JMSSecurityError: The connection would be denied. The message gives the reason.
+            ValueError: ``host`` is a DNS name; names are not resolved.
         """
-        place = host_said(host)
+        address = host_said(host)
         try:
-            return self._call(lambda: self._broker.admission.decide(user, place, vhost))
+            return self._call(lambda: self._broker.admission.decide(user, address, vhost))
         except Denied as denied:
             raise JMSSecurityError(str(denied)) from None
 
+    grant = permissions_for  # the name in 0.1.0
+
     @property
     def denials(self) -> Denials:
-        """What was counted up to now, for the broker and in ``.vhosts`` for each virtual host."""
+        """A snapshot of the connection and denial counters."""
         return self._call(self._broker.denials.snapshot)
 
     def reset_denials(self) -> None:
-        """Begin to count anew; what is there now stays counted."""
+        """Zero the counters, except those of current connections."""
         self._call(self._broker.denials.reset)
 
     def connected(self, vhost: str) -> tuple[dict[str, int], dict[str, int]]:
-        """How many connections there are to a virtual host, by user and by host."""
+        """Count the open connections of a virtual host.
+
+        Args:
+            vhost: The virtual host.
+
+        Returns:
+            The counts by user name and the counts by remote host.
+
+        Raises:
+            ValueError: The virtual host does not exist.
+        """
 
         def read() -> tuple[dict[str, int], dict[str, int]]:
             self._broker.admission.groups_of(vhost)
-            present = self._broker.admission.present(vhost)
-            return dict(present.users), dict(present.hosts)
+            counts = self._broker.admission.present(vhost)
+            return dict(counts.users), dict(counts.hosts)
 
         return self._call(read)
 

@@ -1,4 +1,4 @@
-"""The file of users of a running broker: read when it begins, and again when the file changes."""
+"""Loads a broker's users file and reloads it when it changes."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import logging
 import os
 import stat
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
+from jmsish._textio import read_text
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.users_file import parse_users
 from jmsish.drivers.files import Watched
@@ -16,40 +16,37 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class UsersFile:
-    """Gives the users of a file to ``take``, now and whenever they are others. An empty path is no file.
+    """Passes the file's users to ``on_load``, initially and after each change. An empty path disables it."""
 
-    ``ValueError`` says what is wrong with the file.
-    """
-
-    def __init__(self, path: str, take: Callable[[Mapping[str, User]], None]) -> None:
+    def __init__(self, path: str, on_load: Callable[[Mapping[str, User]], None]) -> None:
         self._path = path
-        self._take = take
-        self._watched = Watched(path or None)
+        self._on_load = on_load
+        self._watcher = Watched(path or None)
         self.reload()
 
     def reload(self) -> None:
-        """Read it now, changed or not."""
+        """Load the file unconditionally; raise ValueError if it is unreadable or invalid."""
         if not self._path:
             return
-        self._watched.changed()
+        self._watcher.changed()
         try:
-            users = parse_users(Path(self._path).read_text(encoding="utf-8"))
+            users = parse_users(read_text(self._path, legacy=False))
             mode = stat.S_IMODE(os.stat(self._path).st_mode)
         except OSError as error:
             raise ValueError(f"users_file {self._path!r}: {error.strerror or error}") from error
         except ValueError as error:
             raise ValueError(f"users_file {self._path!r}: {error}") from None
-        if mode & 0o077:
-            _log.warning("the file of users %s can be read by others than its owner (chmod 600)", self._path)
-        self._take(users)
+        if os.name == "posix" and mode & 0o077:  # Windows does not use these permission bits
+            _log.warning("the users file %s is accessible to other users; restrict it with chmod 600", self._path)
+        self._on_load(users)
 
     def refresh(self) -> None:
-        """Read it if it has changed; where it is no good the users stay as they were, with a warning."""
-        if not self._watched.changed():
+        """Reload the file if it has changed. If it is invalid, log a warning and keep the previous users."""
+        if not self._watcher.changed():
             return
         try:
             self.reload()
         except ValueError as error:
-            _log.warning("the users stay as they were: %s", error)
+            _log.warning("keeping the previous users: %s", error)
         else:
-            _log.info("the users of %s are read anew", self._path)
+            _log.info("reloaded the users file %s", self._path)

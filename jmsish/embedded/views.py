@@ -1,7 +1,8 @@
-"""Queues and exchanges of an embedded broker as a program sees them: live, from any thread."""
+"""Thread-safe live views of an embedded broker's queues and exchanges."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
@@ -14,15 +15,16 @@ from jmsish.broker.management.views import QueueView as BrokerQueueView
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.destination import Queue
 from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.errors import MessageFormatError
-from jmsish.freezing import Freeze, Name, change, name_of, named_items
+from jmsish.errors import InvalidDestinationError, MessageFormatError, OperationTimeoutError
+from jmsish.freezing import Freeze, Name, change, name_of, named_items, seconds
 from jmsish.message import BytesMessage, Message, read_in
 
 _T = TypeVar("_T")
+_POLL_SECONDS = 0.005
 
 
 class QueueView:
-    """A queue, live: each attribute says what holds at the moment it is read."""
+    """A live view of a queue: each attribute reads the current state. See :meth:`EmbeddedBroker.queue`."""
 
     __slots__ = ("_driver", "_view")
 
@@ -35,105 +37,153 @@ class QueueView:
 
     @property
     def name(self) -> str:
+        """The queue name."""
         return self._view.name
 
     @property
     def settings(self) -> QueueSettings:
-        """The settings it was declared with."""
+        """The current settings."""
         settings: QueueSettings = self._read("settings")
         return settings
 
     @property
     def is_temporary(self) -> bool:
+        """Whether this is a temporary queue."""
         return bool(self._read("is_temporary"))
 
     @property
     def is_deleted(self) -> bool:
+        """Whether the queue has been deleted."""
         return bool(self._read("is_deleted"))
 
     @property
     def redirected_to(self) -> str | None:
-        """The queue it is paired with by :meth:`~jmsish.EmbeddedBroker.redirect`, if it is."""
+        """The queue paired with this one by :meth:`~jmsish.EmbeddedBroker.redirect`, or None."""
         name: str | None = self._read("redirected_to")
         return name
 
     @property
     def depth(self) -> int:
-        """All messages the queue owns: available, acquired, delayed."""
+        """The number of messages in the queue, whether available, acquired or delayed."""
         return int(self._read("depth"))
 
     @property
     def available(self) -> int:
-        """Messages that a consumer could have now."""
+        """The number of messages ready for delivery."""
         return int(self._read("available"))
 
     @property
     def acquired(self) -> int:
-        """Messages that a consumer or a transaction holds."""
+        """The number of messages held by consumers or transactions, including prefetched ones."""
         return int(self._read("acquired"))
 
     @property
-    def octets(self) -> int:
-        """The size of all it owns."""
+    def bytes(self) -> int:
+        """The total size of the encoded messages in the queue."""
         return int(self._read("octets"))
 
     @property
+    def octets(self) -> int:
+        """The older name of :attr:`bytes`."""
+        return self.bytes
+
+    @property
     def consumer_count(self) -> int:
+        """The number of attached consumers."""
         return int(self._read("consumer_count"))
 
     @property
     def enqueued(self) -> int:
-        """How many messages ever came in."""
+        """The total number of messages added."""
         return int(self._read("enqueued"))
 
     @property
     def dequeued(self) -> int:
-        """How many were taken out for good: accepted, dead-lettered, purged."""
+        """The total number of messages removed: acknowledged, dead-lettered or purged."""
         return int(self._read("dequeued"))
 
     @property
     def redelivered(self) -> int:
-        """How often a message came back counted."""
+        """The number of times a message was requeued with an increased delivery count."""
         return int(self._read("redelivered"))
 
     @property
     def dead_lettered(self) -> int:
-        """How many went to the dead-letter queue."""
+        """The total number of messages dead-lettered."""
         return int(self._read("dead_lettered"))
 
     @property
     def expired(self) -> int:
-        """How many ran out of time."""
+        """The total number of messages that expired."""
         return int(self._read("expired"))
 
     @property
     def dropped(self) -> int:
-        """How many gave way to newer ones."""
+        """The total number of messages discarded by ``overflow="drop-head"``."""
         return int(self._read("dropped"))
 
-    def messages(self, acquired: bool = False) -> Iterator[Message]:
-        """What is available, in queue order, or all that the queue owns: as of now, as a consumer would get them.
+    def wait_for_depth(self, depth: int, timeout: float | None = 10.0) -> None:
+        """Block until the queue holds exactly ``depth`` messages.
 
-        One that no client of ours could read is shown as a BytesMessage of all its octets.
+        Unacknowledged messages count, so ``wait_for_depth(0)`` waits until consumers have finished with all of them.
+        The depth is sampled every few milliseconds: wait for a state that lasts. In a coroutine, use
+        ``await asyncio.to_thread(queue.wait_for_depth, 0)`` so that the event loop keeps running.
+
+        Args:
+            depth: The expected number of messages.
+            timeout: Longest wait, in real seconds even with a virtual clock. 0 checks once; None has no limit.
+
+        Raises:
+            OperationTimeoutError: The timeout expired. The message gives the last depth seen.
+            InvalidDestinationError: The queue was deleted.
+            ValueError: ``depth`` or ``timeout`` is negative.
+            TypeError: ``depth`` is not an int, or ``timeout`` is not a number.
+        """
+        if isinstance(depth, bool) or not isinstance(depth, int):
+            raise TypeError(f"depth must be an int, not {type(depth).__name__}")
+        if depth < 0:
+            raise ValueError(f"depth must be 0 or more, not {depth}")
+        limit, started = seconds(timeout, "timeout"), time.monotonic()
+        while True:  # Polling keeps notification out of the broker's per-message path.
+            current = self.depth
+            if self.is_deleted:
+                raise InvalidDestinationError(f"cannot wait for the queue {self.name!r}: it was deleted")
+            if current == depth:
+                return
+            if limit is not None and time.monotonic() - started >= limit:
+                raise OperationTimeoutError(
+                    f"the queue {self.name!r} did not reach depth {depth} within {limit:g} s: "
+                    f"its depth is {current} ({self.acquired} unacknowledged)"
+                )
+            time.sleep(_POLL_SECONDS)
+
+    def messages(self, acquired: bool = False) -> Iterator[Message]:
+        """Take a snapshot of the available messages without consuming them.
+
+        Args:
+            acquired: Include every message in the queue, such as those that consumers hold.
+
+        Returns:
+            The messages in queue order. One that cannot be decoded appears as a BytesMessage of its raw encoding.
         """
         payloads = self._driver.call(lambda: list(self._view.payloads(acquired)))
         queue = Queue(self.name)
-        return (_shown(payload, queue) for payload in payloads)
+        return (_decode(payload, queue) for payload in payloads)
 
     def purge(self) -> int:
-        """Remove what is available; what somebody holds stays. Returns how many went."""
+        """Remove the available messages and return their number. Acquired messages stay."""
         return self._driver.call(self._view.purge)
 
     def __repr__(self) -> str:
-        return shown(self, self._driver)
+        return _view_repr(self, self._driver)
 
 
 class ExchangeView:
-    """An exchange, live: each attribute says what holds at the moment it is read.
+    """A live view of an exchange: each attribute reads the current state. See :meth:`EmbeddedBroker.exchange`.
 
-    What changes its bindings waits while somebody else holds it frozen, at most ``timeout`` seconds, then it raises
-    :class:`~jmsish.errors.FreezeTimeoutError`; from inside a freeze of one's own it raises
-    :class:`~jmsish.errors.FreezeReentryError`, for there the freeze itself is to be told.
+    Methods that change bindings wait while another owner has the exchange frozen, and raise
+    :class:`~jmsish.errors.FreezeTimeoutError` after ``timeout``. Inside your own freeze they raise
+    :class:`~jmsish.errors.FreezeReentryError`; call the freeze's methods instead.
     """
 
     __slots__ = ("_driver", "_freezes", "_view")
@@ -148,6 +198,7 @@ class ExchangeView:
 
     @property
     def name(self) -> str:
+        """The exchange name."""
         return self._view.name
 
     @property
@@ -157,59 +208,86 @@ class ExchangeView:
 
     @property
     def settings(self) -> ExchangeSettings:
-        """The settings in force."""
+        """The current settings."""
         settings: ExchangeSettings = self._read("settings")
         return settings
 
     @property
     def is_temporary(self) -> bool:
+        """Whether this is a temporary topic."""
         return self._view.is_temporary
 
     @property
     def is_deleted(self) -> bool:
+        """Whether the exchange has been deleted."""
         return bool(self._read("is_deleted"))
 
     @property
     def received(self) -> int:
-        """How many messages were ever sent to it."""
+        """The total number of messages sent to the exchange."""
         return int(self._read("received"))
 
     @property
     def routed(self) -> int:
-        """How many of them went to one queue or more."""
+        """The number of messages that reached at least one queue."""
         return int(self._read("routed"))
 
     @property
     def dropped(self) -> int:
-        """How many of them nobody wanted, which went unnoticed."""
+        """The number of unroutable messages that were silently discarded."""
         return int(self._read("dropped"))
 
     @property
     def rejected(self) -> int:
-        """How many of them nobody wanted, which their senders were told."""
+        """The number of messages rejected because they were unroutable or a queue was full."""
         return int(self._read("rejected"))
 
     @property
     def released(self) -> int:
-        """How many of them nobody wanted, which their senders were given back."""
+        """The number of unroutable messages that were released back to their senders."""
         return int(self._read("released"))
 
     @property
-    def octets(self) -> int:
-        """The size of all that was ever sent to it."""
+    def bytes(self) -> int:
+        """The total size of the encoded messages sent to the exchange."""
         return int(self._read("octets"))
 
+    @property
+    def octets(self) -> int:
+        """The older name of :attr:`bytes`."""
+        return self.bytes
+
     def bindings(self) -> list[Binding]:
-        """The bindings in force, those of subscriptions included."""
+        """Return the current bindings, including those of subscriptions."""
         return self._driver.call(self._view.bindings)
 
     def matched(self, queue: Name, key: str = "", *, kind: str = "queue") -> int:
-        """How many messages a binding has wanted; ``InvalidDestinationError`` where there is none."""
+        """Return the number of messages that a binding has matched.
+
+        Args:
+            queue: The binding's target or its name.
+            key: The binding key.
+            kind: The type of the target: ``"queue"`` or ``"exchange"``.
+
+        Raises:
+            InvalidDestinationError: The binding does not exist.
+        """
         name = name_of(queue)
         return self._driver.call(lambda: self._view.matched(name, key, kind=kind))
 
     def freeze(self, timeout: float | None = None, max_hold: float | None = 30) -> Freeze:
-        """Hold it still for a block, ``with`` or ``async with``: see :class:`~jmsish.freezing.Freeze`."""
+        """Prepare a freeze, which pauses routing while the bindings are changed.
+
+        Args:
+            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+            max_hold: Seconds after which the broker ends the freeze. None means 30.
+
+        Returns:
+            A :class:`~jmsish.freezing.Freeze` to enter with ``with`` or ``async with``.
+
+        Raises:
+            ValueError: A duration is out of range.
+        """
         return Freeze(self._driver, self._freezes, (self.name,), timeout, max_hold)
 
     def _change(self, action: Callable[[], _T], timeout: float | None) -> _T:
@@ -217,12 +295,12 @@ class ExchangeView:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether somebody holds it, or what waited for that is being routed."""
+        """Whether the exchange is frozen, or is still routing messages that waited for a freeze."""
         return bool(self._read("is_frozen"))
 
     @property
     def waiting(self) -> int:
-        """How many messages and changes wait until it is not frozen any more."""
+        """The number of messages and changes waiting for a freeze to end."""
         return int(self._read("waiting"))
 
     def bind(
@@ -234,19 +312,42 @@ class ExchangeView:
         replace: bool = False,
         timeout: float | None = None,
     ) -> bool:
-        """Bind a queue; False where this binding is there already and asks the same.
+        """Bind a queue to the exchange.
 
-        ``arguments``: ``x-match`` (``"all"`` or ``"any"``) and the properties to match, for a headers exchange;
-        ``x-filter-jms-selector``, a selector; ``qpid.exclusive-binding`` (``True``) in a direct exchange, for the
-        place of all others with this key. A binding that is there with other arguments is changed only with
-        ``replace=True``, else it is a ``ValueError``, as is an illegal key or argument;
-        :class:`~jmsish.errors.InvalidDestinationError` if there is no such queue.
+        Args:
+            queue: The queue or its name.
+            key: The binding key. In a topic exchange, ``*`` matches one word and ``#`` any number.
+            arguments: ``x-filter-jms-selector`` adds a message selector. A headers exchange takes ``x-match``
+                (``"all"`` or ``"any"``) and the properties to match. In a direct exchange, a true
+                ``qpid.exclusive-binding`` removes all other bindings with this key.
+            replace: Replace an existing binding that has different arguments.
+            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+
+        Returns:
+            False if an equivalent binding already existed, otherwise True.
+
+        Raises:
+            InvalidDestinationError: The queue does not exist.
+            InvalidSelectorError: The selector is invalid.
+            ValueError: The key or arguments are invalid, or conflict with an existing binding.
         """
         name = name_of(queue)
         return self._change(lambda: self._view.bind(name, key, arguments, replace=replace), timeout)
 
     def unbind(self, queue: Name, key: str = "", *, timeout: float | None = None) -> bool:
-        """Take a binding away; False where there was none. Any spelling of a pattern will do."""
+        """Remove a queue's binding.
+
+        Args:
+            queue: The queue or its name.
+            key: The binding key, or an equivalent pattern.
+            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+
+        Returns:
+            Whether the binding existed.
+
+        Raises:
+            InvalidDestinationError: The queue does not exist.
+        """
         name = name_of(queue)
         return self._change(lambda: self._view.unbind(name, key), timeout)
 
@@ -259,36 +360,46 @@ class ExchangeView:
         replace: bool = False,
         timeout: float | None = None,
     ) -> bool:
-        """Bind another exchange, which is given what matches; loops are cut. Otherwise as :meth:`bind`."""
+        """Forward matching messages to the exchange ``name``; otherwise the same as :meth:`bind`.
+
+        Cycles are allowed, because a message visits each exchange at most once.
+        """
         other = name_of(name)
         return self._change(lambda: self._view.bind_exchange(other, key, arguments, replace=replace), timeout)
 
     def unbind_exchange(self, name: Name, key: str = "", *, timeout: float | None = None) -> bool:
-        """Take the binding of another exchange away; False where there was none."""
+        """Remove the binding of the exchange ``name``; otherwise the same as :meth:`unbind`."""
         other = name_of(name)
         return self._change(lambda: self._view.unbind_exchange(other, key), timeout)
 
     def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = (), *, timeout: float | None = None) -> None:
-        """Take the bindings in ``remove`` away and add those in ``add``, in one step: no message sees a part of it.
+        """Remove and add bindings atomically. If any item is invalid, nothing changes.
 
-        An item is a :class:`Binding`, ``(queue, key)`` or ``(queue, key, arguments)``. If one of them is wrong (no such
-        queue, an illegal key or argument, nothing to remove), the error names it and nothing has changed.
+        Args:
+            add: Bindings to add, each a :class:`Binding`, ``(queue, key)`` or ``(queue, key, arguments)``.
+            remove: Bindings to remove first, in the same forms.
+            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+
+        Raises:
+            InvalidDestinationError: A queue does not exist.
+            InvalidSelectorError: A selector is invalid.
+            ValueError: A key or argument is invalid, or a binding to remove does not exist.
         """
         items = named_items(add), named_items(remove)
         self._change(lambda: self._view.rebind(*items), timeout)
 
     def __repr__(self) -> str:
-        return shown(self, self._driver)
+        return _view_repr(self, self._driver)
 
 
-def shown(view: QueueView | ExchangeView, driver: BrokerDriver) -> str:
-    """A view as it is printed; from inside the broker, where nothing can be read, its name only."""
+def _view_repr(view: QueueView | ExchangeView, driver: BrokerDriver) -> str:
+    """Return a view's repr. Inside the broker, where reading state would deadlock, show only its name."""
     if driver.runs_here():
         return f"<{type(view).__name__} {view.name!r}>"
     return driver.call(lambda: repr(view._view))
 
 
-def _shown(payload: bytes, queue: Queue) -> Message:
+def _decode(payload: bytes, queue: Queue) -> Message:
     try:
         received = ReceivedMessage(payload)
         received.check()
