@@ -259,10 +259,14 @@ def test_tls_with_verification() -> None:
     ("options", "error", "said"),
     [
         ({"protocol": "wss"}, ValueError, "protocol must be one of amqp, ws, not 'wss'"),
-        ({"origins": ["https://x"]}, ValueError, 'origins are for protocol="ws"'),
+        ({"origins": ["https://x"]}, ValueError, "origins requires protocol"),
         ({"protocol": "ws", "origins": "https://x"}, TypeError, "origins must be a list of strings"),
         ({"protocol": "ws", "origins": [1]}, TypeError, "origins must be a list of strings"),
-        ({"protocol": "ws", "origins": ["https://app.example/"]}, ValueError, "'https://app.example/' is no origin"),
+        (
+            {"protocol": "ws", "origins": ["https://app.example/"]},
+            ValueError,
+            "'https://app.example/' is not a valid origin",
+        ),
     ],
 )
 def test_what_is_wrong_about_a_listener_over_websocket(

@@ -63,7 +63,7 @@ def test_said_by_a_view_as_well_as_by_a_name() -> None:
         broker.delete_exchange(y)
         broker.delete_queue(old)
         for wrong in (lambda: x.bind(5, "a"), lambda: broker.queue(None), lambda: x.rebind(add=[(b"new", "z")])):
-            with pytest.raises(TypeError, match="is said by its name, a str"):
+            with pytest.raises(TypeError, match="its name as a str"):
                 wrong()  # type: ignore[no-untyped-call]
 
 
@@ -108,7 +108,7 @@ def test_other_arguments_only_by_replacing() -> None:
         with pytest.raises(ValueError, match="one 'x-match'"):
             view.bind("q")
         assert view.bind("q", "k", {"x-match": "all", "a": 1})
-        with pytest.raises(ValueError, match="and other arguments"):
+        with pytest.raises(ValueError, match="and different arguments"):
             view.bind("q", "k", {"x-match": "any", "a": 1})
         assert view.bind("q", "k", {"x-match": "any", "a": 1}, replace=True)
         assert view.bindings() == [Binding("amq.match", "q", "k", {"x-match": "any", "a": 1})]
@@ -187,8 +187,8 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({"exchanges": {"x": {"type": "topic", "unroutable": "drop"}}}, "[exchanges.x]: unroutable must be one of"),
     ({"exchanges": {"x": {"type": "topic", "auto_delet": True}}}, "did you mean 'auto_delete'"),
     ({"exchanges": {"amq.topic": {"type": "direct"}}}, "[exchanges.amq.topic]: its type is 'topic', not 'direct'"),
-    ({"exchanges": {"amq.topic": {"type": "topic", "auto_delete": True}}}, "durable, and never deleted"),
-    ({"exchanges": {"amq.topic": {"type": "topic", "durable": False}}}, "durable, and never deleted"),
+    ({"exchanges": {"amq.topic": {"type": "topic", "auto_delete": True}}}, "must be durable"),
+    ({"exchanges": {"amq.topic": {"type": "topic", "durable": False}}}, "must be durable"),
     ({"exchanges": {"qpid.x": {"type": "topic"}}}, "the name 'qpid.x' is reserved"),
     ({"bindings": [{}]}, "[[bindings]] 1 needs the key 'exchange'"),
     ({"bindings": [{"exchange": "x"}]}, "[[bindings]] 1 needs the key 'queue'"),
@@ -198,7 +198,7 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({"bindings": [{"exchange": "x", "queue": "r"}], **TOPIC}, "[[bindings]] 1: there is no queue 'r'"),
     ({"bindings": [{"exchange": "x", "queue": "q", "kye": ""}], **TOPIC}, "did you mean 'key'"),
     ({"bindings": [{"exchange": "x", "queue": "q", "key": ".".join("#" * 300)}], **TOPIC}, "at most 256 words"),
-    ({"bindings": [{"exchange": "x", "queue": "q", "arguments": {"a": 1}}], **TOPIC}, "knows no argument 'a'"),
+    ({"bindings": [{"exchange": "x", "queue": "q", "arguments": {"a": 1}}], **TOPIC}, "unknown argument 'a'"),
     ({"bindings": [{"exchange": "x", "queue": "q", "arguments": {"x-filter-jms-selector": "= 1"}}], **TOPIC},
      "[[bindings]] 1: x-filter-jms-selector"),
     ({"bindings": [{"exchange": "x", "queue": "q", "kind": "topic"}], **TOPIC}, "'queue' or 'exchange', not 'topic'"),
@@ -207,7 +207,7 @@ WRONG: list[tuple[dict[str, Any], str]] = [
      "[[bindings]] 1: the argument 'a' has the unsupported type"),
     ({"bindings": [{"exchange": "x", "queue": "q"},
                    {"exchange": "x", "queue": "q", "arguments": {"x-filter-jms-selector": "n = 1"}}], **TOPIC},
-     "[[bindings]] 2: 'q' has another binding with this key and other arguments"),
+     "[[bindings]] 2: 'q' already has a binding with this key and different arguments"),
 ]  # fmt: skip
 
 
@@ -265,7 +265,7 @@ def test_a_key_that_fits_into_no_message_is_refused(type: str) -> None:
 def test_arguments_that_fit_into_no_message_are_refused_for_they_would_hide_all_bindings(arguments: Any) -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
-        with pytest.raises(ValueError, match=r"unpaired surrogate|has no AMQP form"):
+        with pytest.raises(ValueError, match=r"unpaired surrogate|cannot be encoded in AMQP"):
             broker.declare_exchange("x", "headers").bind("q", "k", {"x-match": "all", **arguments})
         assert broker.exchange("x").bindings() == []
 

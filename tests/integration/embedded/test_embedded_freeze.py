@@ -105,7 +105,7 @@ def test_a_freeze_belongs_to_the_thread_or_task_that_began_it() -> None:
         thread = threading.Thread(target=leave)
         thread.start()
         thread.join(30)
-        assert len(told) == 1 and "where it began" in str(told[0])
+        assert len(told) == 1 and "same thread or task" in str(told[0])
         assert not exchange.is_frozen and len(exchange.bindings()) == 1
 
 
@@ -242,7 +242,7 @@ def test_a_loop_is_not_stopped_by_a_blocking_freeze_or_change() -> None:
             thread.start()
             assert held.wait(30)
             for blocking in (lambda: exchange.freeze().__enter__(), lambda: exchange.bind("q")):
-                with pytest.raises(jmsish.IllegalStateError, match="would stop the event loop"):
+                with pytest.raises(jmsish.IllegalStateError, match="would block the event loop"):
                     blocking()
             assert exchange.waiting == 0  # and left no trace
             free.set()

@@ -238,7 +238,7 @@ async def test_the_file_of_users_is_read_again_when_it_changes(
     inside = await place.connect(**alice)
     replace_file(str(path), "not = [toml")
     await place.connect(**alice)
-    assert "the users stay as they were" in caplog.text
+    assert "keeping the previous users" in caplog.text
     replace_file(str(path), format_users({"bob": make_user("bob", "secret", iterations=4096)}))
     await place.refused(**alice)
     await send(inside, "orders", "m1")
@@ -394,17 +394,17 @@ async def _look(context: ssl.SSLContext, port: int, agreed: list[Any]) -> None:
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", ""])
 async def test_nothing_is_served_to_all_the_world_by_accident(face: Face, files: Path, host: str) -> None:
     """The error says what is missing, and by what name it is allowed."""
-    both = r"refused.*nobody would be asked.*and all that is sent could be read.*allow_insecure"
+    both = r"refused.*no authentication.*no TLS.*allow_insecure"
     with pytest.raises(ValueError, match=both):
         face.broker.listen(host)
     server, authority = str(files / "server.pem"), str(files / "ca.pem")
-    with pytest.raises(ValueError, match="nobody would be asked") as caught:
+    with pytest.raises(ValueError, match="no authentication") as caught:
         face.broker.listen(host, certificate=server)
-    assert "read on the way" not in str(caught.value)
+    assert "no TLS" not in str(caught.value)
     if host == "0.0.0.0":
         certified = {"certificate": server, "client_ca": authority}
         face.broker.listen(host, **certified, require_client_certificate=True)
-        with pytest.raises(ValueError, match="nobody would be asked"):
+        with pytest.raises(ValueError, match="no authentication"):
             face.broker.listen(host, **certified)
         face.broker.listen(host, allow_insecure=True)
 
@@ -412,9 +412,9 @@ async def test_nothing_is_served_to_all_the_world_by_accident(face: Face, files:
 @pytest.mark.parametrize("face", ["sync-vm"], indirect=True)
 async def test_users_alone_or_an_authenticator_alone_are_not_enough(face: Face, files: Path) -> None:
     face.broker_with(config={"users": {"alice": {"password": "secret"}}})
-    with pytest.raises(ValueError, match="refused.*read on the way") as caught:
+    with pytest.raises(ValueError, match="refused.*no TLS") as caught:
         face.broker.listen("0.0.0.0")
-    assert "nobody would be asked" not in str(caught.value)
+    assert "no authentication" not in str(caught.value)
     face.broker.listen("0.0.0.0", certificate=str(files / "server.pem"))
     with jmsish.EmbeddedBroker(authenticator=judge) as other:
         other.listen("0.0.0.0", certificate=str(files / "server.pem"))
@@ -443,7 +443,7 @@ async def test_a_listener_of_the_configuration_has_the_same_rule_and_files_besid
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
-        ({"key": "x"}, "go with certificate"),
+        ({"key": "x"}, "require certificate"),
         ({"certificate": "none.pem"}, "No such file"),
         ({"certificate": "ca.pem"}, "no certificate with its key"),
         ({"certificate": "server.pem", "require_client_certificate": True}, "needs client_ca"),

@@ -317,7 +317,7 @@ def test_a_large_request_is_not_done() -> None:
     world = World()
     items = [{"queue": "q", "key": f"{number}"} for number in range(LARGEST_REQUEST // 20)]
     status, description, _ = ask(world, "REBIND", "exchange", {"add": items}, name="amq.topic")
-    assert status == 400 and f"where {LARGEST_REQUEST} are the most" in description
+    assert status == 400 and f"the limit is {LARGEST_REQUEST}" in description
 
 
 def test_a_large_control_message_is_not_read() -> None:
@@ -335,7 +335,7 @@ def test_a_query_for_a_hundred_thousand_attributes_is_not_done() -> None:
     for names, expected in ((["x"] * MOST_COLUMNS, 200), (["x"] * (MOST_COLUMNS + 1), 400)):
         status, description, _ = ask(world, "QUERY", "org.amqp.management", {"attributeNames": names})
         assert status == expected
-    assert f"where {MOST_COLUMNS} are the most" in description
+    assert f"the limit is {MOST_COLUMNS}" in description
 
 
 def test_answers_that_nobody_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -309,7 +309,7 @@ def test_what_a_name_costs_stays_the_same_too() -> None:
     users = salted("a") | salted("b", iterations=5000) | salted("c", iterations=6000)
     first, second = Users(users), Users(users)
     for name in ("nobody", "somebody", "x", "y"):
-        assert first._alike(name) is second._alike(name)
+        assert first._decoy_keys(name) is second._decoy_keys(name)
 
 
 # Failed attempts.
@@ -404,13 +404,13 @@ def test_who_fails_is_logged_by_host_and_not_by_what_was_typed(caplog: pytest.Lo
     ("section", "said"),
     [
         ({"mechanisms": ["PLAN"]}, "did you mean 'PLAIN'"),
-        ({"mechanisms": []}, "nobody could come in"),
+        ({"mechanisms": []}, "mechanisms is empty"),
         ({"mechanisms": "PLAIN"}, "a list of strings"),
         ({"allow_cleartext": "yes"}, "true or false"),
         ({"certificate_identity": "cn"}, "one of common-name, subject, email, dns, uri"),
         ({"users_file": 3}, "a string"),
         ({"user_file": "x"}, "did you mean 'users_file'"),
-        ({"users_file": "x", "mechanisms": ["PLAIN", "ANONYMOUS"]}, "ANONYMOUS is off where there are users"),
+        ({"users_file": "x", "mechanisms": ["PLAIN", "ANONYMOUS"]}, "ANONYMOUS cannot be used"),
     ],
 )
 def test_what_is_wrong_in_the_section_is_told(section: dict[str, Any], said: str) -> None:
@@ -427,12 +427,12 @@ SECRET = {"password": "hunter2"}
     [
         ({"": SECRET}, "a user needs a name, not ''"),
         ({5: SECRET}, "a name must be a string, not 5"),
-        ({"a\nb": SECRET}, "a user cannot be called 'a\\nb': no login can carry control characters"),
+        ({"a\nb": SECRET}, "'a\\nb': contains control characters"),
         ({"a": {"password": ""}}, "password in [users.a] is empty"),
         ({"a": {"certificate": ""}}, "certificate in [users.a] is empty"),
-        ({"IX": SECRET, "\u2168": SECRET}, "[users.\u2168] is the same name to a login as 'IX', by SASLprep"),
-        ({"\uff41": SECRET, "a": SECRET}, "[users.a] is the same name to a login as '\uff41', by SASLprep"),
-        ({"a": {"certificate": "c"}, "b": {"certificate": "c"}}, "[users.b] has the certificate of 'a'"),
+        ({"IX": SECRET, "\u2168": SECRET}, "[users.\u2168] is the same name as 'IX' after SASLprep"),
+        ({"\uff41": SECRET, "a": SECRET}, "[users.a] is the same name as '\uff41' after SASLprep"),
+        ({"a": {"certificate": "c"}, "b": {"certificate": "c"}}, "[users.b] has the same certificate as 'a'"),
     ],
 )
 def test_users_that_would_be_nobody_or_somebody_else_are_told(users: dict[str, Any], said: str) -> None:

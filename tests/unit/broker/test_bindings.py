@@ -58,7 +58,7 @@ def test_other_arguments_only_by_replacing(wiring: Wiring, type: str) -> None:
     plain = arguments_for(type)
     chosen = {**(plain or {}), "x-filter-jms-selector": "n = 1"}
     wiring.bind(exchange, "q0", "k", plain)
-    with pytest.raises(ValueError, match="unbind it first, or say replace"):
+    with pytest.raises(ValueError, match="unbind it first, or pass replace"):
         wiring.bind(exchange, "q0", "k", chosen)
     assert names(exchange, "k") == ["q0"]
     assert wiring.bind(exchange, "q0", "k", chosen, replace=True)
@@ -88,9 +88,9 @@ def test_what_the_caller_does_to_the_arguments_later_changes_nothing(wiring: Wir
 @pytest.mark.parametrize("key", [None, 5, b"k", ["k"]])
 def test_a_key_is_text(wiring: Wiring, type: str, key: Any) -> None:
     exchange = wiring.declare("x", type)
-    with pytest.raises(TypeError, match="the key of a binding is a str"):
+    with pytest.raises(TypeError, match="the key of a binding must be a str"):
         wiring.bind(exchange, "q0", key, arguments_for(type))
-    with pytest.raises(TypeError, match="the key of a binding is a str"):
+    with pytest.raises(TypeError, match="the key of a binding must be a str"):
         wiring.unbind(exchange, "q0", key)
     assert exchange.table.size == 0
 
@@ -98,7 +98,7 @@ def test_a_key_is_text(wiring: Wiring, type: str, key: Any) -> None:
 def test_what_is_gone_is_bound_no_more(wiring: Wiring) -> None:
     exchange, queue = wiring.declare("x", "fanout"), wiring.queues["q0"]
     wiring.delete_queue("q0")
-    with pytest.raises(InvalidDestinationError, match="the queue 'q0' is gone"):
+    with pytest.raises(InvalidDestinationError, match="the queue 'q0' was deleted"):
         exchange.bind(queue)
     wiring.exchanges.remove(exchange)
     with pytest.raises(InvalidDestinationError, match="the exchange 'x' is gone"):
@@ -145,19 +145,19 @@ def test_nothing_to_change_is_no_change(wiring: Wiring) -> None:
 WRONG: list[tuple[str, Any, Any, str]] = [
     ("none", ("q9x", "a"), InvalidDestinationError, "'q9x', 'a'.*there is no queue 'q9x'"),
     ("not text", (5, "a"), InvalidDestinationError, "there is no queue 5"),
-    ("key", ("q1", 5), TypeError, "the key of a binding is a str"),
+    ("key", ("q1", 5), TypeError, "the key of a binding must be a str"),
     ("pattern", ("q1", ".".join(["#", "a"] * 5000)), ValueError, "at most 256 words; this one has 10000"),
-    ("argument", ("q1", "a", {"colour": 1}), ValueError, "knows no argument 'colour'"),
-    ("arguments", ("q1", "a", "all"), TypeError, "are a mapping"),
+    ("argument", ("q1", "a", {"colour": 1}), ValueError, "unknown argument 'colour'"),
+    ("arguments", ("q1", "a", "all"), TypeError, "must be a mapping"),
     ("selector", ("q1", "a", {"x-filter-jms-selector": "= 1"}), InvalidSelectorError, "'q1'"),
-    ("other", ("q0", "a", {"x-filter-jms-selector": "n = 1"}), ValueError, "and other arguments"),
+    ("other", ("q0", "a", {"x-filter-jms-selector": "n = 1"}), ValueError, "and different arguments"),
     ("exchange", Binding("y", "q1", "a"), ValueError, "it is a binding of 'y', not of 'x'"),
     ("kind", Binding("x", "q1", "a", None, "topic"), ValueError, "'queue' or 'exchange', not 'topic'"),
     ("no exchange", Binding("x", "q1", "a", None, "exchange"), InvalidDestinationError, "no exchange 'q1'"),
-    ("text", "q1", TypeError, "a binding is a Binding"),
-    ("too long", ("q1", "a", None, 1), TypeError, "a binding is a Binding"),
-    ("empty", (), TypeError, "a binding is a Binding"),
-    ("nothing", None, TypeError, "a binding is a Binding"),
+    ("text", "q1", TypeError, "must be a Binding"),
+    ("too long", ("q1", "a", None, 1), TypeError, "must be a Binding"),
+    ("empty", (), TypeError, "must be a Binding"),
+    ("nothing", None, TypeError, "must be a Binding"),
 ]
 
 
@@ -165,10 +165,10 @@ WRONG: list[tuple[str, Any, Any, str]] = [
 def test_one_wrong_item_and_nothing_has_changed(wiring: Wiring, item: Any, error: Any, words: str) -> None:
     exchange = wiring.declare("x", "topic")
     exchange.rebind(add=[("q0", "a"), ("q0", "b")])
-    table, where = exchange.table, dict(wiring.exchanges._where_bound)
+    table, where = exchange.table, dict(wiring.exchanges._by_target)
     with pytest.raises(error, match=words):
         exchange.rebind(add=[("q2", "a"), item, ("q3", "a")], remove=[("q0", "b")])
-    assert exchange.table is table and wiring.exchanges._where_bound == where
+    assert exchange.table is table and wiring.exchanges._by_target == where
     assert names(exchange, "a") == ["q0"] == names(exchange, "b")
 
 
@@ -200,7 +200,7 @@ def test_a_collection_of_others_meanwhile_is_noticed(wiring: Wiring) -> None:
     changes = exchange.changes()
     changes.add(("q1", "a"))
     wiring.bind(exchange, "q0", "a")
-    with pytest.raises(RuntimeError, match="changed by somebody else meanwhile"):
+    with pytest.raises(RuntimeError, match="changed concurrently"):
         changes.put_in_force()
     assert names(exchange, "a") == ["q0"]
 
@@ -234,7 +234,7 @@ def test_lavinmq_1567_a_queue_bound_by_two_keys(wiring: Wiring) -> None:
     assert names(exchange, "a") == ["q0"] and names(exchange, "a.b") == []
     # It is still known where the queue is bound.
     wiring.delete_queue("q0")
-    assert exchange.table.size == 0 and wiring.exchanges._where_bound == {}
+    assert exchange.table.size == 0 and wiring.exchanges._by_target == {}
 
 
 @pytest.mark.parametrize("type", TYPES)
@@ -248,7 +248,7 @@ def test_artemis_211_nothing_is_left_of_what_was_bound(wiring: Wiring, type: str
         wiring.unbind(exchange, f"q{number % 10}", f"k.{number}.*")
     table = exchange.table
     assert table.size == 0 and not table.cache and list(table) == [] and not table._targets.size
-    assert getattr(table, "is_bare", True) and wiring.exchanges._where_bound == {}
+    assert getattr(table, "is_bare", True) and wiring.exchanges._by_target == {}
 
 
 def test_seventeen_patterns_are_bound_and_unbound_until_the_tree_is_empty(wiring: Wiring) -> None:
@@ -601,7 +601,7 @@ def test_any_sequence_of_changes_routes_as_the_model_says(
             changes.remove(bound.binding)
         changes.put_in_force()
         assert exchange.table.size == 0 and getattr(exchange.table, "is_bare", True)
-    assert both.wiring.exchanges._where_bound == {}
+    assert both.wiring.exchanges._by_target == {}
 
 
 @pytest.mark.parametrize("type", TYPES)

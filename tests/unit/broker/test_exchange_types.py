@@ -45,7 +45,7 @@ def test_the_predeclared_exchanges(world: World) -> None:
 
 @pytest.mark.parametrize("name", [*PREDECLARED, ""])
 def test_the_predeclared_are_never_deleted(world: World, name: str) -> None:
-    with pytest.raises(ValueError, match="is always there"):
+    with pytest.raises(ValueError, match="predeclared"):
         world.broker.delete_exchange(name)
     assert not world.broker.exchange(name).is_deleted
 
@@ -53,7 +53,7 @@ def test_the_predeclared_are_never_deleted(world: World, name: str) -> None:
 @pytest.mark.parametrize("type", TYPES)
 @pytest.mark.parametrize("name", ["amq.new", "qpid.new", "jmsish.new", "", "a/b", "$management"])
 def test_reserved_names(world: World, name: str, type: str) -> None:
-    with pytest.raises(ValueError, match="reserved|needs a name|has a '/'|the management node"):
+    with pytest.raises(ValueError, match="reserved|needs a name|'/' separates|the management node"):
         world.broker.declare_exchange(name, type)
     assert len(world.broker.exchanges()) == len(PREDECLARED)
 
@@ -87,7 +87,7 @@ def test_settings_given_later_are_in_force_from_then(wiring: Wiring) -> None:
     ({"durable": 1}, TypeError, "durable must be true or false"),
     ({"sequence": "yes"}, TypeError, "sequence must be true or false"),
     ({"unroutable": "drop"}, ValueError, "unroutable must be one of discard, reject, release, not 'drop'"),
-    ({"alternate": ""}, ValueError, "not empty"),
+    ({"alternate": ""}, ValueError, "empty"),
     ({"alternate": 5}, TypeError, "the name of an exchange"),
     ({"alternate": "nowhere"}, InvalidDestinationError, "no exchange 'nowhere'"),
 ])  # fmt: skip
@@ -106,7 +106,7 @@ def test_the_predeclared_take_settings_but_these(wiring: Wiring) -> None:
     wiring.declare("amq.fanout", "fanout", unroutable="reject")
     assert wiring.exchanges.named("amq.fanout").unroutable == "reject"
     for wrong in ({"auto_delete": True}, {"durable": False}):
-        with pytest.raises(ValueError, match="it is durable, and never deleted"):
+        with pytest.raises(ValueError, match="must be durable"):
             wiring.declare("amq.fanout", "fanout", **wrong)
 
 
@@ -191,7 +191,7 @@ def test_an_exclusive_binding_refused_leaves_the_others(wiring: Wiring) -> None:
     exchange = wiring.declare("d", "direct")
     wiring.bind(exchange, "q0", "k")
     wiring.bind(exchange, "q1", "k")
-    with pytest.raises(ValueError, match="and other arguments"):
+    with pytest.raises(ValueError, match="and different arguments"):
         wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
     assert names(exchange, "k") == ["q0", "q1"]
     assert wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True}, replace=True)
@@ -200,14 +200,14 @@ def test_an_exclusive_binding_refused_leaves_the_others(wiring: Wiring) -> None:
 
 @pytest.mark.parametrize("type", ["topic", "fanout"])
 def test_only_direct_exchanges_have_exclusive_bindings(wiring: Wiring, type: str) -> None:
-    with pytest.raises(ValueError, match=f"a {type} exchange knows no argument 'qpid.exclusive-binding'"):
+    with pytest.raises(ValueError, match=f"'qpid.exclusive-binding' for a {type} exchange"):
         wiring.bind(wiring.declare("x", type), "q0", "k", {"qpid.exclusive-binding": True})
 
 
 @pytest.mark.parametrize("value", ["yes", 2, None, 1.0])
 def test_exclusive_is_true_or_false(wiring: Wiring, value: Any) -> None:
     exchange = wiring.declare("d", "direct")
-    with pytest.raises(ValueError, match="is true or false"):
+    with pytest.raises(ValueError, match="must be true or false"):
         wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": value})
 
 
@@ -252,7 +252,7 @@ def test_a_selector_that_cannot_be_read_binds_nothing(wiring: Wiring, type: str)
     arguments = {**(arguments_for(type) or {}), "x-filter-jms-selector": "= 1"}
     with pytest.raises(InvalidSelectorError, match="x-filter-jms-selector"):
         wiring.bind(exchange, "q0", "k", arguments)
-    with pytest.raises(TypeError, match="is a selector, a str, not int"):
+    with pytest.raises(TypeError, match="must be a str, not int"):
         wiring.bind(exchange, "q0", "k", {**arguments, "x-filter-jms-selector": 1})
     assert exchange.table.size == 0
 
@@ -268,7 +268,7 @@ def test_a_blank_selector_is_none(wiring: Wiring) -> None:
 @pytest.mark.parametrize("arguments", [{"x-match": "all"}, {"colour": "red"}, {"x-filter-jms-selektor": "a = 1"}])
 def test_unknown_arguments_are_refused(wiring: Wiring, type: str, arguments: dict[str, Any]) -> None:
     exchange = wiring.declare("x", type)
-    with pytest.raises(ValueError, match=f"a {type} exchange knows no argument"):
+    with pytest.raises(ValueError, match=f"unknown argument .* for a {type} exchange"):
         wiring.bind(exchange, "q0", "k", arguments)
     assert exchange.table.size == 0
 
@@ -277,7 +277,7 @@ def test_unknown_arguments_are_refused(wiring: Wiring, type: str, arguments: dic
 @pytest.mark.parametrize("arguments", [[("x-match", "all")], "all", {1: 2}, 5])
 def test_arguments_that_are_no_mapping_of_names(wiring: Wiring, type: str, arguments: Any) -> None:
     exchange = wiring.declare("x", type)
-    with pytest.raises(TypeError, match="a mapping|is a str"):
+    with pytest.raises(TypeError, match="a mapping|must be a str"):
         wiring.bind(exchange, "q0", "k", arguments)
     assert exchange.table.size == 0
 

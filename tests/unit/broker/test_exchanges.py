@@ -399,7 +399,7 @@ def test_amq_topic_is_always_there(world: World) -> None:
     view = world.broker.exchange("amq.topic")
     assert (view.name, view.type, view.is_temporary, view.bindings()) == ("amq.topic", "topic", False, [])
     assert world.broker.declare_exchange("amq.topic", "topic").name == "amq.topic"
-    with pytest.raises(ValueError, match="always there"):
+    with pytest.raises(ValueError, match="predeclared"):
         world.broker.delete_exchange("amq.topic")
 
 
@@ -421,7 +421,7 @@ def test_declared_twice_is_the_same(world: World) -> None:
     ("amq.mine", "topic", "is reserved"),
     ("qpid.mine", "topic", "is reserved"),
     ("jmsish.temporary.x", "topic", "is reserved"),
-    ("a/b", "topic", "divides the exchange from the key"),
+    ("a/b", "topic", "separates the exchange from the key"),
 ])  # fmt: skip
 def test_what_cannot_be_declared(world: World, name: str, kind: str, words: str) -> None:
     with pytest.raises(ValueError, match=words):

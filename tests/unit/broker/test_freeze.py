@@ -391,7 +391,7 @@ def test_c3_a_waiting_writer_that_goes_wakes_those_behind_it(how: str) -> None:
     third = play.freeze(owner="third")
     if how == "timeout":
         play.advance(1)
-        with pytest.raises(FreezeTimeoutError, match="'x' stayed frozen by somebody else for 1 s"):
+        with pytest.raises(FreezeTimeoutError, match="'x' was still frozen by another owner after 1 s"):
             waiting.granted.result(0)
     elif how == "cancelled":
         play.freezes.cancel(waiting)

@@ -286,7 +286,7 @@ def test_g1_two_holders_that_want_what_the_other_has_are_told() -> None:
     play.exchange("y", "fanout")
     one, two = play.held("x", owner=1), play.held("y", owner=2)
     waiting = play.freeze("y", owner=1)
-    with pytest.raises(FreezeReentryError, match="both would wait for ever"):
+    with pytest.raises(FreezeReentryError, match="would deadlock"):
         play.freeze("x", owner=2)
     play.thaw(two)
     assert waiting.granted.done()
@@ -416,7 +416,7 @@ def test_h1_a_broker_that_stops_gives_back_what_waits() -> None:
     play.broker.close()
     play.run()
     assert unsettled == [RELEASED] and settled == [] and play.bodies("q") == []
-    deny(waiting, IllegalStateError, "the broker stops")
+    deny(waiting, IllegalStateError, "the broker is stopping")
     assert isinstance(bound.exception(), IllegalStateError)
     assert sender.peer.closed and not receiver.link.remote_attached
     with pytest.raises(FreezeExpiredError, match="the broker was stopped"):
@@ -431,7 +431,7 @@ def test_h1_a_broker_stops_while_a_freeze_has_taken_only_some_of_its_exchanges()
     inner = play.held("b")
     play.broker.close()
     play.run()
-    deny(both, IllegalStateError, "the broker stops")
+    deny(both, IllegalStateError, "the broker is stopping")
     for freeze in (inner, held):
         with pytest.raises(FreezeExpiredError, match="stopped"):
             play.freezes.release(freeze)

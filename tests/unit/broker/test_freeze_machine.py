@@ -255,7 +255,7 @@ def test_a_hold_that_ran_out_does_not_make_the_next_one_an_inner_one() -> None:
     play.held("y", owner="one", max_hold=5)
     other = play.freeze("x", "y", owner="two", max_hold=5)
     assert not other.granted.done()
-    with pytest.raises(FreezeReentryError, match="both would wait for ever"):
+    with pytest.raises(FreezeReentryError, match="would deadlock"):
         play.freeze("x", owner="one", max_hold=5)
     play.freezes.lost("one")
     play.run()

@@ -38,14 +38,14 @@ EXPECTED = {
     ("held", "reader"): ("held", "wait"),
     ("held", "writer"): ("held", "wait"),
     ("held", "freezer"): ("held", "wait"),
-    ("held", "thaw"): ("called", "call"),
-    ("called", "reader"): ("called", "wait"),
-    ("called", "writer"): ("called", "wait"),
-    ("called", "freezer"): ("called", "wait"),
-    ("called", "call reader"): ("called", "pass"),
-    ("called", "call writer"): ("called", "pass"),
-    ("called", "call freezer"): ("held", "hold"),
-    ("called", "end of line"): ("open", "rest"),
+    ("held", "thaw"): ("draining", "drain"),
+    ("draining", "reader"): ("draining", "wait"),
+    ("draining", "writer"): ("draining", "wait"),
+    ("draining", "freezer"): ("draining", "wait"),
+    ("draining", "resume reader"): ("draining", "pass"),
+    ("draining", "resume writer"): ("draining", "pass"),
+    ("draining", "resume freezer"): ("held", "hold"),
+    ("draining", "drained"): ("open", "idle"),
 }
 
 
@@ -182,7 +182,7 @@ def test_a_fault_of_one_does_not_leave_the_gate_ajar() -> None:
 
 
 def test_a_thaw_needs_a_hold() -> None:
-    with pytest.raises(RuntimeError, match="'thaw' cannot come to a gate that is open"):
+    with pytest.raises(RuntimeError, match="'thaw' for a gate that is open"):
         Gate("g").thaw()
     assert (OPEN, THAW) not in TABLE
 

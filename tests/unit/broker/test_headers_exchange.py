@@ -267,7 +267,9 @@ def test_qpid_4969_other_arguments_under_the_same_key(wiring: Wiring, exchange: 
     assert not wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
     assert not wiring.bind(exchange, "q0", "k", {"X-Match": "ALL", "a": Long(1), "x-note": "passed over"})
     for other in ({"x-match": "any", "a": 1}, {"x-match": "all", "a": 2}, {"x-match": "all", "a": True}):
-        with pytest.raises(ValueError, match="'h' has a binding of 'q0' with the key 'k' and other arguments"):
+        with pytest.raises(
+            ValueError, match="'h' already has a binding of 'q0' with the key 'k' and different arguments"
+        ):
             wiring.bind(exchange, "q0", "k", other)
     assert names(exchange, "", bearing(a=1)) == ["q0"] and exchange.table.size == 1
 

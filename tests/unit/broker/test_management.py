@@ -137,7 +137,7 @@ def test_an_argument_that_is_not_known_is_refused_and_nothing_is_done(
     world.broker.denials.total_denials = 1
     name = {"vhost": "$default", "group": "$default/$default"}.get(kind, "q")
     status, description, _ = ask(world, operation, kind, said, name=name)
-    assert status == 400 and f"{operation} knows no {next(iter(said))!r}" in description
+    assert status == 400 and f"unknown argument {next(iter(said))!r} for {operation}" in description
     assert world.queue("q").depth == 1 and world.broker.exchange("q").type == "direct"
     assert world.broker.denials.total_denials == 1 and "$default" in world.broker.admission.vhosts
     assert ask(world, "READ", "group", name="$default/$default")[0] == 200

@@ -229,7 +229,7 @@ def test_an_update_of_a_binding_gives_it_other_arguments(world: World) -> None:
         ({"queue": "nowhere"}, 404, "no queue 'nowhere'"),
         ({"exchange": "nowhere"}, 404, "no exchange 'nowhere'"),
         ({"queue": None}, 400, "name of the queue"),
-        ({"key": 5}, 400, "key must be a text"),
+        ({"key": 5}, 400, "key must be a string"),
         ({"kind": "cat"}, 400, "'cat'"),
         ({"arguments": {"x-match": "all"}}, 400, "x-match"),
         ({"arguments": 5}, 400, "arguments must be a map"),
@@ -278,7 +278,7 @@ def test_rebind_is_one_step(world: World) -> None:
         ({"add": [["green", "k"], {"queue": "red", "arguments": {"colour": 1}}]}, 400, "add[1] ('red'"),
         ({"remove": [], "add": [{**BLUE, "arguments": {"qpid.exclusive-binding": True}}]}, 409, "add[0]"),
         ({"add": [{"queue": "green", "exchange": "amq.direct"}]}, 400, "not of 'orders'"),
-        ({"add": [{"que": "green"}]}, 400, "add[0]: a binding has no 'que'"),
+        ({"add": [{"que": "green"}]}, 400, "add[0]: unknown binding attribute 'que'"),
         ({"add": [5]}, 400, "add[0]"),
         ({"add": "green"}, 400, "JSON"),
         ({"add": 5}, 400, "add must be a list"),
@@ -348,7 +348,7 @@ def test_cancel_forgets_what_was_staged(world: World) -> None:
     assert bound(world) == {("blue", "k")}
     for operation in ("THAW", "CANCEL"):
         status, says = client.ask(operation, EXCHANGE, lease=lease)
-        assert status == 410 and "over" in says
+        assert status == 410 and "has ended" in says
 
 
 def test_what_is_wrong_with_a_staged_change_is_said_at_once_and_forgotten(world: World) -> None:
@@ -430,7 +430,7 @@ def test_the_holder_that_would_wait_for_itself_is_told(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
     status, says = client.ask("BIND", EXCHANGE, {"queue": "red"}, name="orders")
-    assert status == 409 and "by the freeze itself" in says
+    assert status == 409 and "through the freeze" in says
     status, says = client.ask("FREEZE", EXCHANGE, {"exchanges": ["amq.fanout", "orders"]})
     assert status == 409 and lease in says
     assert client.ask("THAW", EXCHANGE, lease=lease)[0] == 200

@@ -72,19 +72,19 @@ def test_what_holds_for_the_whole_broker_is_read_and_updated(world: World) -> No
 @pytest.mark.parametrize(
     ("operation", "kind", "name", "body", "status", "says"),
     [
-        ("CREATE", "vhost", VHOST, {}, 409, "there is a virtual host '$default' already"),
+        ("CREATE", "vhost", VHOST, {}, 409, "virtual host '$default' already exists"),
         ("UPDATE", "vhost", "$defult", {}, 404, "did you mean '$default'?"),
         ("DELETE", "vhost", "shop", None, 404, "there is no virtual host 'shop'"),
-        ("CREATE", "group", f"{VHOST}/{VHOST}", {}, 409, "there is a group '$default' already"),
+        ("CREATE", "group", f"{VHOST}/{VHOST}", {}, 409, "group '$default' already exists"),
         ("UPDATE", "group", f"{VHOST}/staff", {}, 404, "there is no group 'staff'"),
         ("READ", "group", "shop/staff", None, 404, "there is no virtual host 'shop'"),
         ("READ", "group", "staff", None, 400, "vhost/group"),
         ("CREATE", "vhost", "shop", {"max_conections": 1}, 400, "did you mean 'max_connections'?"),
         ("CREATE", "vhost", "shop", {"allow_unknown_user": "yes"}, 400, "must be true or false, not 'yes'"),
         ("CREATE", "group", f"{VHOST}/", {}, 400, "a group needs a name"),
-        ("CREATE", "vhost", "shop", {"aliases": [VHOST]}, 400, "is a name of the virtual host '$default' already"),
+        ("CREATE", "vhost", "shop", {"aliases": [VHOST]}, 400, "is already a name of the virtual host '$default'"),
         ("UPDATE", "group", f"{VHOST}/{VHOST}", {"max_senders": -1}, 400, "[vhosts.$default.groups.$default]"),
-        ("UPDATE", "group", f"{VHOST}/{VHOST}", {"sources": [], "source_pattern": []}, 400, "two forms of the same"),
+        ("UPDATE", "group", f"{VHOST}/{VHOST}", {"sources": [], "source_pattern": []}, 400, "mutually exclusive"),
         ("UPDATE", "policy", "x", {"on_oversize": "session"}, 400, "must be one of connection, link"),
         ("DELETE", "policy", "x", None, 501, "READ, UPDATE, RESET"),
     ],
@@ -338,7 +338,7 @@ def test_unknown_users_do_not_gain_by_the_loss_of_their_group() -> None:
     made = World({"vhosts": {VHOST: {"allow_unknown_user": True, "groups": groups}}})
     status, description, _ = ask(made, "DELETE", "group", name=f"{VHOST}/$default")
     assert status == 400 and "allow_unknown_user" in description
-    with pytest.raises(ValueError, match="without it they could do all"):
+    with pytest.raises(ValueError, match="would become unrestricted"):
         made.broker.admission.delete_group(VHOST, "$default")
     assert not made.broker.admission.decide("joe", "127.0.0.1", None).may_send_to("orders")
     made.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})

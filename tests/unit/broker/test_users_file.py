@@ -56,9 +56,9 @@ def test_two_users_of_one_password_have_different_keys() -> None:
 @pytest.mark.parametrize(
     ("name", "password", "said"),
     [
-        ("", "x", "name of a user"),
-        ("a\nb", "x", "name of a user"),
-        ("\x00", "x", "name of a user"),
+        ("", "x", "invalid user name"),
+        ("a\nb", "x", "invalid user name"),
+        ("\x00", "x", "invalid user name"),
         ("a", "", "the password is empty"),
         ("a", "hunter\x072", "SASLprep"),
         ("a", "\u00ad", "SASLprep"),
