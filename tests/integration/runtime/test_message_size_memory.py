@@ -26,7 +26,7 @@ BROKER = r"""
 import sys
 from jmsish import EmbeddedBroker
 from jmsish.broker import Broker
-from jmsish.drivers import outlet
+from jmsish.drivers.server import connection as outlet
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, composite, read, write
 from tests.support.protocol.raw import MemoryLine, RawPeer, SocketLine
 

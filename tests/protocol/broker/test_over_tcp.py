@@ -1,6 +1,6 @@
 """The same peer over a socket: some of the tests of this folder once more, at a broker of ours that listens.
 
-What else there is can be run at any broker: JMSISH_WIRE_TARGET=host:port pytest tests/wire/protocol
+What else there is can be run at any broker: JMSISH_WIRE_TARGET=host:port pytest tests/protocol/broker
 """
 
 from __future__ import annotations

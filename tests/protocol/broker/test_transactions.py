@@ -1,4 +1,4 @@
-"""Transactions as a controller of frames sees them (Part 4); each rule of that part: tests/wire/part4."""
+"""Transactions as a controller of frames sees them (Part 4); each rule of that part: tests/protocol/transactions."""
 
 from __future__ import annotations
 
