@@ -1,6 +1,6 @@
-"""Routers: a broker without queues, whose messages go straight from who sends to who receives, over other routers too.
+"""A message router: it forwards messages from senders to receivers, across other routers, without storing them.
 
-`reach` knows what can be reached over whom, `updates` and `control` how routers tell each other, `doors` who may come
-in by which door; `node` is the router itself, `connection` one of its connections, `ingress` and `egress` are the links
-of it, `address` is where the two meet, `passage` one message on its way.
+Routers form a tree. A *mobile address* is located wherever a receiver is attached; its messages pass through `ingress`,
+`address` and `egress`. A *link route* relays a whole link to a broker (`link_routes`, `relay`). Neighbours exchange
+their `routing_table` over `control` links. `node` is the router itself.
 """

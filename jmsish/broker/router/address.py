@@ -1,4 +1,4 @@
-"""A mobile address: it is wherever somebody receives from it, and messages go to the nearest (R6, R9)."""
+"""Dispatch for a mobile address: to the nearest receiver, or to all receivers if the address is multicast."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Address:
-    """One address as this router knows it: who receives from it here, and who sends to it."""
+    """The local receivers and senders of one mobile address."""
 
     __slots__ = (
         "_busy", "_ready", "_turn", "_wakes_all", "_woken", "branches", "deliveries_in", "deliveries_out",
@@ -33,24 +33,24 @@ class Address:
         self.branches: dict[Branch, None] = {}
         self.deliveries_in = self.deliveries_out = 0
         self.owner: RouterConnection | None = None
-        """Who has asked for it, as a dynamic node, and may use it whatever policy says of addresses."""
-        self._turn = 0
-        self._woken = False
-        self._busy: dict[Branch, None] = {}
-        """Those with messages that wait."""
+        """The connection that created this dynamic address. It may use the address regardless of policy."""
+        self._round_robin = 0
+        self._scheduled = False
+        self._backlogged: dict[Branch, None] = {}
+        """Branches with waiting messages."""
         self._ready: deque[Branch] = deque()
-        """Those that are to be looked at, each in turn."""
+        """Branches scheduled for dispatch, in round-robin order."""
         self._wakes_all = False
-        """All of the busy ones are."""
+        """Whether the next dispatch includes every branch with waiting messages."""
 
     def __repr__(self) -> str:
         return f"<Address {self.name!r}{' multicast' if self.is_multicast else ''}>"
 
-    # --- who is there
+    # --- receivers and senders
 
-    def is_reachable(self, but: RouterConnection | None = None) -> bool:
-        """Whether somebody receives from it, here or over a neighbour other than ``but``."""
-        return self.node.reach.distance(self.key, but) is not None
+    def is_reachable(self, exclude: RouterConnection | None = None) -> bool:
+        """Return whether there is a receiver, locally or through any neighbour except ``exclude``."""
+        return self.node.reach.distance(self.key, exclude) is not None
 
     def add_receiver(self, egress: Egress) -> None:
         self.receivers.append(egress)
@@ -68,18 +68,18 @@ class Address:
 
     def remove_branch(self, branch: Branch) -> None:
         self.branches.pop(branch, None)
-        self._busy.pop(branch, None)
+        self._backlogged.pop(branch, None)
         self.node.perhaps_unused(self)
 
     def turn_out(self, error: AmqpError) -> None:
-        """It is no address of the routers any more: what clients have here of it ends."""
+        """Detach the links of local clients, because this is no longer a mobile address."""
         links: list[Egress | Ingress] = [branch.ingress for branch in self.branches if not branch.ingress.is_anonymous]
         for terminal in [*links, *self.receivers]:
             if not terminal.connection.is_neighbour:
                 terminal.turn_out(error)
 
     def reach_changed(self, *, torn: bool = False) -> None:
-        """There is a way, none, or another one; ``torn`` if that is so because a connection was lost."""
+        """Notify the senders that a route was added, removed or changed."""
         for branch in list(self.branches):
             branch.reach_changed(torn=torn)
         self.wake()
@@ -87,63 +87,63 @@ class Address:
     # --- messages
 
     def wake(self) -> None:
-        """Something may be able to move, whoever sent it: it is looked at in the next step."""
+        """Schedule all senders for dispatch in the next step."""
         self._wakes_all = True
         self._wake()
 
     def wake_for(self, branch: Branch) -> None:
-        """The same, of one that sends."""
+        """Schedule one sender for dispatch in the next step."""
         if not branch.is_ready:
             branch.is_ready = True
             self._ready.append(branch)
         self._wake()
 
     def interrupted(self) -> None:
-        """All are looked at, whatever was noted of that: the program was interrupted in the middle of it."""
-        for branch in self._busy:
+        """Rebuild the dispatch schedule, which a KeyboardInterrupt may have left inconsistent."""
+        for branch in self._backlogged:
             branch.is_ready = False
         self._ready.clear()
-        self._woken = False
+        self._scheduled = False
         self.wake()
 
     def _wake(self) -> None:
-        if not self._woken:
-            self._woken = True
+        if not self._scheduled:
+            self._scheduled = True
             self.node.wake(self)
 
     @property
     def is_served(self) -> bool:
-        """Whether all that can move has moved."""
-        return not self._woken
+        """Whether no dispatch is pending."""
+        return not self._scheduled
 
     def queue(self, branch: Branch, passage: Passage) -> None:
-        """A message waits."""
+        """Hold a message until a receiver can take it."""
         branch.waiting.append(passage)
-        self._busy[branch] = None
+        self._backlogged[branch] = None
         self.wake_for(branch)
 
-    # hot: what each small message costs.
+    # Hot path: runs for every small message.
     def way_at_once(self, branch: Branch) -> Egress | None:
-        """Where one goes that came whole, unless others of it wait, or are about to be served: they have their turn."""
-        if self._woken or self.is_multicast:
+        """Return a link that can take a complete message now without overtaking waiting messages."""
+        if self._scheduled or self.is_multicast:
             return None
         nearest = self.receivers or branch.nearest or branch.nearest_ways()
         if len(nearest) == 1:
-            return nearest[0] if nearest[0].can_take else None  # one that is gone cannot
-        targets = self._closest(branch)
+            return nearest[0] if nearest[0].can_take else None  # False for a closed link
+        targets = self._nearest_target(branch)
         return targets[0] if targets else None
 
-    def serve(self, most: int) -> int:
-        """Move what can move, a message of each sender in turn; how many, which is not more than ``most``.
+    def serve(self, limit: int) -> int:
+        """Dispatch up to ``limit`` messages, one per sender in turn, and return the count.
 
-        What could have moved besides is looked at in the next step, behind other addresses.
+        Remaining work is rescheduled behind the other addresses.
         """
-        self._woken = False
+        self._scheduled = False
         if self._wakes_all:
-            self._look_at_all()
+            self._schedule_all()
         ready, moved = self._ready, 0
         while ready:
-            if moved >= most:
+            if moved >= limit:
                 self._wake()
                 break
             branch = ready.popleft()
@@ -155,30 +155,30 @@ class Address:
                     ready.append(branch)
                     continue
             elif branch.waiting and self.receivers and not self.is_multicast:
-                self._look_at_none()  # who has no receiver that takes one has that in common with all others
+                self._clear_schedule()  # The receivers are shared, so the other senders are blocked too.
                 break
             if not branch.waiting:
-                self._busy.pop(branch, None)
+                self._backlogged.pop(branch, None)
         return moved
 
-    def _look_at_all(self) -> None:
+    def _schedule_all(self) -> None:
         self._wakes_all = False
         for egress in list(self.receivers):
             if egress.queue:
                 egress.flush()
-        for branch in self._busy:
+        for branch in self._backlogged:
             if not branch.is_ready:
                 branch.is_ready = True
                 self._ready.append(branch)
 
-    def _look_at_none(self) -> None:
+    def _clear_schedule(self) -> None:
         for branch in self._ready:
             branch.is_ready = False
         self._ready.clear()
 
     def _send_next(self, branch: Branch) -> bool:
         passage = branch.waiting[0]
-        targets = self._all(branch, passage) if self.is_multicast else self._closest(branch)
+        targets = self._multicast_targets(branch, passage) if self.is_multicast else self._nearest_target(branch)
         if not targets:
             return False
         branch.waiting.popleft()
@@ -186,18 +186,18 @@ class Address:
         passage.start(targets)
         return True
 
-    def _closest(self, branch: Branch) -> list[Egress]:
-        """The one it goes to, of those that are nearest, if one of them can take it now: each in turn."""
+    def _nearest_target(self, branch: Branch) -> list[Egress]:
+        """Choose round-robin among the nearest links that are ready. The result has at most one element."""
         nearest = self.receivers or branch.nearest_ways()
-        self._turn += 1
+        self._round_robin += 1
         for index in range(len(nearest)):
-            egress = nearest[(self._turn + index) % len(nearest)]
+            egress = nearest[(self._round_robin + index) % len(nearest)]
             if egress.can_take:
                 return [egress]
         return []
 
-    def _all(self, branch: Branch, passage: Passage) -> list[Egress]:
-        """All it goes to, if each can take it; a large one leaves everywhere at once, and does not wait anywhere."""
+    def _multicast_targets(self, branch: Branch, passage: Passage) -> list[Egress]:
+        """Return all multicast targets, or none unless all are ready. A streamed message cannot be queued."""
         targets = [*self.receivers, *branch.links(nearest=False)]
         if passage.incoming is None:
             ready = all(egress.can_queue for egress in targets)

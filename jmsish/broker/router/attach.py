@@ -1,4 +1,4 @@
-"""How a router answers an attach: a mobile address is granted to everybody who may, wherever it is (R1)."""
+"""Handling of incoming attach frames. A permitted link to a mobile address is accepted even if it has no route yet."""
 
 from __future__ import annotations
 
@@ -26,56 +26,56 @@ OUTCOMES = ("amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "a
 
 
 def answer(connection: RouterConnection, link: Link) -> Egress | Ingress | Listener | RelayIn:
-    """The end of the link on this side; Refusal where there is to be none."""
+    """Create the local endpoint for a link that the peer attached, or raise if the link is rejected."""
     if connection.is_broker:
-        raise Refusal(NOT_IMPLEMENTED, "a broker at the end of a link route is connected to, and attaches nothing")
+        raise Refusal(NOT_IMPLEMENTED, "the broker of a link route cannot attach links to the router")
     if not connection.is_neighbour:
         check_count(connection, link)
     relay = _relay(connection, link)
     if relay is not None:
         return relay
     if link.is_sender:
-        return _send_on(connection, link)
-    return _receive_on(connection, link)
+        return _attach_egress(connection, link)
+    return _attach_ingress(connection, link)
 
 
 def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
-    """The end of a link that is not for us: that of a link route."""
+    """Return a relay endpoint if the link belongs to a link route, otherwise None."""
     routes = connection.node.link_routes
     terminus = link.remote_source if link.is_sender else link.remote_target
     if isinstance(terminus, Coordinator):
         return routes.relay(connection, link, None)
     if not isinstance(terminus, (Source, Target)):
-        return routes.relay(connection, link, "") if connection.is_neighbour else _look_up(connection, link)
+        return routes.relay(connection, link, "") if connection.is_neighbour else _relay_lookup(connection, link)
     address = terminus.address or ""
     if terminus.dynamic and not connection.is_neighbour:
         return None
     if not connection.is_neighbour and routes.home_of(address) is not None:
-        may = connection.grant.may_receive_from if link.is_sender else connection.grant.may_send_to
-        if not may(address):
+        is_permitted = connection.grant.may_receive_from if link.is_sender else connection.grant.may_send_to
+        if not is_permitted(address):
             verb = "receive from" if link.is_sender else "send to"
-            raise LinkDenied(f"it may not {verb} {address!r}")
+            raise LinkDenied(f"not permitted to {verb} {address!r}")
     return routes.relay(connection, link, address)
 
 
-def _look_up(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
-    """An attach without a source asks for a subscription by the name of its link, of the session's broker."""
+def _relay_lookup(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
+    """Relay an attach without a source, which looks up a subscription by link name, to the session's broker."""
     home = connection.node.link_routes.only_home(connection, link)
     return None if home is None else connection.node.link_routes.relay(connection, link, "", home)
 
 
-def _send_on(connection: RouterConnection, link: Link) -> Egress:
+def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
     source = link.remote_source
     if not isinstance(source, Source):
-        raise Refusal(INVALID_FIELD, "a receiver at a router needs a source", {"field": "source"})
+        raise Refusal(INVALID_FIELD, "a receiving link requires a source", {"field": "source"})
     if connection.is_neighbour:
-        raise Refusal(NOT_IMPLEMENTED, "a neighbour sends, and does not receive")
+        raise Refusal(NOT_IMPLEMENTED, "a neighbouring router cannot attach a receiving link to a mobile address")
     if _is_management(connection, source, connection.grant.sources):
         return answers(connection, link)
-    name = _name(connection, source, "receive from", connection.grant.may_receive_from)
+    name = _resolve_address(connection, source, "receive from", connection.grant.may_receive_from)
     if source.distribution_mode == "copy":
-        # Granted as a move it would take the messages of those who receive.
-        text = f"{name!r} cannot be browsed here, nor subscribed to durably: a router keeps no messages, only a broker"
+        # Treating it as "move" would take messages away from the real consumers.
+        text = f"cannot browse or durably subscribe to {name!r}: a router keeps no messages; use a link route"
         raise Refusal(NOT_IMPLEMENTED, text)
     granted = replace(source, address=name, filter=None, outcomes=OUTCOMES, distribution_mode="move")
     link.snd_settle_mode = link.remote_snd_settle_mode
@@ -86,16 +86,16 @@ def _send_on(connection: RouterConnection, link: Link) -> Egress:
     return egress
 
 
-def _receive_on(connection: RouterConnection, link: Link) -> Ingress | Listener:
+def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Listener:
     target = link.remote_target
     if isinstance(target, Coordinator):
-        raise Refusal(NOT_IMPLEMENTED, "there are no transactions here: no link route leads to a broker that has them")
+        raise Refusal(NOT_IMPLEMENTED, "transactions require a link route to a broker, and none is configured")
     if not isinstance(target, Target):
-        raise Refusal(INVALID_FIELD, "a sender at a router needs a target", {"field": "target"})
+        raise Refusal(INVALID_FIELD, "a sending link requires a target", {"field": "target"})
     if connection.is_neighbour and target.address == CONTROL:
         if connection.listener is not None:
-            raise Refusal(NOT_IMPLEMENTED, "a neighbour has one control link")
-        connection.listener = Listener(connection, link)
+            raise Refusal(NOT_IMPLEMENTED, "a neighbour may attach only one control link")
+        connection.listener = Listener(connection, link, connection.learn)
         return connection.listener
     link.snd_settle_mode = link.remote_snd_settle_mode
     if _is_management(connection, target, connection.grant.targets):
@@ -103,13 +103,13 @@ def _receive_on(connection: RouterConnection, link: Link) -> Ingress | Listener:
     link.stream_from = STREAM_FROM
     if target.address is None and not target.dynamic:
         if connection.is_neighbour:
-            raise Refusal(INVALID_FIELD, "a neighbour names an address for each of its links", {"field": "target"})
+            raise Refusal(INVALID_FIELD, "a link from a neighbour requires a target address", {"field": "target"})
         if not connection.grant.allow_anonymous_sender:
-            raise LinkDenied("it may not send without a target (allow_anonymous_sender)")
+            raise LinkDenied("not permitted to send without a target (allow_anonymous_sender)")
         address = None
         link.attach()
     else:
-        name = _name(connection, target, "send to", connection.grant.may_send_to)
+        name = _resolve_address(connection, target, "send to", connection.grant.may_send_to)
         address = connection.node.address(name, is_multicast=TOPIC in target.capabilities)
         link.attach(target=replace(target, address=name))
     ingress = Ingress(connection, link, address)
@@ -117,33 +117,37 @@ def _receive_on(connection: RouterConnection, link: Link) -> Ingress | Listener:
     return ingress
 
 
-def _is_management(connection: RouterConnection, terminus: Source | Target, decision: Callable[[str], bool]) -> bool:
-    """Whether a link is for the management node, which has rights of its own."""
+def _is_management(
+    connection: RouterConnection, terminus: Source | Target, is_permitted: Callable[[str], bool]
+) -> bool:
+    """Return whether the link addresses the management node, after checking the permission to use it."""
     if terminus.address != MANAGEMENT or terminus.dynamic or connection.is_neighbour:
         return False
-    if not connection.grant.may_ask_management(decision):
-        raise LinkDenied("it may not manage (may_manage)")
+    if not connection.grant.may_ask_management(is_permitted):
+        raise LinkDenied("not permitted to use management (may_manage)")
     return True
 
 
-def _name(connection: RouterConnection, terminus: Source | Target, verb: str, may: object) -> str:
-    """The address that is meant: of a dynamic terminus a new one, which nobody else has."""
+def _resolve_address(
+    connection: RouterConnection, terminus: Source | Target, verb: str, is_permitted: Callable[[str], bool]
+) -> str:
+    """Validate and authorize the address of a terminus. A dynamic terminus gets a new, unique address."""
     if terminus.dynamic:
         if not connection.grant.allow_dynamic_source:
-            raise LinkDenied("it may not have dynamic nodes (allow_dynamic_source)")
-        made = connection.node.address(connection.node.new_address())
-        made.owner = connection
-        return made.name
+            raise LinkDenied("not permitted to create dynamic nodes (allow_dynamic_source)")
+        created = connection.node.address(connection.node.new_address())
+        created.owner = connection
+        return created.name
     name = terminus.address
     if not name:
         raise Refusal(INVALID_FIELD, "the address is empty")
     check_length(name)
     if name.startswith("$"):
-        raise Refusal(NOT_FOUND, f"there is no {name!r} here")
+        raise Refusal(NOT_FOUND, f"address {name!r} not found: names starting with '$' are reserved")
     if connection.is_neighbour:
-        return name  # an edge has asked at its client's door, and what it has let in cannot go anywhere else
+        return name  # Already authorized by the router that the client is connected to.
     known = connection.node.known_address(name)
     is_own = known is not None and known.owner is connection
-    if callable(may) and not may(name) and not is_own:
-        raise LinkDenied(f"it may not {verb} {name!r}")
+    if not is_permitted(name) and not is_own:
+        raise LinkDenied(f"not permitted to {verb} {name!r}")
     return name

@@ -1,7 +1,7 @@
-"""What is asked of each message that a client sends: where it goes, if it says so itself, and whose it says to be.
+"""Per-message checks of the ``to`` and ``user-id`` fields.
 
-It is asked at the door of the client and nowhere else, for routers trust each other, and only on links whose grant
-demands it. A large message goes on while it comes in, so what is asked has to stand in the first octets of it.
+Routers trust each other, so only the router that the client is connected to runs these checks. A large message is
+forwarded while it arrives, so the fields must be within its first bytes.
 """
 
 from __future__ import annotations
@@ -25,67 +25,67 @@ DECODE_ERROR: Final = "amqp:decode-error"
 
 
 def asks_for_user(connection: RouterConnection) -> bool:
-    """Whether the messages of a connection may have no other user-id than that of who is connected."""
+    """Return whether the user-id of each message must match the connection's user."""
     return not (connection.is_neighbour or connection.is_broker or connection.grant.allow_user_id_proxy)
 
 
 def check_user(connection: RouterConnection, delivery: Delivery) -> None:
-    """Refusal for a message that says to be another's, or might say so to others (of a large one: `walk_of`)."""
-    user = field_of(delivery, USER_ID, "whose it is")
+    """Reject a message with another user's id, or with misordered sections that could hide one."""
+    user = field_of(delivery, USER_ID, "user-id")
     if user is not None and user != connection.grant.user.encode():
-        raise Refusal(UNAUTHORIZED_ACCESS, "the user-id of the message is not that of its connection")
+        raise Refusal(UNAUTHORIZED_ACCESS, "the message's user-id does not match the authenticated user")
     if delivery.complete:
-        with _readable("whose it is"):
+        with _reject_malformed("user-id"):
             check_order(delivery.payload, bare_offset(delivery.payload))
 
 
-def field_of(delivery: Delivery, index: int, what: str) -> Any:
-    """A field of the properties; Refusal where it cannot be read, or has not come with the beginning of a large one."""
+def field_of(delivery: Delivery, index: int, field_name: str) -> Any:
+    """Return a field of the properties section. Reject the message if the field is malformed or has not arrived."""
     payload = delivery.payload if delivery.complete else b"".join(delivery.parts or ())
-    with _readable(what):
+    with _reject_malformed(field_name):
         bare = bare_offset(payload)
         if not delivery.complete and bare >= len(payload):
-            raise ValueError(f"the first {len(payload)} octets are annotations")
+            raise ValueError(f"the first {len(payload)} bytes contain only annotations")
         return property_at(payload, bare, index)
 
 
 @contextmanager
-def _readable(what: str) -> Iterator[None]:
+def _reject_malformed(field_name: str) -> Iterator[None]:
     try:
         yield
     except (IndexError, ValueError) as error:
-        raise Refusal(DECODE_ERROR, f"it cannot be read {what}: {error}") from None
+        raise Refusal(DECODE_ERROR, f"cannot read the message's {field_name!r} field: {error}") from None
 
 
 def walk_of(connection: RouterConnection) -> SectionWalk | None:
-    """What looks at the rest of a large message that a client sends; None where nothing is asked of it."""
+    """Return a validator for the sections of a streamed message, or None if the user-id is not checked."""
     return SectionWalk() if asks_for_user(connection) else None
 
 
 def check_length(address: str) -> None:
-    """Refusal for an address that is too long to go from router to router: it travels twice in an attach."""
+    """Reject an address that would not fit twice, as source and target, into an attach frame between routers."""
     if len(address) > ADDRESS_LIMIT or len(address.encode("utf-8", "replace")) > ADDRESS_LIMIT:
-        raise Refusal(INVALID_FIELD, f"an address has at most {ADDRESS_LIMIT} octets in a network of routers")
+        raise Refusal(INVALID_FIELD, f"address too long: routers allow at most {ADDRESS_LIMIT} bytes")
 
 
 def check_to(connection: RouterConnection, to: str, tag: bytes) -> None:
-    """Refusal for an address that a message names, and may not go to.
+    """Validate and authorize the ``to`` address of a message sent on an anonymous link.
 
-    Links, not messages, go to brokers: without a link of its own there a message could not have their outcome.
+    Link-routed addresses are rejected: the broker's outcome can only be relayed over a link to that address.
     """
     check_length(to)
     if to.startswith("$"):
-        raise Refusal(NOT_FOUND, f"there is no {to!r} here", {"delivery-tag": tag})
+        raise Refusal(NOT_FOUND, f"address {to!r} not found", {"delivery-tag": tag})
     if connection.is_neighbour:
         return
     if not may_send(connection, to):
-        raise Refusal(UNAUTHORIZED_ACCESS, f"messages may not be sent to {to!r}", {"delivery-tag": tag})
+        raise Refusal(UNAUTHORIZED_ACCESS, f"not permitted to send to {to!r}", {"delivery-tag": tag})
     if connection.node.link_routes.home_of(to) is not None:
-        text = f"{to!r} is reached by a link route, which takes a link to that address, and not one without a target"
+        text = f"cannot send to {to!r} on an anonymous link: it belongs to a link route; create a producer for it"
         raise Refusal(NOT_IMPLEMENTED, text, {"delivery-tag": tag})
 
 
 def may_send(connection: RouterConnection, address: str) -> bool:
-    """Whether messages of a client may go there: where its grant says, and to addresses that it has had made."""
+    """Return whether the client's permissions cover the address, or the client created it dynamically."""
     known = connection.node.known_address(address)
     return (known is not None and known.owner is connection) or connection.grant.may_send_to(address)

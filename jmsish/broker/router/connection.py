@@ -1,10 +1,7 @@
-"""One connection of a router: to a client, or to a neighbour, whichever end dialled.
+"""A router's connection to a client, a neighbouring router or the broker of a link route.
 
-As in `jmsish.broker.server.connection`, what comes is worked off in the order of the frames, and nothing moves
-between links
-before the router's step. The context of a link is the end of it on this side; of a session, the list of these.
-
-The opening of a connection of a router: who the peer is, whether it is let in, and what it is from then on.
+Engine events are processed in frame order. ``link.context`` is the local endpoint of a link, and ``session.context`` is
+the list of the session's endpoints.
 """
 
 from __future__ import annotations
@@ -25,8 +22,8 @@ from jmsish.broker.router.forwarding import Copy, Passage, forget_copies
 from jmsish.broker.router.ingress import Ingress
 from jmsish.broker.router.linkroutes import Through
 from jmsish.broker.router.management import ask
-from jmsish.broker.router.relay import RelayIn, RelaySession
-from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, hello_of, not_allowed, refusal
+from jmsish.broker.router.relay import RelayIn
+from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, hello_of, refusal
 from jmsish.broker.router.routing_table import ROUTER, RingError, join_key
 from jmsish.broker.server.base_connection import Guest
 from jmsish.broker.server.connection import open_granted
@@ -50,101 +47,15 @@ if TYPE_CHECKING:
 
 
 FOREIGN_WINDOW: Final = 40
-"""Frames of a session that may come at a time from who does not share windows (`sharing`): as wide a one as others have
-would let as much more be held of a large message."""
-
-
-def opened(connection: RouterConnection) -> None:
-    """The peer has sent its open."""
-    engine, connector = connection.engine, connection.connector
-    remote = engine.remote
-    if remote is None or engine.mute:
-        return
-    connection.container_id = remote.container_id
-    if not engine.shares_windows:
-        engine.incoming_window = FOREIGN_WINDOW
-        for session in engine.remote_sessions.values():
-            narrow_window(session, FOREIGN_WINDOW)
-    if connector is not None and connection.is_closing:
-        return
-    try:
-        hello = hello_of(remote)
-    except ValueError as error:
-        connection.refuse(str(error), "amqp:invalid-field")
-        return
-    if connector is None and hello is not None:
-        engine.offered_capabilities = (CAPABILITIES[hello.role],)
-    why = _why_not(connection, hello)
-    if why is not None:
-        connection.refuse(why)
-    elif connector is not None:
-        _let_in(connection, hello)
-        connector.opened()
-    elif connection.node.admit(connection, NORMAL if hello is None else hello.role):
-        if hello is None:
-            engine.channel_max = connection.node.config.caps.max_sessions - 1
-        else:
-            # Its sessions and links are those of all clients behind it, who had their grants at its own door.
-            connection.grant = replace(
-                connection.grant, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
-            )
-        open_granted(engine, connection.grant)
-        _let_in(connection, hello)
-
-
-def _why_not(connection: RouterConnection, hello: Hello | None) -> str | None:
-    """Why the peer is not let in by its door; or None."""
-    node, connector = connection.node, connection.connector
-    role = connection.door if connector is None else connector.role
-    if hello is None:
-        if role in (None, NORMAL):
-            return None
-        return f"{connection.container_id!r} is no router" if connector else f"this is the door for {role!r} routers"
-    text = refusal(
-        hello,
-        router=node.router,
-        mode=node.mode,
-        role=hello.role if role is None else role,
-        dialled=connector is not None,
-        has_uplink=node.uplink is not None,
-    )
-    if text is None and node.reach.distance(ROUTER + hello.router) is not None:
-        return (
-            f"the router {hello.router!r} is reached from {node.router!r} already: a second way would close a ring, "
-            "and two routers of one id cannot be told apart"
-        )
-    return text
-
-
-def _let_in(connection: RouterConnection, hello: Hello | None) -> None:
-    """It is in; a router is a neighbour, and is told what there is."""
-    if hello is None:
-        return
-    node, engine = connection.node, connection.engine
-    connection.neighbour = hello
-    # Those of all clients behind it, each of which has its limits at its own door: it is no flood of one peer.
-    engine.limits = replace(engine.limits, max_links=LARGEST_UINT)
-    node.reach.welcome(connection)
-    node.neighbours[connection] = None
-    node.reach_changed(node.reach.learn(connection, {ROUTER + hello.router: 0}, ()))
-    if isinstance(connection.connector, Connector):
-        connection.connector.router = hello.router
-    else:
-        node.reach.begin(join_key(hello.role, hello.router, node.router))
-    session = engine.begin()
-    session.context = []
-    connection.sessions.append(session)
-    connection.teller = Teller(connection, session)
-    session.context.append(connection.teller)
+"""Session window, in frames, for peers without the shared-window extension. It bounds the buffered part of a message.
+"""
 
 
 Terminal = Egress | Ingress | Listener | Teller | RelayIn
-Dialled = Connector | Through
-"""What has dialled a connection."""
 
 
 class RouterConnection(Guest):
-    """A connection inside the router: bytes in, bytes out, deadline out."""
+    """Handles the engine events of one inbound or outbound router connection."""
 
     def __init__(
         self,
@@ -154,34 +65,33 @@ class RouterConnection(Guest):
         *,
         identity: str | None = None,
         peer: str = "",
-        door: str | None = NORMAL,
-        connector: Dialled | None = None,
+        listener_role: str | None = NORMAL,
+        connector: Connector | Through | None = None,
     ) -> None:
         super().__init__(engine, number, identity, peer)
         self.node = self.broker = node
-        self.door = door
-        """The role of the listener it came in by; None where any will do."""
+        self.listener_role = listener_role
+        """The role of the listener that accepted the connection. None permits any role."""
         self.connector = connector
         self.transactions: dict[bytes, Transaction] = {}
-        """None: those of a client are at the broker of its link routes."""
+        """Always empty: a client's transactions live at the broker of its link route."""
         self.most_unsettled = maxsize
-        """Deliveries that a session of a client may have unsettled, to it or from it; a neighbour has many clients."""
+        """Limit on unsettled deliveries per session and direction. Neighbours, which carry many clients, have none."""
         self.neighbour: Hello | None = None
         self.teller: Teller | None = None
         self.listener: Listener | None = None
-        """The control links of a neighbour: ours, and its own."""
         self.answers: dict[str, Answers] = {}
-        """Its links that receive from the management node, by the address of their targets."""
+        """Links that receive management responses, by target address."""
         self.sessions: list[EngineSession] = []
-        self._continued: dict[EngineSession, RelaySession] = {}
-        """Sessions of ours that continue those of others."""
+        self._relay_sessions: dict[EngineSession, Callable[[AmqpError], None]] = {}
+        """Sessions begun for link routes, each with the callback that reports its loss."""
         self._held: dict[Callable[[], None], None] = {}
         self._stalled: dict[Callable[[], None], None] = {}
         self._links = 0
 
     def __repr__(self) -> str:
-        what = f"router {self.neighbour.router!r}" if self.neighbour else f"client {self.container_id!r}"
-        return f"<RouterConnection {self.number} {what} {self.peer}>"
+        description = f"router {self.neighbour.router!r}" if self.neighbour else f"client {self.container_id!r}"
+        return f"<RouterConnection {self.number} {description} {self.peer}>"
 
     @property
     def is_neighbour(self) -> bool:
@@ -195,7 +105,7 @@ class RouterConnection(Guest):
 
     @property
     def max_message_size(self) -> int:
-        """What is enforced here: what comes from clients and from an edge below is checked, nothing else (W10, 3.2)."""
+        """The enforced size limit in bytes. It is 0 (none) for interior routers, which have already checked it."""
         trusted = self.is_neighbour and (self.connector is not None or self.neighbour_role == INTER_ROUTER)
         return 0 if trusted else self.grant.max_message_size
 
@@ -203,10 +113,10 @@ class RouterConnection(Guest):
     def neighbour_role(self) -> str:
         return NORMAL if self.neighbour is None else self.neighbour.role
 
-    # --- bytes and time
+    # --- output and backpressure
 
     def take_output(self) -> bytes:
-        """Bytes for the peer. Taken, they make room for more."""
+        """Return the pending output and resume the senders that waited for buffer space."""
         if self.engine.has_events:
             self.work()
         data = self.engine.take_output()
@@ -220,7 +130,7 @@ class RouterConnection(Guest):
 
     @property
     def is_full(self) -> bool:
-        """So much waits to be taken that nothing more is to be moved here for now."""
+        """Whether the output buffer is too full to forward more messages to this connection."""
         return self.engine.out_size >= FULL
 
     def stall(self, resume: Callable[[], None]) -> None:
@@ -229,7 +139,7 @@ class RouterConnection(Guest):
         self.touched()
 
     def hold(self, resume: Callable[[], None]) -> None:
-        """Call ``resume`` when the peer may have let more go."""
+        """Call ``resume`` after the next input, which may settle deliveries or open a window."""
         self._held[resume] = None
 
     def worked_off(self) -> None:
@@ -238,59 +148,140 @@ class RouterConnection(Guest):
             for resume in held:
                 resume()
 
-    # --- the opening
+    # --- open handshake
 
     def _opened(self) -> None:
-        opened(self)
+        self._handle_open()
         if self.connector is None and not self.is_neighbour:
             self.most_unsettled = self.node.config.caps.max_unsettled or maxsize
         limit_messages(self.engine, self.max_message_size, self._at_hand)
 
-    @property
-    def is_closing(self) -> bool:
-        """The peer's close is at hand: it says why we are not let in."""
-        return any(event[0] == events.CLOSED for event in self._at_hand)
+    def _handle_open(self) -> None:
+        """Identify the peer from its open frame, and accept or reject it."""
+        engine, connector = self.engine, self.connector
+        remote = engine.remote
+        if remote is None or engine.mute:
+            return
+        self.container_id = remote.container_id
+        if not engine.shares_windows:
+            engine.incoming_window = FOREIGN_WINDOW
+            for session in engine.remote_sessions.values():
+                narrow_window(session, FOREIGN_WINDOW)
+        if connector is not None and any(event[0] == events.CLOSED for event in self._at_hand):
+            return  # The peer rejected the connection; its close frame carries the reason.
+        try:
+            hello = hello_of(remote)
+        except ValueError as error:
+            self.refuse(str(error), "amqp:invalid-field")
+            return
+        if connector is None and hello is not None:
+            engine.offered_capabilities = (CAPABILITIES[hello.role],)
+        reason = self._rejection_reason(hello)
+        if reason is not None:
+            self.refuse(reason)
+        elif connector is not None:
+            self._add_neighbour(hello)
+            connector.opened()
+        elif self.node.admit(self, NORMAL if hello is None else hello.role):
+            if hello is None:
+                engine.channel_max = self.node.config.caps.max_sessions - 1
+            else:
+                # A neighbour carries the sessions and links of many clients, and enforces their limits itself.
+                self.grant = replace(
+                    self.grant, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
+                )
+            open_granted(engine, self.grant)
+            self._add_neighbour(hello)
+
+    def _rejection_reason(self, hello: Hello | None) -> str | None:
+        """Return why the peer does not fit the connection's role or the network, or None if it does."""
+        node, connector = self.node, self.connector
+        role = self.listener_role if connector is None else connector.role
+        if hello is None:
+            if role in (None, NORMAL):
+                return None
+            if connector is not None:
+                return f"peer {self.container_id!r} is not a router"
+            return f"this listener accepts only routers in the role {role!r}"
+        text = refusal(
+            hello,
+            router=node.router,
+            mode=node.mode,
+            role=hello.role if role is None else role,
+            dialled=connector is not None,
+            has_uplink=node.uplink is not None,
+        )
+        if text is None and node.reach.distance(ROUTER + hello.router) is not None:
+            return self._describe_loop(hello.router)
+        return text
+
+    def _describe_loop(self, router: str) -> str:
+        return (
+            f"router {router!r} is already reachable from {self.node.router!r}: "
+            "the network would contain a loop, or two routers have the same id"
+        )
+
+    def _add_neighbour(self, hello: Hello | None) -> None:
+        """If the peer is a router, register it and start advertising routes to it."""
+        if hello is None:
+            return
+        node, engine = self.node, self.engine
+        self.neighbour = hello
+        engine.limits = replace(engine.limits, max_links=LARGEST_UINT)  # It carries the links of many clients.
+        node.reach.welcome(self)
+        node.neighbours[self] = None
+        node.reach_changed(node.reach.learn(self, {ROUTER + hello.router: 0}, ()))
+        if isinstance(self.connector, Connector):
+            self.connector.router = hello.router
+        else:
+            node.reach.begin(join_key(hello.role, hello.router, node.router))
+        session = self._new_session()
+        self.teller = Teller(self, session)
+        session.context.append(self.teller)
+
+    def _new_session(self) -> EngineSession:
+        session = self.engine.begin()
+        session.context = []
+        self.sessions.append(session)
+        return session
 
     def refuse(self, text: str, condition: str = "amqp:not-allowed") -> None:
-        """Let the peer go, with a word why."""
-        error = AmqpError(condition, text) if condition != "amqp:not-allowed" else not_allowed(text)
+        """Log the reason and close the connection with it."""
         self.node.refused(self, text)
-        self.close(error)
+        self.close(AmqpError(condition, text))
 
     def learn(self, update: Update) -> None:
-        """What the neighbour tells."""
+        """Validate a neighbour's route update and apply it to the routing table."""
         hello = self.neighbour
         is_edge = hello is not None and hello.mode == EDGE
-        fault = edge_fault(update, hello.router) if hello is not None and is_edge else None
+        problem = edge_fault(update, hello.router) if hello is not None and is_edge else None
         limit = EDGE_KEYS_LIMIT if is_edge else KEYS_LIMIT
-        if fault is None and self.node.reach.count(self) + len(update.add) > limit:
-            fault = f"more than {limit} addresses and routes were told, which is too many for one neighbour"
-        if fault is not None:
-            self.refuse(fault)
+        if problem is None and self.node.reach.count(self) + len(update.add) > limit:
+            problem = f"too many addresses and routes: a neighbour may advertise at most {limit}"
+        if problem is not None:
+            self.refuse(problem)
             return
         try:
             changed = self.node.reach.learn(self, update.add, update.remove)
-        except RingError as ring:
-            self.refuse(
-                f"the router {ring.router!r} is known to {self.node.router!r} by another way: the network would have a "
-                "ring, or two routers of one id"
-            )
+        except RingError as error:
+            self.refuse(self._describe_loop(error.router))
             return
         self.node.reach_changed(changed)
 
     def ask(self, ingress: Ingress, delivery: Delivery) -> None:
-        """A request to the management node that came by a link for whatever messages say."""
+        """Execute a management request that arrived on an anonymous link."""
         ask(ingress, delivery)
 
     def reach_out(self, address: Address, incoming: Link) -> Egress:
-        """A link to the neighbour for the messages of one that comes in (R4), in a session of its own if it can be.
+        """Open a link to this neighbour for the messages of one incoming link.
 
-        EngineStateError where the neighbour takes none: its frames are too small, or its handles used up.
+        The link gets its own session if a channel is free, so that a slow receiver does not block other links.
+
+        Raises:
+            EngineStateError: The attach exceeds the neighbour's frame size, or no handle is free.
         """
         try:
-            session = self.engine.begin()
-            session.context = []
-            self.sessions.append(session)
+            session = self._new_session()
         except EngineStateError:
             assert self.teller is not None
             session = self.teller.link.session
@@ -310,18 +301,16 @@ class RouterConnection(Guest):
         self.touched()
         return egress
 
-    def begin_session(self, relay: RelaySession) -> EngineSession:
-        """A session that continues one of another connection."""
-        session = self.engine.begin()
-        session.context = []
-        self.sessions.append(session)
-        self._continued[session] = relay
+    def begin_session(self, on_lost: Callable[[AmqpError], None]) -> EngineSession:
+        """Begin a session for a link route. ``on_lost`` is called if the peer ends it or disconnects."""
+        session = self._new_session()
+        self._relay_sessions[session] = on_lost
         self.touched()
         return session
 
     def end_session(self, session: EngineSession) -> None:
-        """What it continued has ended."""
-        self._continued.pop(session, None)
+        """End a session from :meth:`begin_session`."""
+        self._relay_sessions.pop(session, None)
         if session in self.sessions:
             self.sessions.remove(session)
             session.context.clear()
@@ -330,7 +319,7 @@ class RouterConnection(Guest):
             self.touched()
 
     def closed_link(self, link: Link) -> None:
-        """A link that was made by :meth:`reach_out` is not needed any more; its session goes with it."""
+        """Remove a link from :meth:`open_egress`, and end its session if that is now empty."""
         session = link.session
         if session.context and link.context in session.context:
             session.context.remove(link.context)
@@ -397,33 +386,33 @@ class RouterConnection(Guest):
         terminal: Ingress | Listener | RelayIn | None = link.context
         if terminal is not None and not terminal.over:
             if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.most_unsettled:
-                self._has_too_many(link.session)
+                self._fail_unsettled_limit(link.session)
                 return
             terminal.delivered(delivery)
         else:
             self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
 
-    def _has_too_many(self, session: EngineSession) -> None:
-        count, most = len(session.incoming), self.most_unsettled
-        text = f"a session has sent {count} messages and not settled them, where {most} may be"
+    def _fail_unsettled_limit(self, session: EngineSession) -> None:
+        count, limit = len(session.incoming), self.most_unsettled
+        text = f"the session has {count} unsettled incoming messages; max_unsettled is {limit}"
         session.fail(AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
 
     def missed(self, session: EngineSession, where: str, state: Any) -> None:
-        """A message, or an outcome, was dropped here with a link or session that ended from here, or from the broker.
+        """Handle a transfer or outcome that was dropped because its link or session had ended.
 
-        If it was part of a transaction, its broker does not hear of that, and would commit the others alone.
+        If it belonged to a transaction, force a rollback: the broker never sees it and would commit the rest.
         """
-        if isinstance(state, TransactionalState) and self._comes_from_a_client(session):
-            text = f"a part of a transaction was dropped with {where}, which was ended here"
+        if isinstance(state, TransactionalState) and self._is_client_side(session):
+            text = f"part of a transaction was dropped because the router ended {where}"
             self.give_up(session, AmqpError(CONNECTION_FORCED, text))
 
-    def _comes_from_a_client(self, session: EngineSession) -> bool:
+    def _is_client_side(self, session: EngineSession) -> bool:
         if not self.is_neighbour:
             return self.connector is None
         return any(isinstance(end, RelayIn) and end.is_near for end in session.context or ())
 
     def give_up(self, session: EngineSession, error: AmqpError) -> None:
-        """What a client has in transactions is rolled back: its connection ends, or the session of a neighbour."""
+        """Roll back a client's transactions by closing its connection, or its session on a neighbour's connection."""
         if not self.is_neighbour:
             self.close(error)
         elif session.allows(LOCAL_CLOSE):
@@ -431,10 +420,10 @@ class RouterConnection(Guest):
 
     def _partial(self, link: Link, delivery: Delivery) -> None:
         terminal = link.context
-        # One that has come whole meanwhile is reported so, too.
+        # A delivery that has completed in the meantime also gets a DELIVERED event.
         if isinstance(terminal, (Ingress, RelayIn)) and not terminal.over:
             if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.most_unsettled:
-                self._has_too_many(link.session)
+                self._fail_unsettled_limit(link.session)
             elif not delivery.complete:
                 terminal.began(delivery)
         else:
@@ -478,28 +467,28 @@ class RouterConnection(Guest):
         elif isinstance(terminal, Listener):
             terminal.too_large()
         elif isinstance(terminal, (Ingress, RelayIn)) and isinstance(delivery.context, Passage):
-            terminal.aborted(delivery)  # at once, whenever it is answered: the copies under way are taken back
+            terminal.aborted(delivery)  # Abort the forwarded copies now; the rejection may be sent later.
         self._oversize.begun(self, link, delivery)
 
     def census(self) -> tuple[int, int, int]:
-        """How many sessions there are, links on which the peer sends, and links on which it receives."""
+        """Return the number of sessions, of the peer's senders and of the peer's receivers."""
         links = [terminal.link for session in self.sessions for terminal in session.context]
         receivers = sum(link.is_sender for link in links)
         return len(self.sessions), len(links) - receivers, receivers
 
     def count_links(self, *, receivers: bool) -> int:
-        """How many links there are on which the peer receives, or else sends; those to the coordinator do not count."""
+        """Count the peer's receivers or senders, excluding coordinator links."""
         links = [terminal.link for session in self.sessions for terminal in session.context]
-        kind = [link for link in links if link.is_sender is receivers]
-        return sum(not isinstance(link.remote_target, Coordinator) for link in kind)
+        matching = [link for link in links if link.is_sender is receivers]
+        return sum(not isinstance(link.remote_target, Coordinator) for link in matching)
 
-    # --- endings
+    # --- cleanup
 
     def _lose_session(self, session: EngineSession, error: AmqpError | None) -> None:
         self.node.link_routes.session_lost(session)
-        relay = self._continued.pop(session, None)
-        if relay is not None:
-            relay.far_lost(error or AmqpError("amqp:session:ended", "the broker ended the session"))
+        on_lost = self._relay_sessions.pop(session, None)
+        if on_lost is not None:
+            on_lost(error or AmqpError("amqp:session:ended", "the broker ended the session"))
         terminals: list[Terminal] = session.context
         for terminal in list(terminals):
             terminal.lost()
@@ -512,14 +501,14 @@ class RouterConnection(Guest):
         self._parting.ended(session)
 
     def end(self, reason: str = "the connection was lost") -> None:
-        """The connection is over: what was learned over it goes first, so that nothing is sent that way again."""
+        """Clean up after the connection. Its routes are removed first, so that nothing more is forwarded to it."""
         if self.ended:
             return
         self.ended = True
         self.node.forget(self)
         sessions, self.sessions = self.sessions, []
         for session in sessions:
-            self._lose_session(session, AmqpError("amqp:not-found", f"the way to the broker is lost: {reason}"))
+            self._lose_session(session, AmqpError("amqp:not-found", f"the route to the broker was lost: {reason}"))
         for table in (self._stalled, self._held, self.answers):
             table.clear()
         self.teller = self.listener = None
@@ -530,7 +519,7 @@ class RouterConnection(Guest):
         return "closed" if error is None else error.description or error.condition
 
 
-_ACTS: Final[dict[int, Callable[..., None]]] = {
+_EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.OPENED: RouterConnection._opened,
     events.CLOSED: RouterConnection._closed,
     events.BEGUN: RouterConnection._begun,
@@ -552,4 +541,4 @@ _ACTS: Final[dict[int, Callable[..., None]]] = {
     events.ASKED: lambda connection, question: connection.login.asked(question),
     events.JUDGED: lambda connection, verdict: connection.login.judged(verdict),
 }
-RouterConnection.acts = _ACTS
+RouterConnection.acts = _EVENT_HANDLERS

@@ -1,6 +1,6 @@
-"""Connections that a router makes itself: what is to be dialled, when, and what became of it (R11).
+"""Outbound connections of a router, with reconnection and backoff.
 
-The core says what is to be dialled; a driver dials and says how it went. States and inputs:
+The router requests a connection attempt; the driver performs it and reports the result. States and events:
 
                due        dialled    failed     opened     lost       close
     DOWN       DIALLING   -          -          -          -          CLOSED
@@ -39,23 +39,24 @@ TABLE: Final[tuple[tuple[int | None, ...], ...]] = (
 
 FIRST_DELAY: Final = 0.02
 AFTER_A_LOSS: Final = 0.3
-"""Seconds after which a connection that was lost is dialled again: longer than what is under way to it needs to be told
-so (`ingress.LINGER`)."""
+"""Seconds before reconnecting after a loss. It exceeds `ingress.LINGER`, so that messages in flight are released first.
+"""
 LONGEST_DELAY: Final = 1.0
-"""Seconds between two tries, at most: few enough that a network heals within two. A part of each is left to chance, so
-that routers which found a ring, and all let go, do not close it again at the same moment."""
+"""Longest delay between attempts, in seconds. Delays have jitter, so that routers that all disconnected on detecting a
+loop do not recreate it simultaneously.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """An output of the core: dial this, and say how it went by ``connector.dialled`` or ``connector.failed``."""
+    """A request to the driver to connect to ``url`` and then call ``connector.dialled`` or ``connector.failed``."""
 
     connector: Connector | Through
     url: str = field(repr=False)
 
 
 class Connector:
-    """One connection to be had, for as long as the router runs or until it is closed."""
+    """Maintains one outbound connection until the connector or the router is closed."""
 
     __slots__ = ("_chance", "_delay", "connection", "error", "name", "node", "role", "router", "state", "url")
 
@@ -67,57 +68,57 @@ class Connector:
         self.state = DOWN
         self.connection: RouterConnection | None = None
         self.error = ""
-        """Why it is not up, where that is known."""
+        """The reason why the connection is down, if known."""
         self.router = ""
-        """The neighbour that was found there last."""
+        """The id of the router last seen at this URL."""
         self._delay = 0.0
-        self._chance = Random(f"{node.router} {name}")
+        self._jitter = Random(f"{node.router} {name}")
 
     def __repr__(self) -> str:
         return f"<Connector {self.name!r} to {self.shown} {STATES[self.state]}>"
 
     @property
     def shown(self) -> str:
-        """Its URL, without a password."""
+        """The URL without its password."""
         return shown_url(self.url)
 
     @property
     def is_up(self) -> bool:
         return self.state == UP
 
-    def _advance(self, input: int) -> bool:
-        """Take an input; whether it means something in this state."""
-        following = TABLE[self.state][input]
-        if following is None:
+    def _advance(self, event: int) -> bool:
+        """Apply an event and return whether it is valid in the current state."""
+        next_state = TABLE[self.state][event]
+        if next_state is None:
             return False
-        self.state = following
+        self.state = next_state
         return True
 
     def on_time(self, now: float) -> None:
-        """It is time to try (again)."""
+        """Start a connection attempt."""
         if self._advance(DUE):
             self.node.dial(self)
 
     def dialled(self, peer: str) -> RouterConnection | None:
-        """There is a way for octets: the connection that they belong to; None where it is not wanted any more."""
+        """Return the connection for a newly established transport, or None if the connector was closed meanwhile."""
         if not self._advance(DIALLED) or self.state == CLOSED:
             return None
         self.connection = self.node.connect_out(self, peer)
         return self.connection
 
     def failed(self, reason: str) -> None:
-        """It could not be dialled."""
+        """Schedule a retry after a failed attempt."""
         if self._advance(FAILED) and self.state == DOWN:
             self._retry(reason, FIRST_DELAY)
 
     def opened(self) -> None:
-        """The peer has let us in."""
+        """Record that the peer accepted the connection."""
         if self._advance(OPENED):
             self._delay, self.error = 0.0, ""
             self.node.came_up(self)
 
     def lost(self, reason: str) -> None:
-        """The connection has ended, whoever ended it."""
+        """Schedule a reconnection after either side ended the connection."""
         self.connection = None
         was_up = self.is_up
         if self._advance(LOST) and self.state == DOWN:
@@ -125,15 +126,15 @@ class Connector:
         if was_up:
             self.node.went_down(self)
 
-    def _retry(self, reason: str, least: float) -> None:
-        known, self.error = self.error, reason  # before the log says so: who reads it there may ask here
-        if reason != known:
+    def _retry(self, reason: str, min_delay: float) -> None:
+        previous, self.error = self.error, reason  # Set before logging, so that a log handler sees it.
+        if reason != previous:
             self.node.log_down(self, reason)
-        self._delay = min(max(self._delay * 2, least), LONGEST_DELAY)
-        self.node.remind(self.node.now() + self._delay * self._chance.uniform(0.7, 1), self)
+        self._delay = min(max(self._delay * 2, min_delay), LONGEST_DELAY)
+        self.node.remind(self.node.now() + self._delay * self._jitter.uniform(0.7, 1), self)
 
     def close(self) -> None:
-        """It is not wanted any more."""
+        """Close the connection and stop reconnecting."""
         was_up = self.is_up
         self._advance(CLOSE)
         if was_up:

@@ -1,11 +1,8 @@
-"""The two ends of the control link between neighbours, on which each tells the other what it can reach (R3).
-
-What routers tell each other over their control link: numbered changes, the first of which is everything (R3).
-"""
+"""Control links, on which neighbours exchange numbered route updates: first the whole table, then changes."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -27,21 +24,22 @@ CONTROL: Final = "$router"
 
 _AMQP_VALUE: Final = b"\x00\x53\x77"
 UPDATE_KEYS: Final = 250
-"""So many keys are in one message."""
+"""Maximum number of keys per update."""
 UPDATE_LIMIT: Final = 1 << 20
-"""Octets of a message that a neighbour may send."""
+"""Maximum size of a received update, in bytes."""
 KEY_LIMIT: Final = 2048
-"""Octets of a key: an address, or the prefix of a link route with what it leads to."""
+"""Maximum size of a key, in bytes."""
 KEYS_LIMIT: Final = 1_000_000
 EDGE_KEYS_LIMIT: Final = 10_000
-"""What one neighbour may tell in all: an interior for many behind it, an edge for its own clients. It is so much less
-that no edge can make its interior tell others more than they bear."""
+"""Maximum number of keys from one edge router. It is far below `KEYS_LIMIT`, the limit for an interior router, so that
+one edge cannot push its interior router over that limit.
+"""
 KINDS: Final = (ADDRESS, PREFIX, CONNECTOR, ROUTER, JOIN)
 
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """One message: what can be reached now with the number of hops, and what cannot any more."""
+    """A route update: reachable keys with their hop counts, and keys that are no longer reachable."""
 
     number: int
     add: Mapping[str, int]
@@ -49,31 +47,31 @@ class Update:
 
 
 def encode_update(update: Update) -> bytes:
-    """The message, a single amqp-value section."""
+    """Encode an update as a message with a single amqp-value section."""
     add = {key: UInt(hops) for key, hops in update.add.items()}
     return _AMQP_VALUE + encode({"number": UInt(update.number), "add": add, "remove": list(update.remove)})
 
 
 def decode_update(payload: bytes) -> Update:
-    """The update in a message; DecodeError where it is none."""
+    """Decode an update, raising DecodeError if it is malformed."""
     section, end = decode(payload, 0)
     if end != len(payload) or not isinstance(section, Described) or section.descriptor != 0x77:
-        raise DecodeError("an update is a single amqp-value section", 0)
+        raise DecodeError("expected a single amqp-value section", 0)
     body = section.value
     if not isinstance(body, dict):
-        raise DecodeError("an update is a map", 0)
+        raise DecodeError("expected a map", 0)
     number, add, remove = body.get("number"), body.get("add"), body.get("remove")
     if not isinstance(number, int) or not isinstance(add, dict) or not isinstance(remove, list):
-        raise DecodeError("an update has a number, a map of what is new and a list of what is gone", 0)
+        raise DecodeError("expected an integer 'number', a map 'add' and a list 'remove'", 0)
     for key, hops in add.items():
         if not _is_key(key) or isinstance(hops, bool) or not isinstance(hops, int) or not 0 <= hops < HOPS_LIMIT:
-            raise DecodeError(f"{key!r}: {hops!r} is not a key with its hops", 0)
+            raise DecodeError(f"invalid key or hop count: {key!r}: {hops!r}", 0)
     for key in remove:
         if not _is_key(key):
-            raise DecodeError(f"{key!r} is not a key", 0)
+            raise DecodeError(f"invalid key: {key!r}", 0)
     return Update(
         int(number),
-        {str(key): int(hops) for key, hops in add.items() if key[0] in KINDS},  # what later ones tell is not for us
+        {str(key): int(hops) for key, hops in add.items() if key[0] in KINDS},  # Ignore key types of later versions.
         [str(key) for key in remove if key[0] in KINDS],
     )
 
@@ -83,14 +81,14 @@ def _is_key(key: object) -> bool:
 
 
 def edge_fault(update: Update, router: str) -> str | None:
-    """What an edge may not tell. It is not trusted: nobody is behind it, and it answers for itself alone."""
+    """Return why an update from an edge router is invalid, or None. An edge may advertise only its own keys."""
     for key, hops in update.add.items():
         kind, rest = key[0], key[1:]
         home = rest.rpartition(BETWEEN)[2].partition("/")[0]
         if hops:
-            return f"{rest!r} is not {hops} hops behind an edge, for nothing is behind one"
+            return f"edge router advertised {rest!r} at {hops} hops; expected 0"
         if kind == JOIN or (kind == ROUTER and rest != router) or (kind in (PREFIX, CONNECTOR) and home != router):
-            return f"an edge answers for itself alone, and not for {rest!r}"
+            return f"edge router advertised {rest!r}, which belongs to another router"
     return None
 
 
@@ -98,7 +96,7 @@ CREDIT = 100
 
 
 class Teller:
-    """Our end: what we tell, numbered from zero, the first time everything."""
+    """Sends route updates to one neighbour, numbered from zero."""
 
     __slots__ = ("_number", "connection", "link")
 
@@ -111,7 +109,7 @@ class Teller:
         connection.touched()
 
     def tell(self) -> None:
-        """Send what has changed, as far as the neighbour lets us."""
+        """Send pending changes while there is credit and buffer space."""
         reach = self.connection.node.reach
         while self.link.credit > 0 and (reach.has_news(self.connection) or not self._number):
             if self.connection.is_full:
@@ -124,7 +122,7 @@ class Teller:
                 self.connection.touched()
 
     def attached(self) -> None:
-        """The neighbour has answered."""
+        """Do nothing: updates are sent when credit arrives."""
 
     def flowed(self) -> None:
         self.tell()
@@ -133,42 +131,42 @@ class Teller:
         self.connection.refuse("the control link was detached")
 
     def lost(self) -> None:
-        """The session is gone, and the connection with it."""
+        """Do nothing: the connection removes the neighbour's routes."""
 
 
 class Listener:
-    """The neighbour's end: what it tells."""
+    """Receives route updates from one neighbour."""
 
-    __slots__ = ("_number", "connection", "link", "over")
+    __slots__ = ("_number", "_on_update", "connection", "link", "over")
 
-    def __init__(self, connection: RouterConnection, link: Link) -> None:
+    def __init__(self, connection: RouterConnection, link: Link, on_update: Callable[[Update], None]) -> None:
+        self._on_update = on_update
         self.connection = connection
         self.link = link
         self.over = False
         self._number = 0
-        link.attach(max_message_size=UPDATE_LIMIT)  # however small the messages of clients have to be
+        link.attach(max_message_size=UPDATE_LIMIT)  # Independent of the size limit for clients.
         link.flow(CREDIT)
 
     def delivered(self, delivery: Delivery) -> None:
-        """A message of the neighbour; what makes no sense ends the connection, which begins anew with everything."""
+        """Apply an update. An invalid one closes the connection; reconnecting exchanges the whole table again."""
         try:
             update = decode_update(delivery.payload)
         except (DecodeError, ValueError) as error:
-            self.connection.refuse(f"an update that cannot be read: {error}", "amqp:decode-error")
+            self.connection.refuse(f"cannot decode route update: {error}", "amqp:decode-error")
             return
         if update.number != self._number:
             self.connection.refuse(
-                f"the update {update.number} where {self._number} was expected", "amqp:invalid-field"
+                f"received route update {update.number}, expected {self._number}", "amqp:invalid-field"
             )
             return
         self._number += 1
         if self.link.credit < CREDIT // 2:
             self.link.flow(CREDIT)
-        self.connection.learn(update)
+        self._on_update(update)
 
     def too_large(self) -> None:
-        """An update is larger than any that a router makes."""
-        self.connection.refuse(f"an update of more than {UPDATE_LIMIT} octets", MESSAGE_SIZE_EXCEEDED)
+        self.connection.refuse(f"route update exceeds {UPDATE_LIMIT} bytes", MESSAGE_SIZE_EXCEEDED)
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
         self.connection.refuse("the control link was detached")

@@ -1,4 +1,4 @@
-"""A link on which a router sends: to a receiver that attached it, or to a neighbour for one incoming link (R4)."""
+"""Outgoing links of a router, to a local receiver or to a neighbour."""
 
 from __future__ import annotations
 
@@ -17,30 +17,29 @@ if TYPE_CHECKING:
     from jmsish.engine.native.link import Link
 
 FULL: Final = 1 << 17
-"""Octets of output that wait to be taken, from which on nothing more is moved to a connection."""
+"""Size of a connection's pending output, in bytes, at which forwarding to it pauses."""
 QUEUE_LIMIT = 250
-"""Copies of multicast messages that wait for one slow receiver; then their senders wait."""
+"""Multicast copies that may wait for one slow receiver before the senders are blocked."""
 
 
 class Origin(Protocol):
-    """Where the messages of a link come from."""
+    """Supplies an outgoing link with messages."""
 
     @property
     def is_served(self) -> bool:
-        """Whether all that can move has moved."""
+        """Whether no dispatch is pending."""
 
     def wake(self) -> None:
-        """Something may be able to move."""
+        """Resume dispatch, because the link may be able to send again."""
 
     def remove_receiver(self, egress: Egress) -> None:
-        """A receiver is gone."""
+        """Stop dispatching to a link."""
 
 
 class Egress:
-    """One such link; ``is_local`` where a receiver attached it.
+    """An outgoing link. ``is_local`` is true if a client attached it as a receiver.
 
-    Of a link the frames of one delivery follow each other (Part 2, 2.6.14), so while a large one leaves as it comes in,
-    others wait.
+    Deliveries on a link cannot interleave (AMQP 1.0, 2.6.14), so other messages wait while one is being streamed.
     """
 
     __slots__ = ("address", "amid", "branch", "connection", "gone", "is_local", "link", "queue")
@@ -52,16 +51,16 @@ class Egress:
         self.is_local = is_local
         self.queue: deque[Copy] = deque()
         self.branch: Branch | None = None
-        """Whose messages leave here, on a link to a neighbour that is made for them."""
+        """On a link to a neighbour, the branch that the link was opened for."""
         self.amid: Copy | None = None
-        """The large one that is leaving."""
+        """The copy that is being streamed."""
         self.gone = False
 
     # --- sending
 
     @property
     def can_take(self) -> bool:
-        """Whether a message can leave now."""
+        """Whether a message can be sent now. If it cannot, the senders are woken when that changes."""
         link = self.link
         if link.credit <= 0 or self.amid is not None or self.gone or self.queue:
             return False
@@ -76,7 +75,7 @@ class Egress:
 
     @property
     def can_queue(self) -> bool:
-        """Whether a message can leave now or wait here."""
+        """Whether the multicast queue has room."""
         return len(self.queue) < QUEUE_LIMIT
 
     def _has_room(self) -> bool:
@@ -90,28 +89,27 @@ class Egress:
         return False
 
     def _wake_senders(self) -> None:
-        """What is to leave here may be able to."""
         if self.branch is None:
             self.address.wake()
         else:
             self.branch.address.wake_for(self.branch)
 
-    # hot: what each small message costs.
+    # Hot path: runs for every small message.
     def cross(self, sender: Sender, source: Delivery) -> None:
-        """Send one that came whole, to here alone; :attr:`can_take` holds."""
-        crossing = source.context = Crossing(sender, source, self)
+        """Forward a complete message on this link only. The caller has checked :attr:`can_take`."""
+        forward = source.context = Crossing(sender, source, self)
         connection = self.connection
         connection.node.touch(connection)
         settled = source.remote_settled
-        crossing.delivery = self.link.send(
+        forward.delivery = self.link.send(
             source.payload,
             state=source.remote_state,
             settled=settled,
-            context=crossing,
+            context=forward,
             message_format=source.message_format,
         )
         if settled:
-            crossing.sent_settled()
+            forward.sent_settled()
 
     def take(self, copy: Copy) -> None:
         """Send a copy, or let it wait for credit."""
@@ -124,7 +122,7 @@ class Egress:
             self._send(copy)
 
     def flush(self) -> None:
-        """Send what waited for credit."""
+        """Send the copies that waited for credit."""
         while self.queue and self.link.credit > 0 and self.amid is None and not self.gone and self._has_room():
             self._send(self.queue.popleft())
 
@@ -147,70 +145,72 @@ class Egress:
             self.amid = copy
 
     def left(self, copy: Copy) -> None:
-        """The last part of a large one was given to the link, or nothing more of it will be: the next may leave."""
+        """Resume sending after a streamed copy was completed or aborted."""
         if self.amid is copy:
             self.amid = None
             self.flush()
             self._wake_senders()
 
     def drop(self, copy: Copy) -> None:
-        """A copy that is over does not wait any more."""
+        """Remove a copy from the queue if it has not been sent."""
         if copy.delivery is None and copy in self.queue:
             self.queue.remove(copy)
 
-    # --- what the peer does
+    # --- peer events
 
     def attached(self) -> None:
-        """The peer has answered."""
+        """Do nothing: sending starts when credit arrives."""
 
     def flowed(self) -> None:
-        """It has credit, or wants to know what there is."""
+        """Handle new credit or a drain request."""
         self.flush()
         self._wake_senders()
         if self.link.drain:
             self.connection.node.drains(self)
 
     def drained(self) -> None:
-        """Everything that was there has been sent."""
+        """Complete a drain, unless copies are still queued."""
         if not self.gone and not self.queue:
             self.link.drained()
             self.connection.touched()
 
     def sent(self, delivery: Delivery) -> None:
-        """A part of a large one has left that had waited."""
+        """Continue a streamed message after a buffered chunk was written."""
         copy = delivery.context
         if isinstance(copy, Copy) and not copy.over:
             copy.passage.move()
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
-        """The peer takes no more. What it has may still be disposed of for a while (W16), and not for ever: nothing is
-        kept here of a link that is detached and not closed, either."""
+        """Handle the peer's detach.
+
+        A client gets a grace period to settle its deliveries. The link is never kept for resumption.
+        """
         branch = self.branch
         if branch is None:
             self.leave()
             self.link.detach(closed=closed)
             self.connection.grant_grace(self)
             return
-        # Without a target it was refused: nobody has seen anything, and the neighbour has said why.
-        why = error if self.link.remote_target is None else None
-        self.leave(RELEASED if why is None else Rejected(why))
+        # A null target means that the neighbour rejected the link, so it has seen no message.
+        rejection = error if self.link.remote_target is None else None
+        self.leave(RELEASED if rejection is None else Rejected(rejection))
         self.link.detach(closed=closed)
         self.give_back()
         self.connection.closed_link(self.link)
         if self.link.delivery_count != self.link.initial_delivery_count:
-            branch.parted(self)  # each link takes a message at least, so this comes to an end
+            branch.parted(self)  # Retrying terminates, because each link carried at least one message.
         else:
-            branch.refused(self, why)
+            branch.refused(self, rejection)
 
     def turn_out(self, error: AmqpError) -> None:
-        """The link ends, for the address is another one now; what the receiver has it may still dispose of (W16)."""
+        """Detach with an error, leaving the receiver a grace period to settle its deliveries."""
         self.leave()
         self.link.detach(error=error)
         self.connection.grant_grace(self)
         self.connection.touched()
 
     def leave(self, unsent_state: DeliveryState = RELEASED) -> None:
-        """Nothing more is sent here; what has not left comes back."""
+        """Stop sending, and return the messages that were not completely sent to their senders."""
         if self.gone:
             return
         self.gone = True
@@ -226,13 +226,13 @@ class Egress:
                 if not copy.is_complete:
                     copy.lost()
         if self.amid is not None:
-            self.amid.lost()  # a settled one is in no list of the session
+            self.amid.lost()  # A pre-settled delivery is not in session.outgoing.
         queue, self.queue = self.queue, deque()
         for copy in queue:
             copy.passage.lost(copy, unsent_state)
 
     def withdraw(self) -> None:
-        """There is no way there any more: what waits for credit, or for the window of its session, comes back (R6)."""
+        """Release the messages that wait for credit or for the session window, because the route was removed."""
         link = self.link
         waiting = [item for item in (*link.session.backlog, *link.held) if item.delivery.link is link]
         for item in waiting:
@@ -243,31 +243,31 @@ class Egress:
                 link.abort(item.delivery)
             else:
                 copy.stream.abort()
-            copy.delivery = None  # nothing of it has left
+            copy.delivery = None  # No frame was sent.
             copy.lost()
         queue, self.queue = self.queue, deque()
         for copy in queue:
             copy.lost()
 
     def lost(self) -> None:
-        """The session is gone: nothing more can be said of what it holds."""
+        """Clean up after the session ended."""
         self.leave()
         self.give_back()
         if self.branch is not None and not self.connection.ended:
             self.branch.refused(self, None)  # the neighbour has ended the session
 
     def give_back(self) -> None:
-        """What was sent and not disposed of is decided (R7)."""
-        ledger = self.link.session.outgoing
-        for number, delivery in list(ledger.items()):
+        """Report every unsettled delivery of this link to its sender as lost."""
+        unsettled = self.link.session.outgoing
+        for number, delivery in list(unsettled.items()):
             copy = delivery.context
             if delivery.link is self.link:
-                del ledger[number]
+                del unsettled[number]
                 if isinstance(copy, Copy):
                     copy.lost()
 
     def close(self) -> None:
-        """This router ends the link; for those that it has made itself."""
+        """Close a link that this router opened."""
         self.leave()
         self.link.detach()
         self.give_back()

@@ -1,4 +1,4 @@
-"""What there is to see at a router: itself, neighbours, connectors, connections and links, and what can be reached."""
+"""The management entity types of a router."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ if TYPE_CHECKING:
     from jmsish.broker.router.connectors import Connector
     from jmsish.broker.router.node import RouterNode
 
-LOOKING: Final = ("READ",)
+READ_ONLY: Final = ("READ",)
 
 
-class RouterKind(Kind["RouterNode"]):
-    """The routers of the network; of those that are not asked, only the name and how far away they are."""
+class RouterType(Kind["RouterNode"]):
+    """The routers of the network. Remote routers have only a name and a hop count."""
 
     name = "router"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "mode", "hops", "neighbours", "addresses", "link_routes", "connections", "links",
     )  # fmt: skip
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        """``self`` is the one that is asked."""
-        wanted = broker.router if name == "self" else name
+        """Describe a router. The name ``self`` means the local one."""
+        router_id = broker.router if name == "self" else name
         for each in self.entities(broker):
-            if each[1] == wanted:
+            if each[1] == router_id:
                 return self.describe(each)
         raise Refused(NOT_FOUND, f"the router {name!r} is not known to {broker.router!r}")
 
@@ -59,16 +59,16 @@ class RouterKind(Kind["RouterNode"]):
         return found
 
 
-class JoinKind(Kind["RouterNode"]):
-    """How all routers of the network are joined: the tree."""
+class JoinType(Kind["RouterNode"]):
+    """The connections between routers, that is, the edges of the network's tree."""
 
     name = "join"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = ("name", "identity", "type", "role", "dialler", "dialled")
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _named(self, broker, name)
+        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[views.Join]:
         return views.joins(broker)
@@ -78,18 +78,18 @@ class JoinKind(Kind["RouterNode"]):
         return {"name": name, "identity": name, "type": self.name, **asdict(entity)}
 
 
-class NeighbourKind(Kind["RouterNode"]):
+class NeighbourType(Kind["RouterNode"]):
     """The neighbours of this router."""
 
     name = "neighbour"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "mode", "role", "up", "hops", "connector", "connection", "peer", "behind",
     )  # fmt: skip
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _named(self, broker, name)
+        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[views.NeighbourView]:
         return views.neighbours(broker)
@@ -100,12 +100,12 @@ class NeighbourKind(Kind["RouterNode"]):
         return {"name": name, "identity": name, "type": self.name, "hops": 1, **found}
 
 
-class AddressKind(Kind["RouterNode"]):
-    """The mobile addresses: those with a receiver somewhere, and those to which somebody here sends."""
+class AddressType(Kind["RouterNode"]):
+    """Mobile addresses that have a receiver anywhere or a local sender."""
 
     name = "address"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "multicast", "hops", "towards", "receivers", "senders", "deliveries_in",
         "deliveries_out", "waiting",
@@ -114,7 +114,7 @@ class AddressKind(Kind["RouterNode"]):
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
         found = views.address(broker, name)
         if found is None:
-            raise Refused(NOT_FOUND, f"nobody receives from {name!r}, and nobody here sends to it")
+            raise Refused(NOT_FOUND, f"address {name!r} not found: it has no receiver and no local sender")
         return self.describe(found)
 
     def entities(self, broker: RouterNode) -> Iterable[views.AddressView]:
@@ -126,16 +126,16 @@ class AddressKind(Kind["RouterNode"]):
         return {"identity": entity.name, "type": self.name, **found}
 
 
-class LinkRouteKind(Kind["RouterNode"]):
+class LinkRouteType(Kind["RouterNode"]):
     """The link routes of all routers; ``up`` while their broker can be reached."""
 
     name = "link_route"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = ("name", "identity", "type", "prefix", "router", "connector", "hops", "up")
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _named(self, broker, name)
+        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[tuple[str, str, int, bool]]:
         routes = broker.link_routes
@@ -149,16 +149,16 @@ class LinkRouteKind(Kind["RouterNode"]):
         return {"name": name, "identity": name, "type": self.name, **where}
 
 
-class ConnectorKind(Kind["RouterNode"]):
-    """What this router dials. No password is told."""
+class ConnectorType(Kind["RouterNode"]):
+    """Outbound connectors. URLs are shown without passwords."""
 
     name = "connector"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = ("name", "identity", "type", "url", "role", "up", "state", "error", "router", "connection")
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _named(self, broker, name)
+        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[Connector]:
         return list(broker.connectors.values())
@@ -178,8 +178,8 @@ class ConnectorKind(Kind["RouterNode"]):
         }
 
 
-class RouterConnectionKind(Kind["RouterNode"]):
-    """Connections that are open, each called by its number. To end one takes ``may_manage = true``."""
+class RouterConnectionType(Kind["RouterNode"]):
+    """Open connections, named by number. DELETE requires ``may_manage = true``."""
 
     name = "connection"
     aliases = ()
@@ -211,22 +211,22 @@ class RouterConnectionKind(Kind["RouterNode"]):
         for connection in broker.opened_connections():
             if str(connection.number) == name:
                 return connection
-        raise Refused(NOT_FOUND, f"there is no connection {name!r}")
+        raise Refused(NOT_FOUND, f"connection {name!r} not found")
 
 
-class LinkKind(Kind["RouterNode"]):
+class LinkType(Kind["RouterNode"]):
     """The links of this router's connections, as seen from the router."""
 
     name = "link"
     aliases = ()
-    operations = LOOKING
+    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "connection", "direction", "kind", "address", "peer", "credit", "unsettled",
         "delivered",
     )  # fmt: skip
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _named(self, broker, name)
+        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[views.LinkView]:
         return views.links(broker)
@@ -236,16 +236,16 @@ class LinkKind(Kind["RouterNode"]):
         return {"identity": identity, "type": self.name, **asdict(entity)}
 
 
-def _named(kind: Kind[RouterNode], node: RouterNode, name: str) -> dict[str, Any]:
-    """The attributes of the one of that name or identity."""
-    for entity in kind.entities(node):
-        found = kind.describe(entity)
+def _read_by_name(entity_type: Kind[RouterNode], node: RouterNode, name: str) -> dict[str, Any]:
+    """Return the attributes of the entity with this name or identity."""
+    for entity in entity_type.entities(node):
+        found = entity_type.describe(entity)
         if name in (found["identity"], found["name"]):
             return found
-    raise Refused(NOT_FOUND, f"there is no {kind.name} {name!r}")
+    raise Refused(NOT_FOUND, f"{entity_type.name} {name!r} not found")
 
 
 KINDS: Final[tuple[Kind[Any], ...]] = (
-    RouterKind(), NeighbourKind(), JoinKind(), AddressKind(), LinkRouteKind(), ConnectorKind(), RouterConnectionKind(),
-    LinkKind(), PolicyKind(), VhostKind(), GroupKind(),
+    RouterType(), NeighbourType(), JoinType(), AddressType(), LinkRouteType(), ConnectorType(), RouterConnectionType(),
+    LinkType(), PolicyKind(), VhostKind(), GroupKind(),
 )  # fmt: skip

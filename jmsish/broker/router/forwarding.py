@@ -1,16 +1,11 @@
-"""A message that came whole and leaves at once on one link, which is what nearly all do.
+"""The state of a message between its incoming link and its outgoing links.
 
-It is a passage and its only copy in one object, and nothing of it is left when the outcome has passed: the two
-deliveries and what joins them let go of each other, so that none of them waits for the collector of garbage.
+A router never takes responsibility for a message: it relays the receiver's outcome to the sender, and both deliveries
+stay unsettled until then.
 
-One message on its way through a router: from the link it comes on to the links it goes out on.
-
-Theory of operation.  A message is not kept: what the receiver says of its copy is what the sender hears (R5), and until
-then both deliveries are unsettled. A message that comes whole goes out whole. A large one goes out frame by frame as it
-arrives, no part before every copy has taken the one before it, so that what is held of it is bounded by what the sender
-may send before it hears of a new window. An end on either side in the middle of it ends the other: an abort (or the
-loss) of what comes in aborts every copy that is not complete, and a copy that nobody takes to its end is told the
-sender as soon as no other is left.
+A large message is streamed while it arrives. The next chunk is read only when every copy has taken the previous one, so
+the sender's session window bounds memory use. If the incoming delivery is aborted or lost, so is every incomplete copy.
+If all copies are lost, the sender gets an outcome immediately.
 """
 
 from __future__ import annotations
@@ -40,36 +35,36 @@ if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
 
 
-_NOTHING = memoryview(b"")
+_EMPTY = memoryview(b"")
 
 TERMINAL = (Accepted, Rejected, Modified, Released)
-"""The outcomes, by their rank where several receivers have said something (R5)."""
+"""Terminal outcomes, in order of precedence for a multicast message."""
 
 
 class Sender(Protocol):
-    """Who is told what becomes of a message."""
+    """The incoming side of a forwarded message."""
 
     def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
-        """This is its state now."""
+        """Relay a delivery state to the sender."""
 
     def walk(self) -> SectionWalk | None:
-        """What looks at the sections of a large one as they come; None where nobody asks."""
+        """Return a validator for the sections of a streamed message, or None if none is needed."""
 
     def disordered(self, delivery: Delivery, error: AmqpError) -> None:
-        """They are not what the standard says: it goes no further."""
+        """Reject a streamed message whose sections are invalid."""
 
     def took(self) -> None:
-        """Some of a large one was taken: its session may have a window again."""
+        """Note that streamed data was consumed, which may reopen the session window."""
 
     def finished(self, passage: Passage) -> None:
-        """Nothing more will be said of it."""
+        """Stop tracking a finished message."""
 
     def crossed(self) -> None:
-        """The same of one that has crossed at once (`crossing`)."""
+        """Stop tracking a finished `DirectForward`."""
 
 
 class Copy:
-    """What one link gets of a message."""
+    """The delivery of a forwarded message on one outgoing link."""
 
     __slots__ = ("delivery", "egress", "over", "passage", "state", "stream")
 
@@ -83,7 +78,7 @@ class Copy:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the peer can have seen the whole of it."""
+        """Whether the peer may have received the whole message."""
         delivery = self.delivery
         return (
             delivery is not None
@@ -92,20 +87,20 @@ class Copy:
         )
 
     def disposed(self, state: DeliveryState | None, settled: bool) -> None:
-        """The receiver has said something of it."""
+        """Handle the receiver's disposition."""
         self.passage.disposed(self, state, settled)
 
     def lost(self) -> None:
-        """The way of it is gone."""
+        """Handle the loss of the outgoing link."""
         self.passage.lost(self)
 
     def forget(self) -> None:
-        """Nothing is said of it any more."""
+        """Discard the message without notifying the sender."""
         self.passage.forget()
 
 
 class Passage:
-    """One message, and the copies of it."""
+    """An incoming message and its outgoing copies."""
 
     __slots__ = ("_rest", "_walk", "copies", "delivery", "finished", "has_left", "incoming", "sender", "settled")
 
@@ -116,20 +111,20 @@ class Passage:
         self.copies: Sequence[Copy] = ()
         self.finished = False
         self.has_left = False
-        """The last part of a large one was given to all copies."""
+        """Whether all copies have been given the last chunk of a streamed message."""
         self.incoming: IncomingStream | None = None
-        self._rest = _NOTHING
-        self._walk: SectionWalk | None = None
+        self._remainder = _EMPTY
+        self._validator: SectionWalk | None = None
         delivery.context = self
         if not delivery.complete:
-            self._walk = sender.walk()
+            self._validator = sender.walk()
             parts, delivery.parts = delivery.parts or (), None
             self.incoming = delivery.stream = IncomingStream(delivery, parts)
 
-    # --- on its way
+    # --- sending
 
     def start(self, egresses: Sequence[Egress]) -> None:
-        """It goes out on these links."""
+        """Start sending on the given links."""
         self.copies = copies = [Copy(self, egress) for egress in egresses]
         for copy in copies:
             copy.egress.take(copy)
@@ -137,25 +132,25 @@ class Passage:
             self.move()
 
     def sent(self, copy: Copy) -> None:
-        """A copy has left whole; one that is settled is over with that."""
+        """Record that a copy was sent completely, which finishes it if it is pre-settled."""
         if self.settled:
-            self._over(copy, ACCEPTED)
+            self._finish_copy(copy, ACCEPTED)
 
     def move(self) -> None:
-        """Hand on what has come of a large one, as far as every copy takes it."""
-        # One that is too large is measured before it is told, and so is one that was given up: no more of it goes on.
+        """Forward the received chunks of a streamed message while every copy can take them."""
+        # The engine sets `oversize` and `aborted` before the corresponding event is handled.
         while not (self.finished or self.has_left or self.delivery.oversize or self.delivery.aborted):
             copies = [copy for copy in self.copies if not copy.over]
             if not copies:
                 return
             for copy in copies:
                 if copy.stream is None or copy.stream.waiting:
-                    return  # SENT is reported when it goes on
+                    return  # The SENT event resumes forwarding.
                 if copy.egress.connection.is_full:
                     copy.egress.connection.stall(self.move)
                     return
             try:
-                part = self._next_part(min(copy.stream.room for copy in copies if copy.stream is not None))
+                part = self._next_chunk(min(copy.stream.room for copy in copies if copy.stream is not None))
             except DecodeError as error:
                 self.sender.disordered(self.delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
                 return
@@ -166,33 +161,33 @@ class Passage:
                     copy.stream.put(part, self.has_left)
                     copy.egress.connection.touched()
             self.sender.took()
-            self._all_left(copies)
+            self._complete_copies(copies)
 
-    def _all_left(self, copies: Sequence[Copy]) -> None:
+    def _complete_copies(self, copies: Sequence[Copy]) -> None:
         if not self.has_left:
             return
         for copy in copies:
             copy.egress.left(copy)
             self.sent(copy)
 
-    def _next_part(self, room: int) -> bytes | None:
-        """The next octets, and whether they are the last; None while nothing has come."""
+    def _next_chunk(self, room: int) -> bytes | None:
+        """Return up to ``room`` bytes, or None if none have arrived. Sets ``fully_sent`` on the last chunk."""
         incoming = self.incoming
         assert incoming is not None
-        if not self._rest:
+        if not self._remainder:
             taken = self._take(incoming)
-            if self._walk is not None:
-                self._walk.feed(taken)
-            self._rest = memoryview(taken)
-            if not self._rest and not self.delivery.complete:
+            if self._validator is not None:
+                self._validator.feed(taken)
+            self._remainder = memoryview(taken)
+            if not self._remainder and not self.delivery.complete:
                 incoming.await_more()
                 return None
-        part, self._rest = self._rest[:room], self._rest[room:]
-        self.has_left = self.delivery.complete and not self._rest and incoming.is_empty
+        part, self._remainder = self._remainder[:room], self._remainder[room:]
+        self.has_left = self.delivery.complete and not self._remainder and incoming.is_empty
         return bytes(part)
 
     def _take(self, incoming: IncomingStream) -> bytes:
-        """What has come, of frames however small, as far as one frame onward is to hold it."""
+        """Combine small incoming frames into about one outgoing frame of data."""
         first = incoming.take()
         if incoming.is_empty:
             return first
@@ -202,10 +197,10 @@ class Passage:
             size += len(parts[-1])
         return b"".join(parts)
 
-    # --- what receivers say
+    # --- receiver events
 
     def disposed(self, copy: Copy, state: DeliveryState | None, settled: bool) -> None:
-        """A receiver has said something of its copy; of one that is over it has no meaning any more."""
+        """Handle a receiver's disposition, unless its copy is already finished."""
         if copy.over:
             return
         copy.state = state
@@ -215,7 +210,7 @@ class Passage:
             if not settled and copy.delivery is not None:
                 copy.delivery.link.session.disposition(copy.delivery, state, True)
                 copy.egress.connection.touched()
-            self._over(copy, state)
+            self._finish_copy(copy, state)
 
     def _relay(self, copy: Copy, state: DeliveryState | None, settled: bool) -> None:
         self.sender.tell(self.delivery, state, settled)
@@ -226,14 +221,14 @@ class Passage:
             self._finish()
 
     def lost(self, copy: Copy, unseen: DeliveryState = RELEASED) -> None:
-        """The way of a copy is gone (R7): nobody can have seen the whole of it, or somebody may have."""
+        """Finish a copy whose link was lost. It counts as a failed delivery if the receiver may have seen it."""
         if copy.over:
             return
-        said = isinstance(copy.state, TERMINAL)
-        self._over(copy, copy.state if said else MODIFIED_FAILED if copy.is_complete else unseen)
+        has_outcome = isinstance(copy.state, TERMINAL)
+        self._finish_copy(copy, copy.state if has_outcome else MODIFIED_FAILED if copy.is_complete else unseen)
 
-    def _over(self, copy: Copy, state: DeliveryState | None) -> None:
-        """Nothing more is said of a copy; when that holds for all, the sender is told what it comes to."""
+    def _finish_copy(self, copy: Copy, state: DeliveryState | None) -> None:
+        """Finish a copy. After the last one, send the combined outcome to the sender."""
         copy.state, copy.over = state, True
         self._stop(copy)
         if self.finished:
@@ -243,21 +238,21 @@ class Passage:
                 self.move()  # the others may have waited for this one
             return
         if not self.settled:
-            self.sender.tell(self.delivery, self._verdict(), True)
+            self.sender.tell(self.delivery, self._combined_outcome(), True)
         self._finish()
 
-    def _verdict(self) -> DeliveryState | None:
-        """R5: accepted if anyone accepted, else rejected, else modified, else released."""
-        for kind in TERMINAL:
+    def _combined_outcome(self) -> DeliveryState | None:
+        """Return accepted if any receiver accepted, otherwise rejected, modified or released, in that order."""
+        for outcome_type in TERMINAL:
             for copy in self.copies:
-                if isinstance(copy.state, kind):
+                if isinstance(copy.state, outcome_type):
                     return copy.state
         return RELEASED
 
-    # --- what the sender says
+    # --- sender events
 
     def settle(self) -> None:
-        """The sender has settled, having heard the outcome (where the receiver settles second)."""
+        """Relay the sender's settlement to receivers that settle second."""
         for copy in self.copies:
             delivery = copy.delivery
             if not copy.over and delivery is not None:
@@ -267,24 +262,24 @@ class Passage:
         self._finish()
 
     def abort(self) -> None:
-        """It never was, as far as it has not arrived whole: the sender gave it up or is gone, or it is too large."""
+        """Abort all incomplete copies, because the sender aborted or disconnected, or the message is too large."""
         for copy in self.copies:
             if not copy.over:
                 copy.over = True
-                self._stop(copy, whatever=True)
+                self._stop(copy, force=True)
         self._finish()
 
     def give_back(self, state: DeliveryState) -> None:
-        """It has not begun to leave, and will not: there is no way for it (any more)."""
+        """Settle a message that has no route and of which nothing was sent."""
         if not self.settled:
             self.sender.tell(self.delivery, state, True)
         self._finish()
 
-    # --- the end
+    # --- cleanup
 
-    def _stop(self, copy: Copy, *, whatever: bool = False) -> None:
-        """Send nothing more of a copy that has not left whole."""
-        if copy.stream is not None and not (self.has_left and not whatever):
+    def _stop(self, copy: Copy, *, force: bool = False) -> None:
+        """Stop sending an incomplete copy."""
+        if copy.stream is not None and not (self.has_left and not force):
             copy.stream.abort()
             copy.egress.connection.touched()
             copy.egress.left(copy)
@@ -298,29 +293,29 @@ class Passage:
             self.incoming.drop()
             self.sender.took()
         self.sender.finished(self)
-        self._part()
+        self._break_cycles()
 
     def forget(self) -> None:
-        """Its session is gone: nobody is told anything of it any more."""
+        """Discard the message without notifying the sender, whose session has ended."""
         if self.finished:
             return
         self.finished = True
         if self.incoming is not None:
             self.incoming.drop()
-        self._part()
+        self._break_cycles()
 
-    def _part(self) -> None:
-        """Nothing is said of them any more, so they need not wait for the collector of garbage to find the ring."""
+    def _break_cycles(self) -> None:
+        """Break the reference cycles, so that memory is freed without the garbage collector."""
         for copy in self.copies:
             copy.delivery = copy.stream = None
         self.copies = ()
         if self.delivery.complete:
             self.delivery.context = None
-        del self.delivery  # of one that is not complete the rest still finds this, and that it is over
+        del self.delivery  # An incomplete delivery keeps its context, so that later frames find it finished.
 
 
 def forget_copies(session: EngineSession) -> None:
-    """A session of a link route is gone, and with it what becomes of the messages that left on it."""
+    """Discard the state of all messages sent on a link-route session that has ended."""
     for delivery in session.outgoing.values():
         copy = delivery.context
         if isinstance(copy, Copy):
@@ -328,7 +323,11 @@ def forget_copies(session: EngineSession) -> None:
 
 
 class Crossing(Copy):
-    """Such a message; ``source`` is the delivery it came as, ``delivery`` the one it left as."""
+    """The common case in one object: a complete message that is sent immediately on a single link.
+
+    ``source`` is the incoming delivery and ``delivery`` the outgoing one. Settlement clears both references, so that
+    memory is freed without the garbage collector.
+    """
 
     __slots__ = ("sender", "source")
 
@@ -339,9 +338,9 @@ class Crossing(Copy):
         self.delivery = self.stream = self.state = None
         self.over = False
 
-    # hot: what the outcome of each small message costs.
+    # Hot path: runs for the outcome of every small message.
     def disposed(self, state: DeliveryState | None, settled: bool) -> None:
-        """R5: what the receiver says of it, the sender hears."""
+        """Relay the receiver's disposition to the sender."""
         source = self.source
         if source is None:
             return
@@ -355,23 +354,22 @@ class Crossing(Copy):
             self.state = state
 
     def lost(self) -> None:
-        """R7: nobody can have seen the whole of it, or somebody may have."""
+        """Release the message, or mark it as failed if the receiver may have seen it."""
         source = self.source
         if source is not None:
-            said = isinstance(self.state, TERMINAL)
-            state = self.state if said else MODIFIED_FAILED if self.is_complete else RELEASED
+            has_outcome = isinstance(self.state, TERMINAL)
+            state = self.state if has_outcome else MODIFIED_FAILED if self.is_complete else RELEASED
             if not source.remote_settled:
                 self.sender.tell(source, state, True)
             self._finish(source)
 
     def forget(self) -> None:
-        """Nothing is said of it any more."""
         if self.source is not None:
             self.source.context = self.source = self.delivery = None
             self.over = True
 
     def settle(self) -> None:
-        """The sender has settled, having heard the outcome (where the receiver settles second)."""
+        """Relay the sender's settlement to a receiver that settles second."""
         source, delivery = self.source, self.delivery
         if source is not None and delivery is not None:
             delivery.link.session.disposition(delivery, delivery.remote_state, True)
@@ -379,7 +377,7 @@ class Crossing(Copy):
             self._finish(source)
 
     def sent_settled(self) -> None:
-        """It was settled when it came: with its leaving it is over."""
+        """Finish a pre-settled message once it is sent."""
         if self.source is not None:
             self._finish(self.source)
 

@@ -1,7 +1,7 @@
-"""A link on which messages come into a router: from a client, or from a neighbour.
+"""Incoming links of a router, from a client or a neighbour.
 
-What comes waits, unsettled and in memory, for somebody who takes it: at most a window of it (R6), which is granted only
-while there is a way (R8).
+Messages wait in memory, unsettled, until a receiver takes them. Link credit bounds their number, and is granted only
+while the address has a route.
 """
 
 from __future__ import annotations
@@ -34,23 +34,25 @@ if TYPE_CHECKING:
     from jmsish.engine.native.link import Link
 
 WINDOW = 250
-"""Messages of one link that are here, or on their way and not settled (R6)."""
+"""Maximum number of waiting or unsettled messages per link."""
 STREAM_FROM = 1 << 14
-"""Octets from which on a message goes out while it comes in."""
+"""Size in bytes from which a message is forwarded while it is still arriving."""
 LINGER = 0.2
-"""Seconds for which the credit that was granted stays where the way was lost with a connection: what the sender sends
-by it is released, as what was under way is, and is no surprise to the next connection: one message that is too
-large for an interior closes the uplink of its edge once, not once for each message behind it."""
+"""Seconds for which a sender keeps its credit after a connection loss removed the route.
+
+Messages sent meanwhile are released instead of reaching the next connection. A run of oversized messages therefore
+closes an edge's uplink once, not once per message.
+"""
 REFUSED_FOR = 1.0
-"""Seconds after which a neighbour that has refused a link is asked again, if its address is not told anew before."""
+"""Seconds before retrying a neighbour that rejected a link, unless the route changes earlier."""
 IDLE_BRANCHES = 64
-"""So many addresses without a message under way an anonymous link keeps its onward links for."""
-SHUT, OPEN, LINGERING = range(3)
-"""What is done about the credit of a link: none is granted, or the window, or what was granted stays for a moment."""
+"""Number of idle addresses for which an anonymous link keeps its onward links open."""
+NO_CREDIT, OPEN, LINGERING = range(3)
+"""Credit states: no credit, a full window, or existing credit kept for `LINGER` seconds."""
 
 
 class Branch:
-    """The messages of one incoming link for one address, and the links they leave for neighbours on (R4)."""
+    """The traffic from one incoming link to one address, with its own onward link to each neighbour."""
 
     __slots__ = ("_refused", "address", "in_flight", "ingress", "is_ready", "nearest", "onward", "waiting")
 
@@ -59,18 +61,18 @@ class Branch:
         self.address = address
         self.waiting: deque[Passage] = deque()
         self.is_ready = False
-        """Its address is about to look at what waits."""
+        """Whether the address has scheduled this branch for dispatch."""
         self.in_flight = 0
         self.onward: dict[RouterConnection, Egress] = {}
         self.nearest: list[Egress] | None = None
-        """Those to the nearest, until the reach of the address changes."""
+        """Cached links to the nearest neighbours. Cleared when the routes change."""
         self._refused: dict[RouterConnection, DeliveryState] = {}
-        """Neighbours that have refused the link, or ended it: no way, for a while; and what messages hear of it."""
+        """Neighbours that recently rejected or ended the onward link, with the outcome to give to messages."""
         address.branches[self] = None
 
     @property
     def origin(self) -> RouterConnection | None:
-        """The neighbour these come from, to whom they are not sent back."""
+        """The neighbour that sends these messages. They are never routed back to it."""
         connection = self.ingress.connection
         return connection if connection.is_neighbour else None
 
@@ -82,14 +84,14 @@ class Branch:
         return bool(address.receivers) or any(True for _ in self.ways())
 
     def ways(self) -> Iterator[tuple[int, RouterConnection]]:
-        """Over which neighbours its messages can go, and how far it is that way."""
+        """Yield the hop count and neighbour of each usable route."""
         address = self.address
-        for way in address.node.reach.ways(address.key, self.origin):
-            if way[1] not in self._refused:
-                yield way
+        for route in address.node.reach.ways(address.key, self.origin):
+            if route[1] not in self._refused:
+                yield route
 
     def arrived(self, delivery: Delivery) -> None:
-        """A message has come, or the beginning of a large one; one that waits for nobody leaves at once."""
+        """Forward or queue a complete message, or the start of a streamed one."""
         address = self.address
         address.deliveries_in += 1
         self.in_flight += 1
@@ -107,7 +109,7 @@ class Branch:
         address.queue(self, passage)
 
     def link_to(self, neighbour: RouterConnection) -> Egress | None:
-        """The link to a neighbour, made when it is needed first; None where it cannot be had."""
+        """Return the onward link to a neighbour, opening it on first use, or None if it cannot be opened."""
         egress = self.onward.get(neighbour)
         if egress is None or egress.gone:
             try:
@@ -120,24 +122,21 @@ class Branch:
         return egress
 
     def links(self, *, nearest: bool) -> list[Egress]:
-        """The links to all neighbours over which it is reached, or to the nearest."""
+        """Return the onward links for all routes, or only for the shortest."""
         known = list(self.ways())
         shortest = min((hops for hops, _ in known), default=0)
         found = [self.link_to(neighbour) for hops, neighbour in known if hops == shortest or not nearest]
         return [egress for egress in found if egress is not None]
 
     def refused(self, egress: Egress, error: AmqpError | None) -> None:
-        """A neighbour does not take them, and has said why; what has no other way comes back.
-
-        It is asked again when its reach changes, or after a while: not with each message.
-        """
+        """Suspend the route through a neighbour that rejected the link, and return messages with no other route."""
         neighbour = egress.connection
         if self.onward.get(neighbour) is egress:
             del self.onward[neighbour]
         self._refuse(neighbour, error)
 
     def parted(self, egress: Egress) -> None:
-        """A neighbour has ended a link after a while: the next message has another one."""
+        """Forget an onward link that the neighbour detached after use. The next message opens a new one."""
         if self.onward.get(egress.connection) is egress:
             del self.onward[egress.connection]
         self.nearest = None
@@ -152,16 +151,16 @@ class Branch:
         state = self._refused[neighbour] = RELEASED if error is None else Rejected(error)
         node.way_refused(neighbour, self.address.name, error)
         node.remind(node.now() + REFUSED_FOR, self)
-        self._look_again(state, torn=error is None)
+        self._reevaluate(state, torn=error is None)
 
     def on_time(self, now: float) -> None:
-        """Neighbours that have refused are asked again."""
+        """Retry the neighbours that rejected a link."""
         if self._refused:
             self._refused.clear()
-            self._look_again(RELEASED, torn=False)
+            self._reevaluate(RELEASED, torn=False)
 
     def nearest_ways(self) -> list[Egress]:
-        """The links to the neighbours over which it is nearest."""
+        """Return the onward links for the shortest routes."""
         ways = self.nearest
         if ways is not None:
             for egress in ways:
@@ -174,16 +173,15 @@ class Branch:
         return ways
 
     def reach_changed(self, *, torn: bool) -> None:
-        """The way has come, has gone or is another one: what waits without one is given back (R6)."""
+        """Apply a route change, releasing waiting messages that no longer have a route."""
         self._refused.clear()
         ways = {neighbour for _, neighbour in self.ways()}
-        self._look_again(RELEASED, torn=torn)
+        self._reevaluate(RELEASED, torn=torn)
         for neighbour, egress in list(self.onward.items()):
             if neighbour not in ways:
                 egress.withdraw()
 
-    def _look_again(self, state: DeliveryState, *, torn: bool) -> None:
-        """Where messages can go has changed."""
+    def _reevaluate(self, state: DeliveryState, *, torn: bool) -> None:
         self.nearest = None
         if not self.is_reachable:
             waiting, self.waiting = self.waiting, deque()
@@ -194,7 +192,7 @@ class Branch:
         self.ingress.reach_changed(torn=torn)
 
     def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
-        """What the sender is to hear of a delivery."""
+        """Relay a delivery state to the sender."""
         ingress = self.ingress
         if not ingress.over:
             delivery.link.session.disposition(delivery, state, settled)
@@ -202,26 +200,22 @@ class Branch:
             connection.node.touch(connection)
 
     def walk(self) -> SectionWalk | None:
-        """What looks at the sections of a large one as they come."""
         return walk_of(self.ingress.connection)
 
     def disordered(self, delivery: Delivery, error: AmqpError) -> None:
-        """They are not what the standard says: as one that is too large."""
+        """Reject a malformed streamed message and close the link, as for an oversized message."""
         self.ingress.refuse_oversize(delivery, error)
         self.ingress.connection.touched()
 
     def took(self) -> None:
-        """Some of a large one was taken."""
         self.ingress.connection.touched()
 
     def finished(self, passage: Passage) -> None:
-        """Nothing more will be said of a message."""
         if not passage.copies and passage in self.waiting:
             self.waiting.remove(passage)
         self.crossed()
 
     def crossed(self) -> None:
-        """The same of one that has crossed at once."""
         self.in_flight -= 1
         ingress = self.ingress
         ingress.finished()
@@ -229,7 +223,7 @@ class Branch:
             self.close()
 
     def forsaken(self) -> None:
-        """The sender is gone: what it has not sent whole never was, what it has not settled is not its any more."""
+        """Drop the waiting messages of a sender that is gone, except complete pre-settled ones."""
         for passage in list(self.waiting):
             if not passage.settled or not passage.delivery.complete:
                 passage.abort()
@@ -237,7 +231,7 @@ class Branch:
             self.close()
 
     def close(self) -> None:
-        """No message of it is under way."""
+        """Close the onward links. No message may be in flight."""
         self.address.remove_branch(self)
         if self._refused:
             self.address.node.dismiss(self)
@@ -249,7 +243,7 @@ class Branch:
 
 
 class Ingress:
-    """One such link. Without an address of its own, each message says where it goes (the anonymous relay)."""
+    """An incoming link. If it has no address (anonymous relay), each message is routed by its ``to`` field."""
 
     __slots__ = (
         "_asks", "_branches", "_credit", "_only", "_plain", "_window", "connection", "in_flight", "link", "over",
@@ -262,34 +256,33 @@ class Ingress:
         self.in_flight = 0
         self.over = False
         self.partial: Passage | None = None
-        """The large one that is coming in."""
-        self._credit = SHUT
+        """The streamed message that is arriving."""
+        self._credit = NO_CREDIT
         self._window = 2 * WINDOW if connection.is_neighbour else WINDOW
-        """A neighbour has no more under way than its own peer has, so with twice the credit it never lacks any."""
-        self._only = None if address is None else Branch(self, address)
-        """Where everything goes, on a link with an address."""
+        """A neighbour has at most `WINDOW` messages in flight, so with twice that it never waits for credit."""
+        self._fixed_branch = None if address is None else Branch(self, address)
+        """The only branch of a link that has an address."""
         self._asks = asks_for_user(connection)
-        self._plain = None if self._asks else self._only
-        """The same, where nothing is asked of a message."""
-        self._branches: dict[str, Branch] = {} if self._only is None else {self._only.address.name: self._only}
+        self._unchecked_branch = None if self._asks else self._fixed_branch
+        """The same branch, if its messages need no checks."""
+        self._branches: dict[str, Branch] = (
+            {} if self._fixed_branch is None else {self._fixed_branch.address.name: self._fixed_branch}
+        )
 
     @property
     def is_anonymous(self) -> bool:
-        return self._only is None
+        return self._fixed_branch is None
 
     def closed(self, branch: Branch) -> None:
-        """It has no message of the link, and gets none any more."""
+        """Drop the references to a closed branch once the link has ended."""
         if self.over:
             self._branches.pop(branch.address.name, None)
-            self._only = self._plain = None
+            self._fixed_branch = self._unchecked_branch = None
 
     # --- credit
 
     def reach_changed(self, *, torn: bool = False) -> None:
-        """Grant the window while there is a way, and take it back when there is none (R8).
-
-        That is where the way is ``torn``, by the loss of a connection, after a moment.
-        """
+        """Grant credit while there is a route, and withdraw it otherwise (after `LINGER` if a connection was lost)."""
         if self.over:
             return
         if self.is_anonymous or any(branch.is_reachable for branch in self._branches.values()):
@@ -304,17 +297,17 @@ class Ingress:
             self._withdraw()
 
     def on_time(self, now: float) -> None:
-        """The moment is over."""
+        """Withdraw lingering credit."""
         if self._credit == LINGERING and not self.over:
             self._withdraw()
 
     def _withdraw(self) -> None:
-        self._credit = SHUT
+        self._credit = NO_CREDIT
         self.link.flow(0)
         self.connection.touched()
 
     def finished(self) -> None:
-        """One message less is under way."""
+        """Count one message as finished, and replenish the credit when half the window is free."""
         self.in_flight -= 1
         link = self.link
         window = self._window
@@ -328,29 +321,28 @@ class Ingress:
     # --- messages
 
     def delivered(self, delivery: Delivery) -> None:
-        """A message has come whole."""
-        branch = self._plain
+        """Route a complete message."""
+        branch = self._unchecked_branch
         if branch is not None and delivery.remote_state is None and not self.over:
             branch.arrived(delivery)
         else:
-            self._take(delivery)
+            self._route(delivery)
 
     def began(self, delivery: Delivery) -> None:
-        """A large message is coming."""
-        self._take(delivery)
+        """Route the start of a streamed message."""
+        self._route(delivery)
         context = delivery.context
         self.partial = context if isinstance(context, Passage) and not context.finished else None
 
-    def _take(self, delivery: Delivery) -> None:
+    def _route(self, delivery: Delivery) -> None:
         if self.over:
             return
         try:
             if delivery.remote_state is not None:
-                what = "a transaction goes by link routes only: this address is none"
-                raise Refusal(NOT_IMPLEMENTED, what)
+                raise Refusal(NOT_IMPLEMENTED, "transactions require a link route, and this address has none")
             if self._asks:
                 check_user(self.connection, delivery)
-            branch = self._only or self._branch_of(delivery)
+            branch = self._fixed_branch or self._branch_of(delivery)
         except Refusal as refusal:
             self._refuse(delivery, refusal.error)
             return
@@ -358,30 +350,30 @@ class Ingress:
             branch.arrived(delivery)
 
     def _branch_of(self, delivery: Delivery) -> Branch | None:
-        """Where a message goes that says so itself; None for one that is a request, and is done."""
-        to = field_of(delivery, TO, "where the message goes")
+        """Return the branch for the message's ``to`` address. A management request is executed and yields None."""
+        to = field_of(delivery, TO, "to")
         if not isinstance(to, str) or not to:
-            raise Refusal(PRECONDITION_FAILED, "a message on a link without an address needs one in `to`")
+            raise Refusal(PRECONDITION_FAILED, "a message on an anonymous link requires an address in `to`")
         connection = self.connection
         if to == MANAGEMENT and not connection.is_neighbour:
-            self._ask(delivery)
+            self._handle_request(delivery)
             return None
         if to not in self._branches:
             check_to(connection, to, delivery.tag)
         return self.branch_to(to)
 
-    def _ask(self, delivery: Delivery) -> None:
-        """A request to the management node, on a link that is not for it alone."""
+    def _handle_request(self, delivery: Delivery) -> None:
+        """Authorize and execute a management request sent on an anonymous link."""
         grant = self.connection.grant
         if not grant.may_ask_management(grant.targets):
-            raise Refusal(UNAUTHORIZED_ACCESS, f"messages may not be sent to {MANAGEMENT!r}")
+            raise Refusal(UNAUTHORIZED_ACCESS, f"not permitted to send to {MANAGEMENT!r}")
         if not delivery.complete:
-            text = f"a request of more than {STREAM_FROM} octets needs a link of its own, to {MANAGEMENT!r}"
+            text = f"a request larger than {STREAM_FROM} bytes requires a link to {MANAGEMENT!r}"
             raise Refusal(NOT_IMPLEMENTED, text)
         self.connection.ask(self, delivery)
 
     def branch_to(self, to: str) -> Branch:
-        """What takes the messages for an address, on a link that has none of its own."""
+        """Return the branch of an anonymous link for an address, creating it if necessary."""
         known = self._branches.get(to)
         if known is not None:
             return known
@@ -393,10 +385,7 @@ class Ingress:
         return branch
 
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
-        """A message that cannot be taken: rejected, or where the sender cannot hear that, the link ends with the error.
-
-        What still comes of a large one is dropped.
-        """
+        """Reject a message and discard its remainder. Close the link if the sender cannot receive the outcome."""
         if not delivery.complete:
             drop(delivery)
         link = self.link
@@ -410,7 +399,7 @@ class Ingress:
         self.finished()
 
     def more_came(self, delivery: Delivery) -> None:
-        """More of a large one, or its end."""
+        """Forward newly received data of a streamed message."""
         passage = delivery.context
         if delivery.complete:
             self.partial = None
@@ -418,7 +407,7 @@ class Ingress:
             passage.move()
 
     def aborted(self, delivery: Delivery) -> None:
-        """The sender gave a message up: whatever of it has left is taken back, and its credit is back."""
+        """Abort the copies of a message that the sender aborted, and restore its credit."""
         self.partial = None
         passage = delivery.context
         if isinstance(passage, Passage):
@@ -429,15 +418,15 @@ class Ingress:
             self.finished()
 
     def settled(self, delivery: Delivery) -> None:
-        """The sender has settled one, having heard what became of it."""
+        """Relay the sender's settlement."""
         passage = delivery.context
         if isinstance(passage, Crossing) or (isinstance(passage, Passage) and not passage.finished):
             passage.settle()
 
-    # --- the end
+    # --- cleanup
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
-        """A message is larger than allowed, or none: rejected, its copies aborted, and the link closed (W10)."""
+        """Reject an oversized or malformed message, abort its copies and close the link."""
         self.aborted(delivery)
         if not (delivery.remote_settled or delivery.settled):  # its copy may have been refused before
             delivery.link.session.disposition(delivery, Rejected(error), True)
@@ -445,7 +434,7 @@ class Ingress:
         self.lost()
 
     def turn_out(self, error: AmqpError) -> None:
-        """The link ends, for the address is another one now."""
+        """Release the waiting messages and detach with an error."""
         for branch in self._branches.values():
             waiting, branch.waiting = branch.waiting, deque()
             for passage in waiting:
@@ -455,12 +444,11 @@ class Ingress:
         self.connection.touched()
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
-        """The sender sends no more on it."""
         self.link.detach(closed=closed)
         self.lost()
 
     def lost(self) -> None:
-        """The sender is gone."""
+        """Clean up after the link or its session ended."""
         if self.over:
             return
         self.over = True
@@ -473,7 +461,7 @@ class Ingress:
 
 
 def drop(delivery: Delivery) -> None:
-    """Forget what has come of a large one, and what will."""
+    """Discard the received and the remaining data of a streamed message."""
     delivery.parts = None
     if delivery.stream is None:
         delivery.stream = IncomingStream(delivery, ())

@@ -1,10 +1,11 @@
-"""Link routes: which addresses lead to a broker, over which connector of which router, and who is on the way (R10).
+"""Link routes: address prefixes whose links are relayed to a broker.
 
-A router with prefixes that lead to a broker tells them its neighbours as keys for as long as it runs, and the connector
-while it is up: so a link to a broker that is away is refused by name, and does not become one to a mobile address. A
-link whose address begins with such a prefix goes there, by the longest prefix and then by the shortest way; it takes a
-connection of its own from the router at the end, one for each connection of a client at the beginning, and the links to
-the coordinator go with it, so that transactions are the client's.
+A router always advertises its prefixes, and advertises a connector only while it is up. A link to a broker that is down
+is therefore rejected, instead of being treated as a link to a mobile address. The longest matching prefix wins, then
+the shortest route.
+
+A broker is identified by a *broker id*, ``router/connector``. The last router opens one broker connection per client
+connection and relays coordinator links over it, so each client has its own transactions.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class Through:
-    """A connection to a broker for one client, dialled once: if it is lost, so are the links that used it."""
+    """Connects to a broker on behalf of one client. It does not reconnect: a loss ends the client's links."""
 
     __slots__ = ("_connector", "connection", "name", "role", "url", "way")
 
@@ -42,23 +43,20 @@ class Through:
         self.connection: RouterConnection | None = None
 
     def dialled(self, peer: str) -> RouterConnection | None:
-        """There is a way for octets; None where nobody waits for it any more."""
+        """Return the connection for a newly established transport, or None if the client no longer needs it."""
         if not self.way.sessions:
             return None
         self.connection = self._connector.node.connect_out(self, peer, container_id=self.way.container)
         return self.connection
 
     def failed(self, reason: str) -> None:
-        """It could not be dialled."""
         self.way.failed(self._error(reason))
 
     def opened(self) -> None:
-        """The broker has let us in."""
         if self.connection is not None:
             self.way.opened(self.connection)
 
     def lost(self, reason: str) -> None:
-        """The broker is gone, or has let us go."""
         self.connection = None
         self.way.failed(self._error(reason))
 
@@ -67,63 +65,64 @@ class Through:
 
 
 class LinkRoutes:
-    """The link routes that one router knows, and those who are on the way."""
+    """Resolves addresses to link routes and tracks the sessions relayed over them."""
 
     def __init__(self, node: RouterNode) -> None:
         self._node = node
-        self._ways: dict[tuple[RouterConnection, str, str], Way] = {}
-        """By whence they come, who is at the beginning, and where they lead. A neighbour says of its clients who they
-        are; of those of others it has no say."""
+        self._paths: dict[tuple[RouterConnection, str, str], Way] = {}
+        """Keyed by incoming connection, client and broker id. Including the connection prevents a neighbour from using
+        the path of another neighbour's client.
+        """
         self._relays: dict[EngineSession, dict[str, RelaySession]] = {}
-        self._controls: dict[EngineSession, str] = {}
-        """Where the coordinator of a session is."""
+        self._coordinators: dict[EngineSession, str] = {}
+        """The broker id of each session's transaction coordinator."""
         named = {connector.name for connector in node.config.connectors}
         for route in node.config.link_routes:
-            node.reach.begin(f"{PREFIX}{route.prefix}{BETWEEN}{self._home(route.connector)}")
+            node.reach.begin(f"{PREFIX}{route.prefix}{BETWEEN}{self._broker_id(route.connector)}")
             if route.connector not in named:
-                text = "the router %r has no connector %r yet, to which links to %r are to go"
+                text = "router %r has no connector %r yet; the link route %r requires it"
                 _log.warning(text, node.router, route.connector, route.prefix)
 
-    # --- which there are
+    # --- routes
 
     def announce(self, connector: Connector) -> None:
-        """The broker of a connector can be reached."""
-        if self._leads_to(connector.name):
-            self._node.reach.begin(CONNECTOR + self._home(connector.name))
+        """Advertise that the connector's broker is reachable."""
+        if self._has_route(connector.name):
+            self._node.reach.begin(CONNECTOR + self._broker_id(connector.name))
 
     def withdraw(self, connector: Connector) -> None:
-        """It cannot any more."""
-        if self._leads_to(connector.name):
-            self._node.reach.end(CONNECTOR + self._home(connector.name))
+        """Advertise that the connector's broker is no longer reachable."""
+        if self._has_route(connector.name):
+            self._node.reach.end(CONNECTOR + self._broker_id(connector.name))
 
-    def _leads_to(self, connector: str) -> bool:
+    def _has_route(self, connector: str) -> bool:
         return any(route.connector == connector for route in self._node.config.link_routes)
 
-    def _home(self, connector: str) -> str:
+    def _broker_id(self, connector: str) -> str:
         return f"{self._node.router}/{connector}"
 
     def is_open(self, home: str | None) -> bool:
-        """Whether the broker there can be reached."""
+        """Return whether the broker is reachable."""
         return home is not None and self._node.reach.distance(CONNECTOR + home) is not None
 
     def open_routes(self) -> list[tuple[str, str, int]]:
-        """Those of :meth:`routes` whose brokers can be reached."""
+        """Return the :meth:`routes` whose broker is reachable."""
         return [route for route in self.routes() if self.is_open(route[1])]
 
     def came(self, key: str) -> None:
-        """A prefix is known now that was not: what clients have here of it as a mobile address ends, with the reason.
+        """Detach clients from mobile addresses that a new prefix covers.
 
-        They would wait there for ever, and those who come from now on are at the broker.
+        New links go to the broker, so the existing ones would otherwise wait forever.
         """
         prefix = key[1:].rpartition(BETWEEN)[0]
         for name in [name for name in self._node.address_names() if name.startswith(prefix)]:
             address = self._node.known_address(name)
             if address is not None and address.owner is None:
-                text = f"{name!r} leads to a broker by a link route now: attach the link again"
+                text = f"{name!r} now belongs to a link route: attach the link again"
                 address.turn_out(AmqpError("amqp:link:detach-forced", text))
 
     def routes(self) -> list[tuple[str, str, int]]:
-        """Prefix, home and hops of all that there are, those of brokers that are away included."""
+        """Return the prefix, broker id and hop count of every link route, reachable or not."""
         found = []
         for key, hops in self._node.reach.keys(PREFIX).items():
             prefix, _, home = key.rpartition(BETWEEN)
@@ -131,7 +130,7 @@ class LinkRoutes:
         return found
 
     def home_of(self, address: str) -> str | None:
-        """Where an address leads; None where it is a mobile one. Of several it is one that is open, and near."""
+        """Return the broker id for an address, or None if the address is mobile."""
         found = [
             ((len(prefix), self.is_open(home), -hops), home)
             for prefix, home, hops in self.routes()
@@ -139,19 +138,19 @@ class LinkRoutes:
         ]
         return max(found)[1] if found else None
 
-    # --- who is on the way
+    # --- relaying
 
     def relay(
         self, connection: RouterConnection, link: Link, address: str | None, home: str | None = None
     ) -> RelayEnd | None:
-        """The end of a link that goes through; None where it does not. ``address`` None is the coordinator's.
+        """Start relaying a link and return its local endpoint, or return None if no link route applies.
 
-        ``home`` is where it leads, if that is known.
+        ``address`` is None for a coordinator link. ``broker_id`` overrides the lookup by address.
         """
-        asked = (link.remote_properties or {}).get(ROUTE) if connection.is_neighbour else None
-        if asked is not None:
-            home, origin, name, container = _checked(asked)
-            self._check_asked(connection, home, origin, address)
+        requested = (link.remote_properties or {}).get(ROUTE) if connection.is_neighbour else None
+        if requested is not None:
+            home, origin, name, container = _parse_route(requested)
+            self._check_requested(connection, home, origin, address)
         else:
             origin, name, container = f"{self._node.router}/{connection.number}", link.name, connection.container_id
             if home is None:
@@ -159,89 +158,91 @@ class LinkRoutes:
             if home is None:
                 return None
         relays = self._relays.setdefault(link.session, {})
-        if self._controls.get(link.session, home) != home:
+        if self._coordinators.get(link.session, home) != home:
             raise Refusal(
                 NOT_IMPLEMENTED,
-                f"the transactions of this session are those of {self._controls[link.session]!r}, and this address "
-                f"leads to {home!r}: one session cannot have transactions at two brokers",
+                f"a session cannot use transactions at two brokers: its coordinator is at "
+                f"{self._coordinators[link.session]!r}, but this address is routed to {home!r}",
             )
         session = relays.get(home)
         if session is None or session.over:
-            session = relays[home] = RelaySession(link.session, self._way(connection, origin, home, container))
+            session = relays[home] = RelaySession(link.session, self._path(connection, origin, home, container))
         if address is None:
-            self._controls[link.session] = home
+            self._coordinators[link.session] = home
         relay = RelayLink(session, link, name, connection)
         session.add(relay)
         return relay.ends[link]
 
     def only_home(self, connection: RouterConnection, link: Link, *, strict: bool = False) -> str | None:
-        """Where a link without an address leads: where those of its session, or of its connection, do, or the only one.
+        """Choose the broker for a link without an address: the session's, the connection's, or the only one known.
 
-        Of several, Refusal where it is ``strict``, as it is for the coordinator.
+        With ``strict``, which coordinator links use, an ambiguous choice rejects the link.
         """
-        near = {home for home, each in self._relays.get(link.session, {}).items() if not each.over}
-        mine = {
+        in_session = {home for home, each in self._relays.get(link.session, {}).items() if not each.over}
+        in_connection = {
             home
             for session in connection.sessions
             for home, each in self._relays.get(session, {}).items()
             if not each.over
         }
-        for homes in (near, mine, {home for _, home, _ in self.routes()}):
-            if len(homes) == 1:
-                return next(iter(homes))
-            if homes and strict:
+        for broker_ids in (in_session, in_connection, {home for _, home, _ in self.routes()}):
+            if len(broker_ids) == 1:
+                return next(iter(broker_ids))
+            if broker_ids and strict:
                 raise Refusal(
                     NOT_IMPLEMENTED,
-                    f"transactions are those of one broker, and link routes lead to {len(homes)}: "
-                    f"{', '.join(sorted(homes))}; attach a link to an address of one of them first",
+                    f"a transaction requires a single broker, but link routes lead to {len(broker_ids)}: "
+                    f"{', '.join(sorted(broker_ids))}; attach a link to an address of one of them first",
                 )
         return None
 
-    def _check_asked(self, connection: RouterConnection, home: str, origin: str, address: str | None) -> None:
-        """Refusal where a neighbour asks for more of a broker than link routes lead to, or an edge for another."""
+    def _check_requested(self, connection: RouterConnection, home: str, origin: str, address: str | None) -> None:
+        """Reject a neighbour's link if no link route covers it, or if an edge claims another router's client."""
         hello = connection.neighbour
         if hello is not None and hello.mode == EDGE and origin.partition("/")[0] != hello.router:
-            raise Refusal(NOT_ALLOWED, f"the edge {hello.router!r} has no clients of {origin!r}")
-        if address and not any(address.startswith(prefix) for prefix, its, _ in self.routes() if its == home):
-            raise Refusal(NOT_FOUND, f"no link route leads from {address!r} to {home!r}, or none any more")
+            raise Refusal(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {hello.router!r}")
+        if address and not any(address.startswith(prefix) for prefix, target, _ in self.routes() if target == home):
+            raise Refusal(NOT_FOUND, f"no link route leads from {address!r} to {home!r}")
 
-    def _way(self, connection: RouterConnection, origin: str, home: str, container: str) -> Way:
-        way = self._ways.get((connection, origin, home))
+    def _path(self, connection: RouterConnection, origin: str, home: str, container: str) -> Way:
+        way = self._paths.get((connection, origin, home))
         if way is not None:
             return way
         node = self._node
         router, _, name = home.partition("/")
-        way = Way(self, connection, home, origin, container)
+        way = Way(self.forget, connection, home, origin, container)
         if router == node.router:
             connector = node.connectors.get(name)
             if connector is None or connector.role != NORMAL or not connector.is_up:
-                raise Refusal(NOT_FOUND, f"the link route to {name!r} has no broker: it is not connected")
+                raise Refusal(NOT_FOUND, f"the broker of the link route to {name!r} is not connected")
             node.dial(Through(connector, way))
         else:
             ways = sorted(node.reach.ways(CONNECTOR + home), key=lambda each: each[0])
             if not ways:
                 raise Refusal(NOT_FOUND, f"the link route to {home!r} cannot be reached from {node.router!r}")
             way.connection = ways[0][1]
-        self._ways[connection, origin, home] = way
+        self._paths[connection, origin, home] = way
         return way
 
     def forget(self, way: Way) -> None:
-        """Nobody is on it any more; a connection that was dialled for it is closed."""
-        if self._ways.get((way.whence, way.origin, way.home)) is way:
-            del self._ways[way.whence, way.origin, way.home]
+        """Remove an unused path and close its broker connection, if it has one."""
+        if self._paths.get((way.whence, way.origin, way.home)) is way:
+            del self._paths[way.whence, way.origin, way.home]
         connection, way.connection = way.connection, None
         if connection is not None and not connection.is_neighbour:
             connection.close(None)
 
     def session_lost(self, session: EngineSession) -> None:
-        """A session of a peer has ended."""
-        self._controls.pop(session, None)
+        """End the onward sessions of a peer's session."""
+        self._coordinators.pop(session, None)
         for relay in self._relays.pop(session, {}).values():
             relay.near_lost()
 
 
-def _checked(asked: object) -> tuple[str, str, str, str]:
-    if isinstance(asked, list) and len(asked) == 4 and all(isinstance(each, str) for each in asked):
-        home, origin, name, container = (str(each) for each in asked)
+def _parse_route(requested: object) -> tuple[str, str, str, str]:
+    if isinstance(requested, list) and len(requested) == 4 and all(isinstance(each, str) for each in requested):
+        home, origin, name, container = (str(each) for each in requested)
         return home, origin, name, container
-    raise Refusal(INVALID_FIELD, "the property jmsish-route names home, origin, link and container")
+    raise Refusal(
+        INVALID_FIELD, "invalid jmsish-route property: expected broker id, origin, link name and container id"
+    )

@@ -1,9 +1,8 @@
-"""The management node of a router: requests come to `$management`, answers go where they say.
+"""The ``$management`` node of a router. Requests are never forwarded to other routers.
 
-Each router answers for itself: `$management` is never that of a neighbour. Answers go to the link of the same
-connection that receives from `$management` and whose target has the address of ``reply-to``; else they are messages to
-the mobile address of that name, and find their way as all messages do, or are dropped where there is none. A request is
-counted as under way until its answer has left, so that no more are here than a link's window.
+A response goes to the link of the same connection that receives from ``$management`` and has ``reply-to`` as its
+target. Otherwise it is routed to the mobile address ``reply-to``, or dropped if that has no route. A request counts as
+in flight until its response is sent, so link credit bounds the buffered responses.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ if TYPE_CHECKING:
     from jmsish.engine.native.link import Link
 
 REQUEST_LIMIT: Final = 1 << 20
-"""Octets of a request: it comes whole."""
+"""Maximum size of a request, in bytes. Requests are not streamed."""
 _log = logging.getLogger("jmsish.broker")
 
 
 class Requests(Ingress):
-    """A link on which requests come. What leaves for it are the answers, each settled before it is sent."""
+    """An incoming link for management requests. Responses are sent pre-settled."""
 
     __slots__ = ()
 
@@ -46,16 +45,16 @@ class Requests(Ingress):
 
     @property
     def is_anonymous(self) -> bool:
-        """There is always somebody who takes what comes: the router itself."""
+        """Always true, so that the link has credit regardless of routes."""
         return True
 
     def delivered(self, delivery: Delivery) -> None:
-        """A request."""
+        """Execute a request."""
         if self.over:
             return
         try:
             if delivery.remote_state is not None:
-                raise Refusal(NOT_IMPLEMENTED, "a router has no transactions")
+                raise Refusal(NOT_IMPLEMENTED, "management requests to a router cannot be transactional")
             if self._asks:
                 check_user(self.connection, delivery)
         except Refusal as refusal:
@@ -64,7 +63,7 @@ class Requests(Ingress):
             ask(self, delivery)
 
     def finished(self) -> None:
-        """An answer has left, or will not: there is room for another request."""
+        """Restore the credit of a request and close idle response branches."""
         super().finished()
         idle = [branch for branch in self._branches.values() if not (branch.in_flight or branch.onward)]
         for branch in idle:
@@ -73,39 +72,39 @@ class Requests(Ingress):
 
 
 def ask(ingress: Ingress, delivery: Delivery) -> None:
-    """Do what a request asks. It is accepted when it is done, whatever the answer to it says."""
+    """Execute a request and send the response. The delivery is accepted even if the operation fails."""
     connection = ingress.connection
-    reply_to, octets = answer(connection.node, delivery.payload, connection, KINDS)
+    reply_to, response = answer(connection.node, delivery.payload, connection, KINDS)
     if connection.ended:
-        return  # it asked for its own end
+        return  # The request deleted its own connection.
     if not delivery.remote_settled:
         delivery.link.session.disposition(delivery, ACCEPTED, True)
     connection.touched()
-    if isinstance(octets, Future):
-        raise TypeError("nothing that a router is asked has to wait")
-    if reply_to is None or not _reply(ingress, reply_to, octets):
+    if isinstance(response, Future):
+        raise TypeError("router management operations must complete synchronously")
+    if reply_to is None or not _reply(ingress, reply_to, response):
         ingress.in_flight += 1
         ingress.finished()
 
 
-def _reply(ingress: Ingress, reply_to: str, octets: bytes) -> bool:
-    """Send an answer; False where it has no way, or may not go there."""
+def _reply(ingress: Ingress, reply_to: str, response: bytes) -> bool:
+    """Send a response. Return False if the reply address is unreachable or not permitted."""
     connection = ingress.connection
-    message = Delivery(ingress.link, UNSENT, None, octets, False, True)
-    box = connection.answers.get(reply_to)
-    if box is not None and box.egress is not None:
+    delivery = Delivery(ingress.link, UNSENT, None, response, False, True)
+    reply_link = connection.answers.get(reply_to)
+    if reply_link is not None and reply_link.egress is not None:
         ingress.in_flight += 1
-        Passage(Outgoing(ingress), message).start([box.egress])
+        Passage(ResponseUpstream(ingress), delivery).start([reply_link.egress])
         return True
     if not may_send(connection, reply_to) or not connection.node.reaches(reply_to):
-        _log.info("an answer of the management node has no way to %r and is dropped", shortened(reply_to))
+        _log.info("dropped a management response: %r is unreachable or not permitted", shortened(reply_to))
         return False
-    ingress.branch_to(reply_to).arrived(message)
+    ingress.branch_to(reply_to).arrived(delivery)
     return True
 
 
-class Outgoing:
-    """The sender of an answer that goes to a link of its own: nobody is to be told anything, the answer is settled."""
+class ResponseUpstream:
+    """The `Upstream` of a response. Responses are complete and pre-settled, so it only restores credit."""
 
     __slots__ = ("_ingress",)
 
@@ -113,19 +112,18 @@ class Outgoing:
         self._ingress = ingress
 
     def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
-        """Nothing is said of an answer."""
+        pass
 
     def walk(self) -> None:
-        """Nothing is asked of an answer."""
+        pass
 
     def disordered(self, delivery: Delivery, error: AmqpError) -> None:
-        """It is in order."""
+        pass
 
     def took(self) -> None:
-        """It came whole."""
+        pass
 
     def finished(self, passage: Passage) -> None:
-        """It has left, or will not: there is room for another request."""
         self.crossed()
 
     def crossed(self) -> None:
@@ -133,7 +131,7 @@ class Outgoing:
 
 
 class Answers:
-    """What a link that receives from the management node is given: the answers for the address of its target."""
+    """Registers an outgoing link as the destination of the responses for its target address."""
 
     __slots__ = ("_connection", "_reply_to", "egress")
 
@@ -145,27 +143,25 @@ class Answers:
 
     @property
     def is_served(self) -> bool:
-        """An answer waits for credit only."""
+        """Always true: responses wait only for credit."""
         return True
 
     def wake(self) -> None:
-        """There is credit, or room."""
         if self.egress is not None:
             self.egress.flush()
 
     def remove_receiver(self, egress: Egress) -> None:
-        """The link is gone."""
         if self._connection.answers.get(self._reply_to) is self:
             del self._connection.answers[self._reply_to]
         self.egress = None
 
 
 def answers(connection: RouterConnection, link: Link) -> Egress:
-    """The end of a link that receives from the management node."""
+    """Accept a link that receives from the management node."""
     link.snd_settle_mode = link.remote_snd_settle_mode
     source = link.remote_source
     assert isinstance(source, Source)
     link.attach(source=replace(source, filter=None, distribution_mode="move"))
-    box = Answers(connection, link)
-    assert box.egress is not None
-    return box.egress
+    reply_link = Answers(connection, link)
+    assert reply_link.egress is not None
+    return reply_link.egress

@@ -1,9 +1,7 @@
-"""A router: its connections, its addresses, what it can reach, and time; without a socket, a thread or a clock.
+"""The router's state machine: connections, addresses, routing table and timers, without I/O.
 
-It is driven like a broker (`jmsish.broker.server.broker`): bytes go into a connection, :meth:`RouterNode.step` moves
-what can
-move and names the connections that have bytes to take, :meth:`RouterNode.tick` lets time pass. What it wants dialled
-stands in ``dials``.
+A driver uses it like a broker. It feeds bytes to the connections, calls :meth:`RouterNode.step` and
+:meth:`RouterNode.tick`, and opens the connections that :meth:`RouterNode.take_dials` returns.
 """
 
 from __future__ import annotations
@@ -47,21 +45,21 @@ if TYPE_CHECKING:
     from jmsish.sasl.oauth import AskToken
 
 MAX_FRAME_SIZE = 1 << 14
-"""An attach is one frame: a selector on its way to the broker of a link route may have so many octets."""
+"""Also limits the length of a link-routed selector, because an attach must fit into one frame."""
 INCOMING_WINDOW = 1024
-"""Frames of a session that may come before the peer hears of a new window, where it shares windows (`sharing`): routers
-do, and the clients and brokers of this library. Of large messages that is 384 KiB (`SHARE`), which is what one on its
-way through can make us hold while its receiver takes nothing."""
+"""Session window, in frames, for peers with the shared-window extension (all jmsish peers). Large messages may use only
+384 KiB of it, which bounds the memory held for a stalled receiver.
+"""
 UNREAD_LIMIT = 1 << 16
-"""Octets of large messages that have come and not gone on, from which on a session's window is not opened."""
+"""Bytes of streamed data awaiting forwarding at which a session window is no longer reopened."""
 HIGH_WATER = 1 << 18
-"""Octets of a connection's output that nobody has taken off the wire, above which it is given no more."""
-REFUSALS_KNOWN = 1000
-"""Reasons for which neighbours were refused that are counted, the latest."""
+"""Bytes of unsent output above which the driver takes no more from a connection."""
+MAX_REJECTION_REASONS = 1000
+"""Number of recent rejection reasons that are counted for log rate limiting."""
 MESSAGES_A_STEP = 200
-"""Of what waited and can leave, so many leave in a step, some milliseconds of work: others have their turn between."""
+"""Waiting messages dispatched per step. It keeps a step to a few milliseconds, so that other work is not starved."""
 CHANNEL_MAX = 65535
-"""A link between routers has a session of its own (R4)."""
+"""The protocol maximum, because each link between routers has its own session."""
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -70,7 +68,7 @@ class RouterNode:
     """One router of a network."""
 
     queries = None
-    """What it is asked is answered at once: it has neither queues nor bindings."""
+    """A router has no large tables, so management queries are not run incrementally."""
 
     def __init__(
         self, name: str, config: BrokerConfig, *, clock: Callable[[], float], authenticator: AskToken | None = None
@@ -81,33 +79,33 @@ class RouterNode:
         self.mode = config.router.mode
         self.now = clock
         if config.queues or config.exchanges or config.bindings:
-            _log.warning("the router %r holds no queues and exchanges: those of its configuration are not made", name)
+            _log.warning("router %r ignores the configured queues, exchanges and bindings: it stores no messages", name)
         self.reach: Reach[RouterConnection] = Reach(self.router)
         self.denials = Denials()
         self.told = Told()
         self.dials: list[Dial] = []
-        """What is to be dialled now."""
+        """Connection attempts for the driver to start."""
         self.neighbours: dict[RouterConnection, None] = {}
         self.connectors: dict[str, Connector] = {}
         self.link_routes = LinkRoutes(self)
         self.authentication = Authentication(config.authentication, config.users, authenticator)
         self.slowing = Slowing()
         self.questions: list[tuple[RouterConnection, Question]] = []
-        """What is to be asked with nothing held, and :meth:`Login.answered` told."""
+        """Credential checks for the driver to run outside the lock."""
         self.high_water = HIGH_WATER
         self.admission = Admission(config, self.denials)
         self._connections: dict[RouterConnection, None] = {}
         self._addresses: dict[str, Address] = {}
-        self._woken: deque[Address] = deque()
+        self._scheduled: deque[Address] = deque()
         self._draining: list[Egress] = []
         self._touched: dict[RouterConnection, None] = {}
         self._timers = Timers()
-        self._expected: list[tuple[Callable[[], bool], Future[None]]] = []
+        self._waiters: list[tuple[Callable[[], bool], Future[None]]] = []
         self._numbers = count(1)
         self._engine_limits = config.caps.of_engine()
-        self._refusals: dict[str, int] = {}  # why neighbours were refused, and how often; the latest at the end
+        self._rejections: dict[str, int] = {}  # Count per rejection reason, most recent last.
 
-    # --- driven by the driver
+    # --- driver interface
 
     def accept(
         self,
@@ -119,11 +117,13 @@ class RouterNode:
         exposed: bool = False,
         role: str | None = None,
     ) -> RouterConnection:
-        """A new connection, by the door of ``role``; inside the process every role is let in that the peer names."""
-        asked = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
-        engine = self._engine(server=True, container_id=self.router, properties=describe(VERSION), sasl=asked)
-        door = role or (None if trusted else NORMAL)
-        connection = RouterConnection(self, engine, next(self._numbers), identity=identity, peer=peer, door=door)
+        """Create an inbound connection for a listener with ``role``. In-process peers may choose any role."""
+        sasl = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
+        engine = self._engine(server=True, container_id=self.router, properties=describe(VERSION), sasl=sasl)
+        listener_role = role or (None if trusted else NORMAL)
+        connection = RouterConnection(
+            self, engine, next(self._numbers), identity=identity, peer=peer, listener_role=listener_role
+        )
         connection.is_trusted = trusted
         self.denials.connections_processed += 1
         if len(self._connections) >= self.config.max_connections:
@@ -135,7 +135,7 @@ class RouterNode:
     def connect_out(
         self, connector: Connector | Through, peer: str, *, container_id: str | None = None
     ) -> RouterConnection:
-        """A connection that was dialled; its first octets are there to be taken."""
+        """Create an outbound connection and start its handshake."""
         url = urlsplit(connector.url)
         username, password = (None if part is None else unquote(part) for part in (url.username, url.password))
         capability = CAPABILITIES.get(connector.role)
@@ -158,7 +158,7 @@ class RouterNode:
         return self._add(connection)
 
     def _is_exposed(self, scheme: str, host: str | None) -> bool:
-        """Whether others could read the password on the way, and it was not said that they may."""
+        """Return whether a password would cross the network unencrypted without ``allow_cleartext``."""
         return scheme == "amqp" and not (is_this_machine(host or "") or self.config.authentication.allow_cleartext)
 
     def _engine(self, *, properties: dict[Any, Any], **options: Any) -> Engine:
@@ -182,10 +182,10 @@ class RouterNode:
         return connection
 
     def step(self) -> list[RouterConnection]:
-        """Move what can move; the connections that have output."""
-        left = MESSAGES_A_STEP
-        while self._woken and left > 0:
-            left -= self._woken.popleft().serve(left) + 1
+        """Dispatch waiting messages and return the connections that have output."""
+        budget = MESSAGES_A_STEP
+        while self._scheduled and budget > 0:
+            budget -= self._scheduled.popleft().serve(budget) + 1
         draining, self._draining = self._draining, []
         for egress in draining:
             if egress.address.is_served:
@@ -195,98 +195,97 @@ class RouterNode:
         for neighbour in list(self.neighbours):
             if neighbour.teller is not None:
                 neighbour.teller.tell()
-        if self._expected:
-            self._look()
+        if self._waiters:
+            self._check_waiters()
         touched, self._touched = self._touched, {}
         return [connection for connection in touched if connection.engine.output_size or connection.closed]
 
     @property
     def unfinished(self) -> bool:
-        """There is more to do than was done in the last step."""
-        return bool(self._woken)
+        """Whether the last step left work for the next."""
+        return bool(self._scheduled)
 
     def interrupted(self) -> None:
-        """The program was interrupted (Ctrl-C) in the middle of anything: nothing that was noted for later counts."""
-        self._woken.clear()
+        """Rebuild the dispatch schedule, which a KeyboardInterrupt may have left inconsistent."""
+        self._scheduled.clear()
         for address in list(self._addresses.values()):
             address.interrupted()
 
     def tick(self, now: float) -> float | None:
-        """Let time pass, by the router's clock; when to come back."""
+        """Run the timers that are due and return the next deadline."""
         return self._timers.ring(now)
 
-    def close(self, reason: str = "the router stops") -> None:
-        """End all connections with a word of farewell."""
+    def close(self, reason: str = "the router is shutting down") -> None:
+        """Close all connectors and connections."""
         for connector in list(self.connectors.values()):
             connector.close()
         error = AmqpError("amqp:connection:forced", reason)
         for connection in list(self._connections):
             connection.close(error)
 
-    # --- asked by faces
+    # --- application interface
 
     def connector(self, name: str, url: str, role: str) -> Connector:
-        """A connection to be had from now on."""
+        """Add a connector and start connecting."""
         if name in self.connectors:
-            raise ValueError(f"there is a connector {name!r} already")
+            raise ValueError(f"connector {name!r} already exists")
         connector = self.connectors[name] = Connector(self, name, url, role)
         connector.on_time(self.now())
         return connector
 
-    def dial(self, wanted: Connector | Through) -> None:
-        """Have something dialled."""
-        self.dials.append(Dial(wanted, wanted.url))
+    def dial(self, connector: Connector | Through) -> None:
+        """Request a connection attempt from the driver."""
+        self.dials.append(Dial(connector, connector.url))
 
     def take_dials(self) -> list[Dial]:
-        """What is to be dialled now."""
+        """Return and clear the requested connection attempts."""
         dials, self.dials = self.dials, []
         return dials
 
     def free_name(self) -> str:
-        """A name for a connector that was given none."""
+        """Return an unused connector name."""
         return next(name for number in count(1) if (name := f"connector-{number}") not in self.connectors)
 
-    def expect(self, is_so: Callable[[], bool]) -> Future[None]:
-        """Done when something is so, which is looked at whenever something has happened."""
+    def expect(self, condition: Callable[[], bool]) -> Future[None]:
+        """Return a future that completes when ``condition``, checked after each step, is true."""
         done: Future[None] = Future()
-        self._expected.append((is_so, done))
+        self._waiters.append((condition, done))
         return done
 
-    def _look(self) -> None:
-        """Tell those who wait for what is so now; who gave up is forgotten."""
+    def _check_waiters(self) -> None:
+        """Complete the futures whose condition holds, and drop cancelled ones."""
         waiting = []
-        for is_so, done in self._expected:
-            if is_so():
+        for condition, done in self._waiters:
+            if condition():
                 if done.set_running_or_notify_cancel():
                     done.set_result(None)
             elif not done.cancelled():
-                waiting.append((is_so, done))
-        self._expected = waiting
+                waiting.append((condition, done))
+        self._waiters = waiting
 
     def explained(self) -> int:
-        """About how many blocks of memory its contents are made of."""
+        """Estimate the number of memory blocks that the router's state occupies."""
         return blocks_of(self._connections)
 
     def connections(self) -> list[ConnectionView]:
-        """The open connections."""
+        """Return views of the open connections."""
         return [ConnectionView(each) for each in self.opened_connections()]
 
     def opened_connections(self) -> list[RouterConnection]:
-        """The same, themselves."""
         return [each for each in self._connections if each.engine.local_open]
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
-        """Change keys of ``[policy]``, for what comes from now on; ``ValueError`` names all that is wrong."""
+        """Update ``[policy]`` settings for new connections. Raises ValueError listing all invalid settings."""
         self.config = self.admission.config = replace(self.config, **self.admission.change(settings))
 
     def reaches(self, name: str) -> bool:
-        """Whether a sender that attached here to this address now would get credit (R3)."""
+        """Return whether the address has a receiver anywhere in the network."""
         return self.reach.distance(ADDRESS + name) is not None
 
-    # --- asked by the rooms of the router
+    # --- used by connections and links
 
     def address(self, name: str, *, is_multicast: bool = False) -> Address:
-        """The address of that name."""
+        """Return the address, creating it if necessary."""
         address = self._addresses.get(name)
         if address is None:
             multicast = is_multicast or self.is_multicast(name)
@@ -296,23 +295,23 @@ class RouterNode:
         return address
 
     def is_multicast(self, name: str) -> bool:
-        """Whether the messages of an address go to everybody, by the configuration."""
+        """Return whether the configuration makes the address multicast."""
         return any(name.startswith(prefix) for prefix in self.config.multicast)
 
     def known_address(self, name: str) -> Address | None:
-        """The same, if somebody here uses it."""
+        """Return the address if a link of this router uses it."""
         return self._addresses.get(name)
 
     def address_names(self) -> Iterable[str]:
-        """The addresses that somebody here uses."""
+        """Return the addresses that links of this router use."""
         return self._addresses.keys()
 
     def new_address(self) -> str:
-        """One that nobody else has."""
+        """Generate a unique name for a dynamic address."""
         return f"temp.{self.router}.{token_hex(12)}"
 
     def perhaps_unused(self, address: Address) -> None:
-        """Nobody here receives from it or sends to it any more, perhaps."""
+        """Remove the address if it has no senders or receivers."""
         if not address.receivers and not address.branches and self._addresses.get(address.name) is address:
             del self._addresses[address.name]
 
@@ -322,7 +321,7 @@ class RouterNode:
         return next((each for each in self.neighbours if each.neighbour_role == EDGE and each.connector), None)
 
     def reach_changed(self, keys: Iterable[str], *, torn: bool = False) -> None:
-        """What can be reached has changed."""
+        """Notify the addresses and link routes affected by changed routing keys."""
         for key in keys:
             if key[:1] == ADDRESS:
                 address = self._addresses.get(key[1:])
@@ -332,9 +331,9 @@ class RouterNode:
                 self.link_routes.came(key)
 
     def admit(self, connection: RouterConnection, role: str) -> bool:
-        """Whether policy lets a client in, or an edge below; routers of the interior trust each other.
+        """Apply the policy to a client or edge router, and close the connection if it is rejected.
 
-        What it may do is decided here, for as long as it stays.
+        The permissions are fixed for the life of the connection. Interior routers trust each other.
         """
         if role == INTER_ROUTER:
             return True
@@ -347,32 +346,32 @@ class RouterNode:
         return error is None
 
     def refused(self, connection: RouterConnection, text: str) -> None:
-        """A neighbour was not let in, or is let go. One that dials again and again does not fill the disk: of the same
-        reason the first ten have a line, then the 100th, the 1,000th…."""
-        times = self._refusals.pop(text, 0) + 1
-        if len(self._refusals) >= REFUSALS_KNOWN:
-            del self._refusals[next(iter(self._refusals))]
-        self._refusals[text] = times
+        """Log a rejected peer. Per reason, only the first ten, the 100th, the 1,000th and so on are logged."""
+        times = self._rejections.pop(text, 0) + 1
+        if len(self._rejections) >= MAX_REJECTION_REASONS:
+            del self._rejections[next(iter(self._rejections))]
+        self._rejections[text] = times
         if not is_told(times):
             return
-        more = f" ({times} times; further ones are told now and then)" if times >= TOLD_EACH else ""
+        more = f" ({times} times; further occurrences are logged less often)" if times >= TOLD_EACH else ""
         peer = connection.peer or "its peer"
-        _log.warning("the router %r ends the connection with %s: %s%s", self.router, peer, text, more)
+        _log.warning("router %r is closing the connection with %s: %s%s", self.router, peer, text, more)
 
     def way_refused(self, connection: RouterConnection, address: str, error: AmqpError | None) -> None:
-        """A neighbour takes no messages for an address that it has told, or no more."""
-        text = "%r takes none of the messages of the router %r for %r for now: %s"
-        why = "it ended the link" if error is None else error
-        level = logging.INFO if error is None else logging.WARNING  # it may have said why in another way: a size
-        _log.log(level, text, connection, self.router, shortened(address), shortened(str(why)))
+        """Log that a neighbour rejected or ended a link to an address that it advertised."""
+        text = "%r is not accepting messages from router %r for %r: %s"
+        reason = "it ended the link" if error is None else error
+        # A plain detach can follow a size violation that was already reported.
+        level = logging.INFO if error is None else logging.WARNING
+        _log.log(level, text, connection, self.router, shortened(address), shortened(str(reason)))
 
     def came_up(self, connector: Connector) -> None:
-        """A connector's peer has let us in: the link routes over it are open."""
+        """Advertise the link routes of a connector that is now up."""
         self.link_routes.announce(connector)
         _log.info("the router %r is connected to %s", self.router, connector.shown)
 
     def went_down(self, connector: Connector) -> None:
-        """The connection of a connector that was up is lost."""
+        """Withdraw the link routes of a connector that is now down."""
         self.link_routes.withdraw(connector)
 
     def log_down(self, connector: Connector, reason: str) -> None:
@@ -383,7 +382,7 @@ class RouterNode:
             del self.connectors[connector.name]
 
     def forget(self, connection: RouterConnection) -> None:
-        """A connection has ended; what was learned over it goes with it (R3)."""
+        """Remove an ended connection and the routes learned from it."""
         if self._connections.pop(connection, connection) is None:
             self.denials.connections_current -= 1
         self.admission.leave(connection)
@@ -394,10 +393,10 @@ class RouterNode:
             self.reach_changed(self.reach.farewell(connection), torn=True)
 
     def wake(self, address: Address) -> None:
-        self._woken.append(address)
+        self._scheduled.append(address)
 
     def drains(self, egress: Egress) -> None:
-        """A receiver wants to know what there is: it is told when all that can move has moved."""
+        """Complete the link's drain once its address has no dispatch pending."""
         self._draining.append(egress)
 
     def touch(self, connection: RouterConnection) -> None:

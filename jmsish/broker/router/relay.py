@@ -1,15 +1,11 @@
-"""Links that go through a router as they are, one here for each there (R10).
+"""Relaying of link-routed sessions and links between a client (the *near* side) and a broker (the *far* side).
 
-Theory of operation.  A session of the peer that uses link routes has one session on the way to its broker, and each
-link in it one link there, so order, windows and transactions are what they would be without the router. Nothing is
-decided here: attach, flow, transfers, dispositions and detach pass with all their fields, in the order in which they
-came, and an attach or a detach is answered when the other side has answered. Credit is relayed as a number of messages
-that may still come, drain and echo until the far end has answered them.
+Each near session and link has exactly one far counterpart, so ordering, windows and transactions behave as they would
+without the router. Attach, flow, transfer, disposition and detach frames are relayed in order with all their fields. An
+attach, detach, drain or echo is answered only after the other side has answered it.
 
-What ends on one side ends on the other: a link by its detach; a session, and so all that a broker holds for it, by its
-end, without a word about single deliveries, because only the broker knows what a loss means there.
-
-The two ends of a link that goes through a router: that on which messages come, and that on which they leave.
+Ending a link or session ends its counterpart. The router invents no outcomes for the deliveries of a lost session: only
+the broker can decide them.
 """
 
 from __future__ import annotations
@@ -31,11 +27,10 @@ from jmsish.engine.native.transfers import flush_dispositions
 from jmsish.types import Symbol
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
 
     from jmsish.broker.router.connection import RouterConnection
-    from jmsish.broker.router.linkroutes import LinkRoutes
     from jmsish.codec.message.sections import SectionWalk
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
@@ -43,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class RelayIn:
-    """The side of a link on which messages come."""
+    """The endpoint of a relayed link that receives messages."""
 
     __slots__ = (
         "_asks", "_out", "connection", "link", "over", "owes_drain", "owes_echo", "partial", "relay", "waiting",
@@ -55,8 +50,8 @@ class RelayIn:
         self.relay = relay
         self._out: RelayOut | None = None
         self.over = False
-        self.owes_echo = False
-        self.owes_drain = False
+        self.echo_pending = False
+        self.drain_pending = False
         self.partial: Passage | None = None
         self.waiting: deque[Passage] = deque()
         link.stream_from = STREAM_FROM
@@ -64,7 +59,7 @@ class RelayIn:
 
     @property
     def out(self) -> RelayOut | None:
-        """The side on which they leave; None until that is there."""
+        """The sending endpoint, or None if it does not exist yet."""
         if self._out is None:
             other = self.relay.other(self.link)
             end = None if other is None else other.context
@@ -73,7 +68,7 @@ class RelayIn:
 
     @property
     def is_near(self) -> bool:
-        """Whether it is the side of who made the link."""
+        """Whether this endpoint is on the client's side."""
         return self.link is self.relay.near
 
     def attached(self) -> None:
@@ -82,52 +77,52 @@ class RelayIn:
     # --- flow
 
     def flowed(self) -> None:
-        """The sender has said what it has: an echo that was asked for is answered, a drain is over."""
+        """Relay the sender's flow frame, which may answer an echo or complete a drain."""
         out = self.out
         if out is None or self.over or not out.link.attached:
             return
         if out.link.drain and self.link.credit <= 0:
-            self.owes_drain = True
+            self.drain_pending = True
         if self.link.echo_asked:
             self.link.echo_asked = False
-            out.owes_echo = True
+            out.echo_pending = True
             out.link.session.write_link_flow(out.link, echo=True)
             out.connection.touched()
-        self._answer()
+        self._answer_flow()
 
-    def _answer(self) -> None:
-        """Say what is owed, behind what came before it."""
+    def _answer_flow(self) -> None:
+        """Send a pending drain or echo response once all earlier messages have been forwarded."""
         out = self.out
         if out is None or self.waiting:
             return
-        if self.owes_drain:
-            self.owes_drain = False
+        if self.drain_pending:
+            self.drain_pending = False
             out.link.drained()
-        elif self.owes_echo:
+        elif self.echo_pending:
             out.link.session.write_link_flow(out.link, echo=False)
-        self.owes_echo = False
+        self.echo_pending = False
         out.connection.touched()
 
     def grant(self, out: RelayOut) -> None:
-        """The receiver has granted credit: so do we."""
-        link, wanted = self.link, out.link
+        """Relay the receiver's credit to the sender."""
+        link, outgoing = self.link, out.link
         if self.over or not link.attached:
             return
-        if wanted.echo_asked:
-            wanted.echo_asked = False
-            self.owes_echo = True
+        if outgoing.echo_asked:
+            outgoing.echo_asked = False
+            self.echo_pending = True
         link.flow(
-            max(wanted.credit - len(self.waiting), 0),
-            drain=wanted.drain,
-            echo=self.owes_echo,
-            properties=wanted.flow_properties,
+            max(outgoing.credit - len(self.waiting), 0),
+            drain=outgoing.drain,
+            echo=self.echo_pending,
+            properties=outgoing.flow_properties,
         )
         self.connection.touched()
 
     # --- messages
 
     def delivered(self, delivery: Delivery) -> None:
-        """A message has come whole, or a large one is coming; one that waits for nothing leaves at once."""
+        """Forward or queue a complete message, or the start of a streamed one."""
         if self.over:
             return
         if self._asks:
@@ -145,61 +140,61 @@ class RelayIn:
             and out.can_take
         ):
             out.cross(self, delivery)
-            if (self.owes_drain or self.owes_echo) and self.link.credit <= 0:
-                self._answer()
+            if (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
+                self._answer_flow()
             return
         self.waiting.append(Passage(self, delivery))
         self.relay.wake()
 
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
-        """A message that its broker is not to see, as its broker would refuse it.
+        """Reject a message on the broker's behalf.
 
-        One sent settled is not missed by the transaction it was part of, unless that can never commit.
+        If the sender of a transactional message cannot receive the outcome, close the connection to prevent a commit.
         """
         if not delivery.complete:
             drop(delivery)
         link, state = self.link, delivery.remote_state
         outcome = Rejected(error)
-        said = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
+        response = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
         if delivery.remote_settled or not allows_rejected(link.remote_source):
-            if said is outcome:
-                left = self.left_behind(ended_here=True)
+            if response is outcome:
+                dropped = self.unforwarded(ended_here=True)
                 self._end(error)
-                self.miss(left)
+                self.report_dropped(dropped)
             else:
                 self.connection.close(error)
         else:
-            link.session.disposition(delivery, said, True)
+            link.session.disposition(delivery, response, True)
             out = self.out
             if out is not None:
-                self.grant(out)  # its credit has not been used there
+                self.grant(out)  # The broker's credit was not used.
         self.connection.touched()
 
     def began(self, delivery: Delivery) -> None:
-        """A large message is coming."""
+        """Handle the start of a streamed message."""
         self.delivered(delivery)
         context = delivery.context
         self.partial = context if isinstance(context, Passage) and not context.finished else None
 
     def wake(self) -> None:
-        """Let go on what can."""
+        """Forward waiting messages while the outgoing link can take them."""
         out = self.out
         if out is not None and not out.link.attached:
             return
         while self.waiting and out is not None and out.can_take:
             if self.relay.is_control:
-                # What was done before a discharge leaves before it, in whatever session: posts as well as outcomes.
+                # A discharge must not overtake earlier transfers or dispositions on any session.
                 if self.relay.session.way.is_busy:
                     out.connection.hold(self.relay.wake)
                     return
                 flush_dispositions(out.connection.engine)
             self.waiting.popleft().start((out,))
             out.connection.touched()
-        if not self.waiting and (self.owes_drain or self.owes_echo) and self.link.credit <= 0:
-            self._answer()
+        if not self.waiting and (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
+            self._answer_flow()
 
     def more_came(self, delivery: Delivery) -> None:
-        """More of a large one, or its end."""
+        """Forward newly received data of a streamed message."""
         passage = delivery.context
         if delivery.complete:
             self.partial = None
@@ -207,35 +202,35 @@ class RelayIn:
             passage.move()
 
     def aborted(self, delivery: Delivery) -> None:
-        """The sender gave a message up."""
+        """Relay the sender's abort."""
         self.partial = None
         passage = delivery.context
         if isinstance(passage, Passage) and not passage.finished:
             passage.abort()
 
     def settled(self, delivery: Delivery) -> None:
-        """The sender has settled one, having heard the outcome."""
+        """Relay the sender's settlement."""
         passage = delivery.context
         if isinstance(passage, Crossing) or (isinstance(passage, Passage) and not passage.finished):
             passage.settle()
 
     def walk(self) -> SectionWalk | None:
-        """What looks at the sections of a large one as they come."""
         return walk_of(self.connection) if self._asks else None
 
     def disordered(self, delivery: Delivery, error: AmqpError) -> None:
-        """They are not what the standard says: rejected in its middle, and the link ends."""
+        """Reject a malformed streamed message and close the link."""
         self._stop(delivery, error, error)
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
-        """A message is larger than allowed here, whatever its broker would allow, or none."""
+        """Reject a message above the router's size limit, even if the broker would accept it."""
         closes = self.connection.grant.on_oversize != LINK
         self._stop(delivery, error, None if closes else AmqpError(CONNECTION_FORCED, DESCRIPTION))
 
-    def _stop(self, delivery: Delivery, error: AmqpError, last: AmqpError | None) -> None:
-        """A message goes no further and its link ends; where a transaction must not be committed then, say ``last``.
+    def _stop(self, delivery: Delivery, error: AmqpError, rollback_error: AmqpError | None) -> None:
+        """Reject a message and close its link.
 
-        None: the connection is closed in any case.
+        ``rollback_error`` ends the client's connection or session if a transaction could otherwise commit without the
+        message. It is None if the caller closes the connection anyway.
         """
         if isinstance(delivery.context, Passage):
             self.aborted(delivery)
@@ -243,74 +238,76 @@ class RelayIn:
             drop(delivery)
         session, state, outcome = self.link.session, delivery.remote_state, Rejected(error)
         in_transaction = isinstance(state, TransactionalState) and not delivery.aborted
-        unheard = delivery.remote_settled or not allows_rejected(self.link.remote_source)
-        if not (unheard or delivery.settled):  # its copy may have been refused before
-            said = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
-            session.disposition(delivery, said, True)
-        left = [each for each in self.left_behind(ended_here=True) if each is not delivery]
+        cannot_reject = delivery.remote_settled or not allows_rejected(self.link.remote_source)
+        if not (cannot_reject or delivery.settled):  # its copy may have been refused before
+            response = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
+            session.disposition(delivery, response, True)
+        dropped = [each for each in self.unforwarded(ended_here=True) if each is not delivery]
         self._end(error)
-        if last is not None:
-            if in_transaction and unheard:
-                self.connection.give_up(session, last)
-            self.miss(left)
+        if rollback_error is not None:
+            if in_transaction and cannot_reject:
+                self.connection.give_up(session, rollback_error)
+            self.report_dropped(dropped)
 
     def _end(self, error: AmqpError) -> None:
-        """Here the link ends for what its sender did, and so it does on the other side."""
+        """Close both sides of the link because of an error by the sender."""
         self.link.detach(closed=True, error=error)
         other = self.relay.other(self.link)
         if other is not None:
             other.detach(closed=True)
-        self.silence()
+        self.stop_relaying()
 
-    # --- as a passage sees it
+    # --- Upstream
 
     def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
-        """What the sender is to hear of a delivery."""
+        """Relay a delivery state to the sender."""
         relay, connection = self.relay, self.connection
         if relay.session.over:
             return
         if relay.is_control:
-            flush_dispositions(connection.engine)  # T48: the outcomes of the posts come first
+            # The outcomes of a transaction's sends must precede the outcome of its discharge.
+            flush_dispositions(connection.engine)
         delivery.link.session.disposition(delivery, state, settled)
         connection.node.touch(connection)
 
     def took(self) -> None:
-        """Some of a large one was taken."""
         self.connection.touched()
 
     def finished(self, passage: Passage) -> None:
-        """Nothing more will be said of a message."""
         if passage in self.waiting:
             self.waiting.remove(passage)
 
     def crossed(self) -> None:
-        """The same of one that has crossed at once: nothing is counted here."""
+        """Do nothing: the broker manages the credit."""
 
-    # --- the end
+    # --- cleanup
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
-        left = self.left_behind(ended_here=False)
+        dropped = self.unforwarded(ended_here=False)
         self._abort_partial()
         self.relay.detached(self.link, closed, error)
-        self.miss(left)
+        self.report_dropped(dropped)
 
-    def left_behind(self, *, ended_here: bool) -> list[Delivery]:
-        """What will not leave if the link ends now.  What its own sender has not finished it takes back by that."""
+    def unforwarded(self, *, ended_here: bool) -> list[Delivery]:
+        """Return the deliveries that ending the link now would drop.
+
+        A partial delivery does not count if the sender detaches, because that withdraws it.
+        """
         if not self.is_near or self.over:
             return []
         unfinished = self.link.current
-        left = [passage.delivery for passage in self.waiting if passage.delivery is not unfinished]
+        dropped = [passage.delivery for passage in self.waiting if passage.delivery is not unfinished]
         if ended_here and unfinished is not None and not unfinished.oversize:
-            left.append(unfinished)
-        return left
+            dropped.append(unfinished)
+        return dropped
 
-    def miss(self, deliveries: list[Delivery]) -> None:
-        """The link has ended, and these had not left: a transaction cannot be whole without them."""
+    def report_dropped(self, deliveries: list[Delivery]) -> None:
+        """Prevent the transactions of dropped deliveries from committing."""
         for delivery in deliveries:
             self.connection.missed(self.link.session, f"the link {self.link.name!r}", delivery.remote_state)
 
-    def silence(self) -> None:
-        """Nothing more comes through here."""
+    def stop_relaying(self) -> None:
+        """Stop relaying and discard the waiting messages."""
         self.over = True
         self._abort_partial()
         waiting, self.waiting = self.waiting, deque()
@@ -323,34 +320,34 @@ class RelayIn:
             partial.abort()
 
     def lost(self) -> None:
-        """The session is gone; its relay sees to the other side."""
+        """Do nothing: the `RelaySession` ends the other side."""
 
 
 class RelayOut(Egress):
-    """The side of a link on which messages leave."""
+    """The endpoint of a relayed link that sends messages."""
 
     __slots__ = ("owes_echo", "relay")
 
     def __init__(self, connection: RouterConnection, link: Link, relay: RelayLink) -> None:
         super().__init__(connection, link, relay, is_local=False)
         self.relay = relay
-        self.owes_echo = False
+        self.echo_pending = False
 
     def attached(self) -> None:
         self.relay.attached()
 
     @property
-    def has_said(self) -> bool:
-        """Whether the receiver has granted credit before the link was attached, or wants to know something.
+    def has_pending_flow(self) -> bool:
+        """Whether the receiver sent credit, drain or echo before the attach was answered.
 
-        One that has not may want none: who asks for a subscription by the name of its link is refused for a flow.
+        Otherwise no flow may be relayed: brokers reject a subscription lookup that is followed by one.
         """
         link = self.link
         return link.credit > 0 or link.drain or link.echo_asked
 
     def flowed(self) -> None:
-        """The receiver has granted credit, or wants to know something."""
-        self.owes_echo = False
+        """Relay the receiver's flow frame."""
+        self.echo_pending = False
         source = self.relay.incoming
         if source is not None and not self.gone:
             source.wake()
@@ -359,74 +356,76 @@ class RelayOut(Egress):
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
         self.relay.detached(self.link, closed, error)
 
-    def silence(self) -> None:
-        """Nothing more leaves here; what has left in part is taken back."""
+    def stop_relaying(self) -> None:
+        """Stop sending and abort a partially sent message."""
         if self.amid is not None:
             self.amid.passage.abort()
         self.gone = True
         self.queue.clear()
 
     def lost(self) -> None:
-        """The session is gone; its relay sees to the other side."""
+        """Do nothing: the `RelaySession` ends the other side."""
 
 
 RelayEnd = RelayIn | RelayOut
 
 
 ROUTE: Final = Symbol("jmsish-route")
-"""The property of an attach between routers that says which way a link goes: home of the route, origin, name."""
+"""Attach property between routers: a list of broker id, origin, link name and container id."""
 
 
 class Way:
-    """How links of one peer get to one broker: the connection they take from here, once it is open."""
+    """The onward connection that carries one client's links towards one broker."""
 
-    __slots__ = ("connection", "container", "home", "origin", "routes", "sessions", "whence")
+    __slots__ = ("_on_closed", "connection", "container", "home", "origin", "sessions", "whence")
 
-    def __init__(self, routes: LinkRoutes, whence: RouterConnection, home: str, origin: str, container: str) -> None:
-        self.routes = routes
+    def __init__(
+        self, on_closed: Callable[[Way], None], whence: RouterConnection, home: str, origin: str, container: str
+    ) -> None:
+        self._on_closed = on_closed
         self.whence = whence
-        """The client or the neighbour from which it comes."""
+        """The connection of the client or of the previous router."""
         self.home = home
-        """The router and the connector at the end of it."""
+        """The destination, as ``router/connector``."""
         self.origin = origin
-        """The connection at the beginning of it."""
+        """The client's connection, as ``router/number``."""
         self.container = container
-        """The container-id of who is at the beginning: the broker at the end is to know it."""
+        """The client's container id, which is presented to the broker."""
         self.connection: RouterConnection | None = None
         self.sessions: list[RelaySession] = []
 
     @property
     def is_hop(self) -> bool:
-        """Whether it goes on over another router."""
+        """Whether the onward connection leads to another router."""
         return self.connection is not None and self.connection.is_neighbour
 
     @property
     def is_busy(self) -> bool:
-        """Whether something of it has not left yet that came before what comes now."""
+        """Whether any session has messages that have not been forwarded yet."""
         return any(session.is_busy for session in self.sessions)
 
     def opened(self, connection: RouterConnection) -> None:
-        """The connection is open."""
+        """Begin the waiting sessions on the newly opened connection."""
         self.connection = connection
         for session in self.sessions[:]:
             session.open()
 
     def failed(self, error: AmqpError) -> None:
-        """It could not be had, or is gone."""
-        self.routes.forget(self)
+        """Detach all links, because the onward connection failed."""
+        self._on_closed(self)
         for session in self.sessions[:]:
             session.refuse(error)
 
     def leave(self, session: RelaySession) -> None:
-        """A session has ended; the last one ends the way."""
+        """Remove a session, and close the path after the last one."""
         if session in self.sessions:
             self.sessions.remove(session)
         if not self.sessions:
-            self.routes.forget(self)
+            self._on_closed(self)
 
 
 class RelaySession:
-    """A session of a peer, and the one it continues in."""
+    """A client-side session and its broker-side counterpart."""
 
     __slots__ = ("far", "links", "near", "over", "way")
 
@@ -440,12 +439,12 @@ class RelaySession:
         self.open()
 
     def open(self) -> None:
-        """The way is there: begin the session on it, and attach what waits."""
+        """Begin the far session and attach the waiting links, if the onward connection is open."""
         connection = self.way.connection
         if self.over or connection is None:
             return
         try:
-            self.far = connection.begin_session(self)
+            self.far = connection.begin_session(self.far_lost)
         except EngineStateError as error:
             self.refuse(AmqpError("amqp:resource-limit-exceeded", str(error)))
             return
@@ -454,7 +453,7 @@ class RelaySession:
 
     @property
     def is_busy(self) -> bool:
-        """Whether messages for the broker, other than those to its coordinator, have come and not left."""
+        """Whether messages for the broker, excluding coordinator requests, are still waiting."""
         if self.far is not None and self.far.backlog:
             return True
         return any(
@@ -466,36 +465,35 @@ class RelaySession:
         )
 
     def refuse(self, error: AmqpError) -> None:
-        """There is no way after all."""
+        """Detach all links, because the far session is unavailable."""
         self.over = True
-        self._give_up(error)
+        self._fail_links(error)
 
     def add(self, link: RelayLink) -> None:
-        """One more link."""
         self.links.append(link)
         if self.far is not None:
             link.reach_out()
 
     def near_lost(self) -> None:
-        """The peer has ended its session, or is gone: so is what continued it."""
+        """End the far session after the near one ended."""
         if self.over:
             return
         self.over = True
         for link in self.links:
-            link.silence()
+            link.stop_relaying()
         self.links.clear()
         if self.far is not None and self.way.connection is not None:
             self.way.connection.end_session(self.far)
         self.way.leave(self)
 
     def far_lost(self, error: AmqpError) -> None:
-        """What continued it has ended: its links are detached, and say why."""
+        """Detach the near links with an error after the far session ended."""
         if self.over:
             return
         self.over = True
-        self._give_up(error)
+        self._fail_links(error)
 
-    def _give_up(self, error: AmqpError) -> None:
+    def _fail_links(self, error: AmqpError) -> None:
         for link in self.links[:]:
             link.gone(error)
         self.links.clear()
@@ -503,7 +501,7 @@ class RelaySession:
 
 
 class RelayLink:
-    """A link that goes through: ``near`` is the peer's, ``far`` its continuation."""
+    """A client-side link (``near``) and its broker-side counterpart (``far``)."""
 
     __slots__ = ("_is_awake", "far", "is_control", "name", "near", "over", "session")
 
@@ -514,7 +512,7 @@ class RelayLink:
         self.far: Link | None = None
         self.over = False
         self.is_control = isinstance(near.remote_target, Coordinator)
-        self._is_awake = False
+        self._forwarding = False
         near.relays_echo = True
         self._end(connection, near)
 
@@ -525,39 +523,39 @@ class RelayLink:
 
     @property
     def ends(self) -> dict[Link, RelayEnd]:
-        """Its two ends, or the one that is there: each is its link's, and goes with it."""
+        """The endpoints that currently exist, by link."""
         links = (self.near,) if self.far is None else (self.near, self.far)
         return {link: link.context for link in links if link.context is not None}
 
     def other(self, link: Link) -> Link | None:
-        """The other side of it."""
+        """Return the counterpart of a link."""
         return self.far if link is self.near else self.near
 
     @property
     def incoming(self) -> RelayIn | None:
-        """The side on which messages come."""
+        """The endpoint that receives messages."""
         link = self.far if self.near.is_sender else self.near
         end = None if link is None else link.context
         return end if isinstance(end, RelayIn) else None
 
     def wake(self) -> None:
-        """Something may be able to move."""
+        """Forward waiting messages. Re-entrant calls are ignored."""
         source = self.incoming
-        if source is not None and not self._is_awake:
-            self._is_awake = True
+        if source is not None and not self._forwarding:
+            self._forwarding = True
             source.wake()
-            self._is_awake = False
+            self._forwarding = False
 
     @property
     def is_served(self) -> bool:
-        """Drains are the broker's."""
+        """Always true: the broker answers drains."""
         return True
 
     def remove_receiver(self, egress: Egress) -> None:
-        """Nothing is known here of who receives."""
+        """Do nothing: the broker tracks its receivers."""
 
     def reach_out(self) -> None:
-        """Attach the continuation, with all that the peer's attach says."""
+        """Attach the far link with the fields of the client's attach."""
         session, near, way = self.session.far, self.near, self.session.way
         connection = way.connection
         assert session is not None and connection is not None
@@ -590,15 +588,15 @@ class RelayLink:
         session.context.append(self._end(connection, far))
         connection.touched()
 
-    # --- what one side does
+    # --- peer events
 
     def attached(self) -> None:
-        """The far end has answered the attach."""
+        """Relay the far side's attach response."""
         near, far = self.near, self.far
         if far is None or self.over or not near.allows(LOCAL_OPEN):
             return
         if (far.remote_target if far.is_sender else far.remote_source) is None and not self._is_lookup:
-            return  # a refusal: its detach, and why, is behind it
+            return  # The link was rejected; a detach with the reason follows.
         near.snd_settle_mode, near.rcv_settle_mode = far.remote_snd_settle_mode, far.remote_rcv_settle_mode
         limits = [limit for limit in (far.remote_max_message_size, near.max_message_size) if limit]
         near.attach(
@@ -609,7 +607,7 @@ class RelayLink:
             properties=far.remote_properties,
         )
         for end in self.ends.values():
-            if isinstance(end, RelayIn) or end.has_said:
+            if isinstance(end, RelayIn) or end.has_pending_flow:
                 end.flowed()
         _touch(near)
 
@@ -618,27 +616,27 @@ class RelayLink:
         return self.near.is_sender and self.near.remote_source is None
 
     def detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        """One side has detached: so does the other; who detached first is answered when the other has."""
+        """Relay a detach. The side that detached first is answered after the other side has answered."""
         other = self.other(link)
         if link.local_closed or other is None or self.over:
-            self._part(link, closed, error)
+            self._finish_detach(link, closed, error)
             return
         if other.local_closed:
             link.detach(closed=closed)
             return
         if link is self.far and self.near.allows(LOCAL_OPEN):
             self.near.refuse(
-                error or AmqpError("amqp:internal-error", "the broker detached the link without saying why")
+                error or AmqpError("amqp:internal-error", "the broker detached the link without giving a reason")
             )
             link.detach(closed=closed)
         else:
             other.detach(closed=closed, error=error)
             if isinstance(other.context, RelayIn):
-                other.context.miss(other.context.left_behind(ended_here=True))
+                other.context.report_dropped(other.context.unforwarded(ended_here=True))
         _touch(other)
 
-    def _part(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        """Both sides of one link are detached, so the other side, which waits for that, is answered."""
+    def _finish_detach(self, link: Link, closed: bool, error: AmqpError | None) -> None:
+        """Detach whichever side is still open, and remove the link from its session."""
         other = self.other(link)
         self.over = True
         if not link.local_closed:
@@ -650,28 +648,28 @@ class RelayLink:
             self.session.links.remove(self)
 
     def gone(self, error: AmqpError) -> None:
-        """The far side is gone."""
+        """Reject or detach the near link, because the far link is unavailable."""
         if self.over:
             return
         end = self.near.context
-        left = end.left_behind(ended_here=True) if isinstance(end, RelayIn) else []
-        self.silence()
+        dropped = end.unforwarded(ended_here=True) if isinstance(end, RelayIn) else []
+        self.stop_relaying()
         if self.near.allows(LOCAL_OPEN):
             self.near.refuse(error)
         else:
             self.near.detach(closed=True, error=error)
-        if left:
-            end.miss(left)
+        if dropped:
+            end.report_dropped(dropped)
         _touch(self.near)
 
-    def silence(self) -> None:
-        """Nothing passes any more; what has left in part is taken back."""
+    def stop_relaying(self) -> None:
+        """Stop relaying on both endpoints."""
         self.over = True
         for end in self.ends.values():
-            end.silence()
+            end.stop_relaying()
 
 
 def _touch(link: Link) -> None:
-    """There is something to be said on it, if it is still there."""
+    """Schedule the output of the link's connection, if the link still has an endpoint."""
     if link.context is not None:
         link.context.connection.touched()

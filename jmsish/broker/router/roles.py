@@ -1,6 +1,7 @@
-"""Who may come in by which door, and who it is: the roles of connections between routers (R2).
+"""Router modes and connection roles, and the rules for which routers may be neighbours.
 
-A connection between routers is an ordinary AMQP connection whose open names both in its capabilities and properties.
+Routers use ordinary AMQP connections. The open frame carries the role as a capability, and the router's id and mode as
+properties.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.config.router import id_fault
-from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.transfers import SHARED_WINDOWS
 from jmsish.types import Symbol
 
@@ -25,18 +25,16 @@ MODES: Final = (INTERIOR, EDGE, STANDALONE)
 NORMAL: Final = "normal"
 INTER_ROUTER: Final = "inter-router"
 ROLES: Final = (NORMAL, INTER_ROUTER, EDGE)
-"""``edge`` is the door of an interior router for edges, and the role of an edge's connector to it: its uplink."""
+"""``edge`` is the role of both an edge router's uplink and the interior router's listener for it."""
 
 CAPABILITIES: Final = {INTER_ROUTER: "jmsish:inter-router", EDGE: "jmsish:edge"}
 ID_PROPERTY: Final = Symbol("router-id")
 MODE_PROPERTY: Final = Symbol("router-mode")
 
-NOT_ALLOWED: Final = "amqp:not-allowed"
-
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What the open of a router says."""
+    """A peer router's identity, from its open frame."""
 
     router: str
     mode: str
@@ -44,53 +42,46 @@ class Hello:
 
 
 def introduce(router: str, mode: str) -> dict[Symbol, str | bool]:
-    """The properties of the open of a router."""
+    """Return the connection properties that identify a router."""
     return {ID_PROPERTY: router, MODE_PROPERTY: mode, SHARED_WINDOWS: True}
 
 
-def hello_of(opened: Open) -> Hello | None:
-    """What the peer says it is; None where it is no router. ValueError where it says so and does not say which."""
-    offered = opened.offered_capabilities
+def hello_of(frame: Open) -> Hello | None:
+    """Return the peer's identity, or None if it is not a router. Raises ValueError if the identity is invalid."""
+    offered = frame.offered_capabilities
     roles = [role for role, capability in CAPABILITIES.items() if capability in offered]
     if not roles:
         return None
-    properties: Mapping[Any, Any] = opened.properties or {}
+    properties: Mapping[Any, Any] = frame.properties or {}
     router, mode = properties.get(ID_PROPERTY), properties.get(MODE_PROPERTY)
     if len(roles) > 1:
-        raise ValueError("a connection between routers has one role")
+        raise ValueError(f"a router must offer exactly one role, got {roles}")
     if not isinstance(router, str) or not router:
-        raise ValueError("a router names itself by the property router-id")
-    fault = id_fault(router)
-    if fault is not None:
-        raise ValueError(f"the id of a router is {fault}")
+        raise ValueError("a router must send the connection property router-id")
+    problem = id_fault(router)
+    if problem is not None:
+        raise ValueError(f"invalid router id: {problem}")
     if mode not in (INTERIOR, EDGE):
-        raise ValueError(f"the router {router!r} has a mode that is not known here: {mode!r}")
+        raise ValueError(f"router {router!r} has unknown mode {mode!r}: expected 'interior' or 'edge'")
     return Hello(str(router), str(mode), roles[0])
 
 
 def refusal(hello: Hello, *, router: str, mode: str, role: str, dialled: bool, has_uplink: bool) -> str | None:
-    """Why a router is not let in by the door of ``role``; or None. Whether its id is known is asked elsewhere."""
+    """Return why the peer cannot be a neighbour in ``role``, or None. The caller checks for loops."""
     if hello.router == router:
         return f"the router {router!r} cannot be its own neighbour"
     if hello.role != role:
-        return f"the router {hello.router!r} comes in the role {hello.role!r}, and this is the door for {role!r}"
+        return f"router {hello.router!r} connected in the role {hello.role!r}, but {role!r} is required here"
     if role == INTER_ROUTER:
-        edges = [each for each, its in ((router, mode), (hello.router, hello.mode)) if its != INTERIOR]
-        return (
-            f"the router {edges[0]!r} is no interior: it cannot have a neighbour in the role inter-router"
-            if edges
-            else None
-        )
-    up, down = ((router, mode), (hello.router, hello.mode)) if dialled else ((hello.router, hello.mode), (router, mode))
-    if up[1] != EDGE:
-        return f"the router {up[0]!r} is no edge: its connection cannot be in the role edge"
-    if down[1] != INTERIOR:
-        return f"the router {down[0]!r} is no interior: no edge can hang from it"
+        edges = [each for each, each_mode in ((router, mode), (hello.router, hello.mode)) if each_mode != INTERIOR]
+        return f"the role 'inter-router' requires interior routers, and {edges[0]!r} is not one" if edges else None
+    initiator, acceptor = (
+        ((router, mode), (hello.router, hello.mode)) if dialled else ((hello.router, hello.mode), (router, mode))
+    )
+    if initiator[1] != EDGE:
+        return f"router {initiator[0]!r} is not an edge router and cannot connect in the role 'edge'"
+    if acceptor[1] != INTERIOR:
+        return f"router {acceptor[0]!r} is not an interior router and cannot accept edge routers"
     if dialled and has_uplink:
-        return f"the edge {router!r} has an uplink already"
+        return f"edge router {router!r} already has an uplink"
     return None
-
-
-def not_allowed(text: str) -> AmqpError:
-    """The error that ends a connection which is not let in."""
-    return AmqpError(NOT_ALLOWED, text)

@@ -1,14 +1,11 @@
-"""What can be reached from a router, and over which of its neighbours (R3).
+"""The routing table: which keys are reachable, through which neighbour, and in how many hops.
 
-Theory of operation.  The network is a tree, so whatever lies behind a neighbour is reached over that neighbour alone,
-and what a neighbour is told is everything that does not lie behind it: what is here, and what the other neighbours have
-told. Told are *keys* with the number of hops to the nearest place; a key is an address with a receiver, a prefix of
-link routes, a connector that such lead to, the id of a router, or two routers that are neighbours, as its first letter
-says. Only changes are told, after everything was told once.
+The first letter of a key gives its type: an address with a receiver, a link-route prefix, a broker connector, a router
+id, or a pair of neighbouring routers.
 
-In a tree there is exactly one way to a router. A router id that is told by two neighbours, or by one who is not meant
-to know a second router of our own name, means a ring or a name used twice; :meth:`Reach.learn` finds it before anything
-is believed.
+The network is a tree, and routes are advertised with split horizon: a neighbour is sent every route except those
+learned from it. A router id that arrives from two neighbours, or equals the local id, indicates a loop or a duplicate
+id. :meth:`RoutingTable.learn` detects this before changing the table.
 """
 
 from __future__ import annotations
@@ -22,24 +19,24 @@ PREFIX: Final = "L"
 CONNECTOR: Final = "C"
 ROUTER: Final = "R"
 JOIN: Final = "J"
-"""Two routers that are neighbours; he who was dialled answers for it. Nothing depends on these: they are for views."""
+"""A pair of neighbours, advertised by the one that accepted the connection. Used only to display the topology."""
 
 HOPS_LIMIT: Final = 1000
-"""No network is so deep: what claims to be farther away is nonsense."""
+"""Hop counts from this value upwards are invalid."""
 
 BETWEEN: Final = "\n"
-"""Between the parts of a key: no id of a router and no name of a connector has it."""
+"""Separates the parts of a key. Router ids and connector names cannot contain it."""
 
 Neighbour = TypeVar("Neighbour")
 
 
 def join_key(role: str, dialler: str, dialled: str) -> str:
-    """The key of two routers that are neighbours."""
+    """Return the key for a pair of neighbours."""
     return f"{JOIN}{role}{BETWEEN}{dialler}{BETWEEN}{dialled}"
 
 
 class RingError(Exception):
-    """A router can be reached over two neighbours, so the network is no tree any more, or two have the same id."""
+    """A router is reachable by two routes: the network has a loop or a duplicate router id."""
 
     def __init__(self, router: str) -> None:
         super().__init__(router)
@@ -47,57 +44,57 @@ class RingError(Exception):
 
 
 class Reach(Generic[Neighbour]):
-    """The keys that are here and that neighbours have told."""
+    """Local and learned keys, and the changes still to be advertised to each neighbour."""
 
     def __init__(self, router: str) -> None:
         self.router = router
-        self._here: dict[str, int] = {ROUTER + router: 1}
+        self._local: dict[str, int] = {ROUTER + router: 1}
         self._learned: dict[str, dict[Neighbour, int]] = {}
-        self._told: dict[Neighbour, dict[str, int]] = {}
-        self._news: dict[Neighbour, dict[str, None]] = {}
+        self._advertised: dict[Neighbour, dict[str, int]] = {}
+        self._pending: dict[Neighbour, dict[str, None]] = {}
         self._counts: dict[Neighbour, int] = {}
-        """How many keys each has told."""
+        """Number of keys learned from each neighbour."""
 
-    # --- what is here
+    # --- local keys
 
     def begin(self, key: str) -> bool:
-        """Somebody here answers for a key; whether that is the first."""
-        count = self._here[key] = self._here.get(key, 0) + 1
+        """Add a reference to a local key and return whether it is the first."""
+        count = self._local[key] = self._local.get(key, 0) + 1
         if count == 1:
             self._changed(key)
         return count == 1
 
     def end(self, key: str) -> bool:
-        """Somebody here answers for it no more; whether that was the last."""
-        count = self._here[key] - 1
+        """Remove a reference to a local key and return whether it was the last."""
+        count = self._local[key] - 1
         if count:
-            self._here[key] = count
+            self._local[key] = count
             return False
-        del self._here[key]
+        del self._local[key]
         self._changed(key)
         return True
 
     def is_here(self, key: str) -> bool:
-        """Whether somebody here answers for it."""
-        return key in self._here
+        return key in self._local
 
-    # --- what neighbours tell
+    # --- learned keys
 
     def welcome(self, neighbour: Neighbour) -> None:
-        """A neighbour that will be told everything."""
-        self._told[neighbour] = {}
-        keys = (*self._here, *self._learned)
-        # Routers first: a ring is found before anything that is told over it is believed.
-        self._news[neighbour] = dict.fromkeys(sorted(keys, key=lambda key: key[:1] != ROUTER))
+        """Add a neighbour and schedule the whole table to be advertised to it."""
+        self._advertised[neighbour] = {}
+        keys = (*self._local, *self._learned)
+        # Router ids go first, so that the neighbour detects a loop before it uses any route.
+        self._pending[neighbour] = dict.fromkeys(sorted(keys, key=lambda key: key[:1] != ROUTER))
 
     def learn(self, neighbour: Neighbour, add: Mapping[str, int], remove: Iterable[str]) -> list[str]:
-        """What a neighbour tells: keys with their hops from there. The keys whose reach has changed here.
+        """Apply a neighbour's update and return the keys whose routes changed.
 
-        RingError, and nothing is learned, where a router is named that is known from elsewhere, or is this one.
+        Raises:
+            RoutingLoopError: The update names this router or one known from another neighbour. Nothing is applied.
         """
         for key in add:
             if key[:1] == ROUTER and (
-                key in self._here or any(other != neighbour for other in self._learned.get(key, ()))
+                key in self._local or any(other != neighbour for other in self._learned.get(key, ()))
             ):
                 raise RingError(key[1:])
         changed = []
@@ -116,9 +113,9 @@ class Reach(Generic[Neighbour]):
         return changed
 
     def farewell(self, neighbour: Neighbour) -> list[str]:
-        """The neighbour is gone, and with it all that was learned over it. The keys whose reach has changed."""
-        self._told.pop(neighbour, None)
-        self._news.pop(neighbour, None)
+        """Remove a neighbour and its routes, and return the keys whose routes changed."""
+        self._advertised.pop(neighbour, None)
+        self._pending.pop(neighbour, None)
         changed = [key for key in list(self._learned) if self._unlearn(neighbour, key)]
         self._counts.pop(neighbour, None)
         for key in changed:
@@ -135,65 +132,65 @@ class Reach(Generic[Neighbour]):
         return True
 
     def count(self, neighbour: Neighbour) -> int:
-        """How many keys a neighbour has told."""
+        """Return the number of keys learned from a neighbour."""
         return self._counts.get(neighbour, 0)
 
     def _changed(self, key: str) -> None:
-        for news in self._news.values():
-            news[key] = None
+        for changes in self._pending.values():
+            changes[key] = None
 
-    # --- what is asked
+    # --- lookup
 
-    def distance(self, key: str, but: Neighbour | None = None) -> int | None:
-        """Hops to the nearest place, 0 for here; over ``but`` does not count. None: it cannot be reached."""
-        if key in self._here:
+    def distance(self, key: str, exclude: Neighbour | None = None) -> int | None:
+        """Return the lowest hop count (0 if local, None if unreachable), ignoring routes through ``exclude``."""
+        if key in self._local:
             return 0
-        return min((hops for hops, _ in self.ways(key, but)), default=None)
+        return min((hops for hops, _ in self.ways(key, exclude)), default=None)
 
-    def ways(self, key: str, but: Neighbour | None = None) -> Iterator[tuple[int, Neighbour]]:
-        """Over which neighbours it is reached, and how far it is that way."""
+    def ways(self, key: str, exclude: Neighbour | None = None) -> Iterator[tuple[int, Neighbour]]:
+        """Yield the hop count and neighbour of each route to a key."""
         for neighbour, hops in self._learned.get(key, {}).items():
-            if neighbour is not but:
+            if neighbour is not exclude:
                 yield hops + 1, neighbour
 
-    def keys(self, kind: str) -> dict[str, int]:
-        """All that is reached of one kind, without the letter, and how far away the nearest is."""
+    def keys(self, key_type: str) -> dict[str, int]:
+        """Return the lowest hop count of each key of one type, without the type letter."""
         found = {}
-        for key in (*self._here, *self._learned):
-            if key[:1] == kind:
+        for key in (*self._local, *self._learned):
+            if key[:1] == key_type:
                 distance = self.distance(key)
                 assert distance is not None
                 found[key[1:]] = distance
         return found
 
-    def behind(self, neighbour: Neighbour, kind: str) -> dict[str, int]:
-        """All of one kind that is reached over a neighbour, without the letter, and how far away it is."""
+    def behind(self, neighbour: Neighbour, key_type: str) -> dict[str, int]:
+        """Like :meth:`keys`, for the routes through one neighbour."""
         return {
             key[1:]: known[neighbour] + 1
             for key, known in self._learned.items()
-            if key[:1] == kind and neighbour in known
+            if key[:1] == key_type and neighbour in known
         }
 
-    # --- what is told
+    # --- advertising
 
-    def take_news(self, neighbour: Neighbour, most: int) -> tuple[dict[str, int], list[str]]:
-        """What a neighbour is to be told next, so many at most: keys with their hops, and keys that are gone."""
-        told, waiting = self._told[neighbour], self._news[neighbour]
-        news = list(islice(waiting, most))
+    def take_news(self, neighbour: Neighbour, limit: int) -> tuple[dict[str, int], list[str]]:
+        """Take up to ``limit`` pending changes for a neighbour: added keys with hop counts, and removed keys."""
+        advertised, waiting = self._advertised[neighbour], self._pending[neighbour]
+        changes = list(islice(waiting, limit))
         add: dict[str, int] = {}
         remove = []
-        for key in news:
+        for key in changes:
             del waiting[key]
             hops = self.distance(key, neighbour)
             if hops is not None:
-                hops = min(hops, HOPS_LIMIT - 1)  # what a neighbour has told us the others are to believe
+                hops = min(hops, HOPS_LIMIT - 1)  # A higher count would make the next router reject the update.
             if hops is None:
-                if told.pop(key, None) is not None:
+                if advertised.pop(key, None) is not None:
                     remove.append(key)
-            elif told.get(key) != hops:
-                told[key] = add[key] = hops
+            elif advertised.get(key) != hops:
+                advertised[key] = add[key] = hops
         return add, remove
 
     def has_news(self, neighbour: Neighbour) -> bool:
-        """Whether something may have changed since the neighbour was told."""
-        return bool(self._news.get(neighbour))
+        """Return whether changes are pending for a neighbour."""
+        return bool(self._pending.get(neighbour))

@@ -1,4 +1,4 @@
-"""What tests and tools see of a router: what is true when it is asked."""
+"""Snapshots of a router's state, for tests and management."""
 
 from __future__ import annotations
 
@@ -23,63 +23,63 @@ _MASK: Final = 0xFFFFFFFF
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """Two routers of the network that are neighbours."""
+    """A connection between two neighbouring routers."""
 
     role: str
-    """``"inter-router"``, or ``"edge"``: then ``dialler`` is the edge."""
+    """``"inter-router"`` or ``"edge"``. For ``"edge"``, ``dialler`` is the edge router."""
     dialler: str
     dialled: str
 
 
 @dataclass(frozen=True, slots=True)
 class NeighbourView:
-    """A neighbour, or one that a connector of this router has lost."""
+    """A connected neighbour, or one that a connector is reconnecting to."""
 
     router: str
     mode: str
     role: str
     up: bool
     connector: str | None
-    """The connector that dials it; None where it dials us."""
+    """The name of the local connector, or None if the neighbour opened the connection."""
     connection: int | None
     peer: str
     behind: dict[str, int]
-    """The routers that are reached over it, itself included, by their hops from here."""
+    """Hop counts of the routers reachable through this neighbour, including the neighbour itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddressView:
-    """A mobile address, as one router knows it."""
+    """The state of a mobile address at one router."""
 
     name: str
     multicast: bool
     hops: int | None
-    """To the nearest receiver, 0 for one at this router; None: there is none."""
+    """Distance to the nearest receiver: 0 if it is local, None if there is none."""
     towards: tuple[str, ...]
-    """The neighbours over which the nearest are reached; none where they are here."""
+    """The neighbours on the shortest routes. Empty if there is a local receiver."""
     receivers: int
-    """Links of this router that receive from it."""
+    """Number of local receivers."""
     senders: int
-    """Links that send to it through this router: from clients here, and from neighbours."""
+    """Number of incoming links for the address, from clients and from neighbours."""
     deliveries_in: int
     deliveries_out: int
-    """Copies that went to receivers here and to neighbours, since the address is known here."""
+    """Copies sent to local receivers and neighbours since this router began to use the address."""
     waiting: int
-    """Messages here that no receiver has had credit for yet."""
+    """Messages waiting at this router for credit."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkView:
-    """A link of a router, as it was when asked for."""
+    """The state of one link of a router."""
 
     connection: int
     name: str
     direction: Literal["in", "out"]
-    """``"in"`` where messages come into the router on it."""
+    """``"in"`` if the router receives messages on the link."""
     kind: str
     """``"mobile"``, ``"route"`` (to a broker, and from one), or ``"control"`` between routers."""
     address: str | None
-    """None: each message names its own, or it leads to a transaction coordinator."""
+    """None for anonymous links and coordinator links."""
     peer: str
     """The id of the router at the other end, or the container id of a client or a broker."""
     credit: int
@@ -88,7 +88,7 @@ class LinkView:
 
 
 def joins(node: RouterNode) -> list[Join]:
-    """How all routers of the network are joined; in a tree there is one join less than there are routers."""
+    """Return all connections between the routers of the network."""
     found = []
     for key in node.reach.keys(JOIN):
         parts = key.split(BETWEEN)
@@ -98,7 +98,7 @@ def joins(node: RouterNode) -> list[Join]:
 
 
 def neighbours(node: RouterNode) -> list[NeighbourView]:
-    """The neighbours, and those that connectors have lost and look for."""
+    """Return the connected neighbours and those being reconnected."""
     found = []
     for connection in node.neighbours:
         hello = connection.neighbour
@@ -119,26 +119,28 @@ def neighbours(node: RouterNode) -> list[NeighbourView]:
 
 
 def address(node: RouterNode, name: str) -> AddressView | None:
-    """What the router knows of an address; None where neither a receiver anywhere nor a sender here has it."""
-    here = node.known_address(name)
+    """Return the state of an address, or None if it has no receiver anywhere and no local sender."""
+    local = node.known_address(name)
     hops = node.reach.distance(ADDRESS + name)
-    if here is None and hops is None:
+    if local is None and hops is None:
         return None
     towards = [
-        way.neighbour.router for far, way in node.reach.ways(ADDRESS + name) if hops and far == hops and way.neighbour
+        peer.neighbour.router
+        for distance, peer in node.reach.ways(ADDRESS + name)
+        if hops and distance == hops and peer.neighbour
     ]
-    if here is None:
+    if local is None:
         return AddressView(name, node.is_multicast(name), hops, tuple(sorted(towards)), 0, 0, 0, 0, 0)
-    waiting = sum(len(branch.waiting) for branch in here.branches)
-    waiting += sum(len(receiver.queue) for receiver in here.receivers)
+    waiting = sum(len(branch.waiting) for branch in local.branches)
+    waiting += sum(len(receiver.queue) for receiver in local.receivers)
     return AddressView(
-        name, here.is_multicast, hops, tuple(sorted(towards)), len(here.receivers), len(here.branches),
-        here.deliveries_in, here.deliveries_out, waiting,
+        name, local.is_multicast, hops, tuple(sorted(towards)), len(local.receivers), len(local.branches),
+        local.deliveries_in, local.deliveries_out, waiting,
     )  # fmt: skip
 
 
 def addresses(node: RouterNode) -> Iterator[AddressView]:
-    """All of them."""
+    """Yield all known addresses, sorted by name."""
     for name in sorted({*node.reach.keys(ADDRESS), *node.address_names()}):
         view = address(node, name)
         if view is not None:
@@ -146,7 +148,7 @@ def addresses(node: RouterNode) -> Iterator[AddressView]:
 
 
 def links(node: RouterNode) -> Iterator[LinkView]:
-    """All links of all connections, those between routers included."""
+    """Yield the links of all connections, including those between routers."""
     for connection in node.opened_connections():
         yield from _links_of(connection)
 
