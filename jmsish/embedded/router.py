@@ -45,7 +45,7 @@ class Connector:
     @property
     def url(self) -> str:
         """Whom it dials, without a password."""
-        return self._connector.shown
+        return self._connector.redacted_url
 
     @property
     def role(self) -> str:
@@ -95,12 +95,12 @@ class Router:
     @property
     def routers(self) -> dict[str, int]:
         """All routers of the network by their ids, and how many hops away each is."""
-        return self._call(lambda: self._node.reach.keys(ROUTER))
+        return self._call(lambda: self._node.routing_table.keys(ROUTER))
 
     @property
     def addresses(self) -> dict[str, int]:
         """All addresses with a receiver, and how many hops away the nearest is."""
-        return self._call(lambda: self._node.reach.keys(ADDRESS))
+        return self._call(lambda: self._node.routing_table.keys(ADDRESS))
 
     @property
     def joins(self) -> list[Join]:
@@ -148,13 +148,13 @@ class Router:
     def wait_for_link_route(self, address: str, timeout: float | None = 10.0) -> None:
         """Wait until an address leads to a broker that is up; ``OperationTimeoutError`` after ``timeout`` seconds."""
         self._wait_until(
-            lambda: self._node.link_routes.is_open(self._node.link_routes.home_of(address)),
+            lambda: self._node.link_routes.is_open(self._node.link_routes.broker_for(address)),
             f"a route for {address!r}",
             timeout,
         )
 
     def _wait(self, keys: list[str], what: str, timeout: float | None) -> None:
-        self._wait_until(lambda: all(self._node.reach.distance(key) is not None for key in keys), what, timeout)
+        self._wait_until(lambda: all(self._node.routing_table.distance(key) is not None for key in keys), what, timeout)
 
     def _wait_until(self, is_so: Callable[[], bool], what: str, timeout: float | None) -> None:
         done: Future[None] = self._call(lambda: self._node.expect(is_so))

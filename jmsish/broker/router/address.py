@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING
 from jmsish.broker.router.routing_table import ADDRESS
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
     from jmsish.broker.router.egress import Egress
-    from jmsish.broker.router.forwarding import Passage
+    from jmsish.broker.router.forwarding import ForwardedMessage
     from jmsish.broker.router.ingress import Branch, Ingress
-    from jmsish.broker.router.node import RouterNode
+    from jmsish.broker.router.interfaces import LinkHost, RouterContext
     from jmsish.codec.transactions import AmqpError
 
 
@@ -20,11 +19,23 @@ class Address:
     """The local receivers and senders of one mobile address."""
 
     __slots__ = (
-        "_busy", "_ready", "_turn", "_wakes_all", "_woken", "branches", "deliveries_in", "deliveries_out",
-        "is_multicast", "key", "name", "node", "owner", "receivers",
-    )  # fmt: skip
+        "_backlogged",
+        "_ready",
+        "_round_robin",
+        "_wakes_all",
+        "_scheduled",
+        "branches",
+        "deliveries_in",
+        "deliveries_out",
+        "is_multicast",
+        "key",
+        "name",
+        "node",
+        "owner",
+        "receivers",
+    )
 
-    def __init__(self, node: RouterNode, name: str, *, is_multicast: bool) -> None:
+    def __init__(self, node: RouterContext, name: str, *, is_multicast: bool) -> None:
         self.node = node
         self.name = name
         self.key = ADDRESS + name
@@ -32,7 +43,7 @@ class Address:
         self.receivers: list[Egress] = []
         self.branches: dict[Branch, None] = {}
         self.deliveries_in = self.deliveries_out = 0
-        self.owner: RouterConnection | None = None
+        self.owner: LinkHost | None = None
         """The connection that created this dynamic address. It may use the address regardless of policy."""
         self._round_robin = 0
         self._scheduled = False
@@ -48,40 +59,40 @@ class Address:
 
     # --- receivers and senders
 
-    def is_reachable(self, exclude: RouterConnection | None = None) -> bool:
+    def is_reachable(self, exclude: LinkHost | None = None) -> bool:
         """Return whether there is a receiver, locally or through any neighbour except ``exclude``."""
-        return self.node.reach.distance(self.key, exclude) is not None
+        return self.node.routing_table.distance(self.key, exclude) is not None
 
     def add_receiver(self, egress: Egress) -> None:
         self.receivers.append(egress)
-        if self.node.reach.begin(self.key):
-            self.reach_changed()
+        if self.node.routing_table.add_local(self.key):
+            self.routes_changed()
         self.wake()
 
     def remove_receiver(self, egress: Egress) -> None:
         if egress in self.receivers:
             self.receivers.remove(egress)
-            if self.node.reach.end(self.key):
-                self.reach_changed()
+            if self.node.routing_table.remove_local(self.key):
+                self.routes_changed()
             self.wake()
-        self.node.perhaps_unused(self)
+        self.node.remove_if_unused(self)
 
     def remove_branch(self, branch: Branch) -> None:
         self.branches.pop(branch, None)
         self._backlogged.pop(branch, None)
-        self.node.perhaps_unused(self)
+        self.node.remove_if_unused(self)
 
-    def turn_out(self, error: AmqpError) -> None:
+    def force_detach(self, error: AmqpError) -> None:
         """Detach the links of local clients, because this is no longer a mobile address."""
         links: list[Egress | Ingress] = [branch.ingress for branch in self.branches if not branch.ingress.is_anonymous]
-        for terminal in [*links, *self.receivers]:
-            if not terminal.connection.is_neighbour:
-                terminal.turn_out(error)
+        for endpoint in [*links, *self.receivers]:
+            if not endpoint.connection.is_neighbour:
+                endpoint.force_detach(error)
 
-    def reach_changed(self, *, torn: bool = False) -> None:
+    def routes_changed(self, *, connection_lost: bool = False) -> None:
         """Notify the senders that a route was added, removed or changed."""
         for branch in list(self.branches):
-            branch.reach_changed(torn=torn)
+            branch.routes_changed(connection_lost=connection_lost)
         self.wake()
 
     # --- messages
@@ -112,28 +123,28 @@ class Address:
             self.node.wake(self)
 
     @property
-    def is_served(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether no dispatch is pending."""
         return not self._scheduled
 
-    def queue(self, branch: Branch, passage: Passage) -> None:
+    def queue(self, branch: Branch, message: ForwardedMessage) -> None:
         """Hold a message until a receiver can take it."""
-        branch.waiting.append(passage)
+        branch.waiting.append(message)
         self._backlogged[branch] = None
         self.wake_for(branch)
 
     # Hot path: runs for every small message.
-    def way_at_once(self, branch: Branch) -> Egress | None:
+    def direct_target(self, branch: Branch) -> Egress | None:
         """Return a link that can take a complete message now without overtaking waiting messages."""
         if self._scheduled or self.is_multicast:
             return None
-        nearest = self.receivers or branch.nearest or branch.nearest_ways()
+        nearest = self.receivers or branch.nearest or branch.nearest_links()
         if len(nearest) == 1:
             return nearest[0] if nearest[0].can_take else None  # False for a closed link
         targets = self._nearest_target(branch)
         return targets[0] if targets else None
 
-    def serve(self, limit: int) -> int:
+    def dispatch(self, limit: int) -> int:
         """Dispatch up to ``limit`` messages, one per sender in turn, and return the count.
 
         Remaining work is rescheduled behind the other addresses.
@@ -177,18 +188,18 @@ class Address:
         self._ready.clear()
 
     def _send_next(self, branch: Branch) -> bool:
-        passage = branch.waiting[0]
-        targets = self._multicast_targets(branch, passage) if self.is_multicast else self._nearest_target(branch)
+        message = branch.waiting[0]
+        targets = self._multicast_targets(branch, message) if self.is_multicast else self._nearest_target(branch)
         if not targets:
             return False
         branch.waiting.popleft()
         self.deliveries_out += len(targets)
-        passage.start(targets)
+        message.start(targets)
         return True
 
     def _nearest_target(self, branch: Branch) -> list[Egress]:
         """Choose round-robin among the nearest links that are ready. The result has at most one element."""
-        nearest = self.receivers or branch.nearest_ways()
+        nearest = self.receivers or branch.nearest_links()
         self._round_robin += 1
         for index in range(len(nearest)):
             egress = nearest[(self._round_robin + index) % len(nearest)]
@@ -196,10 +207,10 @@ class Address:
                 return [egress]
         return []
 
-    def _multicast_targets(self, branch: Branch, passage: Passage) -> list[Egress]:
+    def _multicast_targets(self, branch: Branch, message: ForwardedMessage) -> list[Egress]:
         """Return all multicast targets, or none unless all are ready. A streamed message cannot be queued."""
         targets = [*self.receivers, *branch.links(nearest=False)]
-        if passage.incoming is None:
+        if message.incoming is None:
             ready = all(egress.can_queue for egress in targets)
         else:
             ready = all(egress.can_take for egress in targets)

@@ -10,10 +10,10 @@ from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTE
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.links.authorization import LinkDenied, check_count
 from jmsish.broker.router.authorization import check_length
-from jmsish.broker.router.control import CONTROL, Listener
+from jmsish.broker.router.control import CONTROL, ControlReceiver
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.ingress import STREAM_FROM, Ingress
-from jmsish.broker.router.management import Requests, answers
+from jmsish.broker.router.management import RequestLink, attach_response_link
 from jmsish.broker.router.relay import RelayIn
 from jmsish.codec.transactions import Coordinator, Source, Target
 
@@ -25,7 +25,7 @@ TOPIC = "topic"
 OUTCOMES = ("amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list")
 
 
-def answer(connection: RouterConnection, link: Link) -> Egress | Ingress | Listener | RelayIn:
+def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | ControlReceiver | RelayIn:
     """Create the local endpoint for a link that the peer attached, or raise if the link is rejected."""
     if connection.is_broker:
         raise Refusal(NOT_IMPLEMENTED, "the broker of a link route cannot attach links to the router")
@@ -50,7 +50,7 @@ def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
     address = terminus.address or ""
     if terminus.dynamic and not connection.is_neighbour:
         return None
-    if not connection.is_neighbour and routes.home_of(address) is not None:
+    if not connection.is_neighbour and routes.broker_for(address) is not None:
         is_permitted = connection.grant.may_receive_from if link.is_sender else connection.grant.may_send_to
         if not is_permitted(address):
             verb = "receive from" if link.is_sender else "send to"
@@ -60,8 +60,8 @@ def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
 
 def _relay_lookup(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
     """Relay an attach without a source, which looks up a subscription by link name, to the session's broker."""
-    home = connection.node.link_routes.only_home(connection, link)
-    return None if home is None else connection.node.link_routes.relay(connection, link, "", home)
+    broker_id = connection.node.link_routes.default_broker(connection, link)
+    return None if broker_id is None else connection.node.link_routes.relay(connection, link, "", broker_id)
 
 
 def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
@@ -71,7 +71,7 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
     if connection.is_neighbour:
         raise Refusal(NOT_IMPLEMENTED, "a neighbouring router cannot attach a receiving link to a mobile address")
     if _is_management(connection, source, connection.grant.sources):
-        return answers(connection, link)
+        return attach_response_link(connection, link)
     name = _resolve_address(connection, source, "receive from", connection.grant.may_receive_from)
     if source.distribution_mode == "copy":
         # Treating it as "move" would take messages away from the real consumers.
@@ -86,20 +86,20 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
     return egress
 
 
-def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Listener:
+def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | ControlReceiver:
     target = link.remote_target
     if isinstance(target, Coordinator):
         raise Refusal(NOT_IMPLEMENTED, "transactions require a link route to a broker, and none is configured")
     if not isinstance(target, Target):
         raise Refusal(INVALID_FIELD, "a sending link requires a target", {"field": "target"})
     if connection.is_neighbour and target.address == CONTROL:
-        if connection.listener is not None:
+        if connection.control_receiver is not None:
             raise Refusal(NOT_IMPLEMENTED, "a neighbour may attach only one control link")
-        connection.listener = Listener(connection, link, connection.learn)
-        return connection.listener
+        connection.control_receiver = ControlReceiver(connection, link, connection.apply_update)
+        return connection.control_receiver
     link.snd_settle_mode = link.remote_snd_settle_mode
     if _is_management(connection, target, connection.grant.targets):
-        return Requests(connection, link)
+        return RequestLink(connection, link)
     link.stream_from = STREAM_FROM
     if target.address is None and not target.dynamic:
         if connection.is_neighbour:
@@ -113,7 +113,7 @@ def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Liste
         address = connection.node.address(name, is_multicast=TOPIC in target.capabilities)
         link.attach(target=replace(target, address=name))
     ingress = Ingress(connection, link, address)
-    ingress.reach_changed()
+    ingress.routes_changed()
     return ingress
 
 

@@ -16,7 +16,7 @@ from jmsish.codec.message import USER_ID
 from jmsish.codec.message.sections import SectionWalk, bare_offset, check_order, property_at
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
 
 TO: Final = 2
@@ -24,14 +24,14 @@ TO: Final = 2
 DECODE_ERROR: Final = "amqp:decode-error"
 
 
-def asks_for_user(connection: RouterConnection) -> bool:
+def checks_user_id(connection: LinkHost) -> bool:
     """Return whether the user-id of each message must match the connection's user."""
     return not (connection.is_neighbour or connection.is_broker or connection.grant.allow_user_id_proxy)
 
 
-def check_user(connection: RouterConnection, delivery: Delivery) -> None:
+def check_user(connection: LinkHost, delivery: Delivery) -> None:
     """Reject a message with another user's id, or with misordered sections that could hide one."""
-    user = field_of(delivery, USER_ID, "user-id")
+    user = read_field(delivery, USER_ID, "user-id")
     if user is not None and user != connection.grant.user.encode():
         raise Refusal(UNAUTHORIZED_ACCESS, "the message's user-id does not match the authenticated user")
     if delivery.complete:
@@ -39,7 +39,7 @@ def check_user(connection: RouterConnection, delivery: Delivery) -> None:
             check_order(delivery.payload, bare_offset(delivery.payload))
 
 
-def field_of(delivery: Delivery, index: int, field_name: str) -> Any:
+def read_field(delivery: Delivery, index: int, field_name: str) -> Any:
     """Return a field of the properties section. Reject the message if the field is malformed or has not arrived."""
     payload = delivery.payload if delivery.complete else b"".join(delivery.parts or ())
     with _reject_malformed(field_name):
@@ -57,9 +57,9 @@ def _reject_malformed(field_name: str) -> Iterator[None]:
         raise Refusal(DECODE_ERROR, f"cannot read the message's {field_name!r} field: {error}") from None
 
 
-def walk_of(connection: RouterConnection) -> SectionWalk | None:
+def create_section_validator(connection: LinkHost) -> SectionWalk | None:
     """Return a validator for the sections of a streamed message, or None if the user-id is not checked."""
-    return SectionWalk() if asks_for_user(connection) else None
+    return SectionWalk() if checks_user_id(connection) else None
 
 
 def check_length(address: str) -> None:
@@ -68,7 +68,7 @@ def check_length(address: str) -> None:
         raise Refusal(INVALID_FIELD, f"address too long: routers allow at most {ADDRESS_LIMIT} bytes")
 
 
-def check_to(connection: RouterConnection, to: str, tag: bytes) -> None:
+def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
     """Validate and authorize the ``to`` address of a message sent on an anonymous link.
 
     Link-routed addresses are rejected: the broker's outcome can only be relayed over a link to that address.
@@ -80,12 +80,12 @@ def check_to(connection: RouterConnection, to: str, tag: bytes) -> None:
         return
     if not may_send(connection, to):
         raise Refusal(UNAUTHORIZED_ACCESS, f"not permitted to send to {to!r}", {"delivery-tag": tag})
-    if connection.node.link_routes.home_of(to) is not None:
+    if connection.node.is_link_routed(to):
         text = f"cannot send to {to!r} on an anonymous link: it belongs to a link route; create a producer for it"
         raise Refusal(NOT_IMPLEMENTED, text, {"delivery-tag": tag})
 
 
-def may_send(connection: RouterConnection, address: str) -> bool:
+def may_send(connection: LinkHost, address: str) -> bool:
     """Return whether the client's permissions cover the address, or the client created it dynamically."""
     known = connection.node.known_address(address)
     return (known is not None and known.owner is connection) or connection.grant.may_send_to(address)

@@ -14,17 +14,23 @@ from typing import TYPE_CHECKING, Any, Final
 from jmsish.broker.common.errors import Refusal
 from jmsish.broker.config.limits import LARGEST_UINT
 from jmsish.broker.links.authorization import LinkDenied, note_denied
-from jmsish.broker.router.attach import answer
+from jmsish.broker.router.attach import accept_link
 from jmsish.broker.router.connectors import Connector
-from jmsish.broker.router.control import EDGE_KEYS_LIMIT, KEYS_LIMIT, Listener, Teller, edge_fault
-from jmsish.broker.router.egress import FULL, Egress
-from jmsish.broker.router.forwarding import Copy, Passage, forget_copies
+from jmsish.broker.router.control import (
+    EDGE_KEYS_LIMIT,
+    KEYS_LIMIT,
+    ControlReceiver,
+    ControlSender,
+    validate_edge_update,
+)
+from jmsish.broker.router.egress import OUTPUT_LIMIT, Egress
+from jmsish.broker.router.forwarding import Copy, ForwardedMessage, forget_copies
 from jmsish.broker.router.ingress import Ingress
-from jmsish.broker.router.linkroutes import Through
-from jmsish.broker.router.management import ask
+from jmsish.broker.router.link_routes import RelayConnector
+from jmsish.broker.router.management import execute_request
 from jmsish.broker.router.relay import RelayIn
-from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, hello_of, refusal
-from jmsish.broker.router.routing_table import ROUTER, RingError, join_key
+from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, read_hello, validate_neighbour
+from jmsish.broker.router.routing_table import ROUTER, RoutingLoopError, join_key
 from jmsish.broker.server.base_connection import Guest
 from jmsish.broker.server.connection import open_granted
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, EngineStateError
@@ -38,7 +44,7 @@ if TYPE_CHECKING:
     from jmsish.broker.links.transactions import Transaction
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.control import Update
-    from jmsish.broker.router.management import Answers
+    from jmsish.broker.router.management import ResponseLink
     from jmsish.broker.router.node import RouterNode
     from jmsish.engine.native.connection import Engine
     from jmsish.engine.native.delivery import Delivery
@@ -51,7 +57,7 @@ FOREIGN_WINDOW: Final = 40
 """
 
 
-Terminal = Egress | Ingress | Listener | Teller | RelayIn
+LinkEndpoint = Egress | Ingress | ControlReceiver | ControlSender | RelayIn
 
 
 class RouterConnection(Guest):
@@ -66,7 +72,7 @@ class RouterConnection(Guest):
         identity: str | None = None,
         peer: str = "",
         listener_role: str | None = NORMAL,
-        connector: Connector | Through | None = None,
+        connector: Connector | RelayConnector | None = None,
     ) -> None:
         super().__init__(engine, number, identity, peer)
         self.node = self.broker = node
@@ -75,12 +81,12 @@ class RouterConnection(Guest):
         self.connector = connector
         self.transactions: dict[bytes, Transaction] = {}
         """Always empty: a client's transactions live at the broker of its link route."""
-        self.most_unsettled = maxsize
+        self.max_unsettled = maxsize
         """Limit on unsettled deliveries per session and direction. Neighbours, which carry many clients, have none."""
         self.neighbour: Hello | None = None
-        self.teller: Teller | None = None
-        self.listener: Listener | None = None
-        self.answers: dict[str, Answers] = {}
+        self.control_sender: ControlSender | None = None
+        self.control_receiver: ControlReceiver | None = None
+        self.answers: dict[str, ResponseLink] = {}
         """Links that receive management responses, by target address."""
         self.sessions: list[EngineSession] = []
         self._relay_sessions: dict[EngineSession, Callable[[AmqpError], None]] = {}
@@ -131,14 +137,14 @@ class RouterConnection(Guest):
     @property
     def is_full(self) -> bool:
         """Whether the output buffer is too full to forward more messages to this connection."""
-        return self.engine.out_size >= FULL
+        return self.engine.out_size >= OUTPUT_LIMIT
 
-    def stall(self, resume: Callable[[], None]) -> None:
+    def after_output(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` when output has been taken."""
         self._stalled[resume] = None
         self.touched()
 
-    def hold(self, resume: Callable[[], None]) -> None:
+    def after_input(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` after the next input, which may settle deliveries or open a window."""
         self._held[resume] = None
 
@@ -153,7 +159,7 @@ class RouterConnection(Guest):
     def _opened(self) -> None:
         self._handle_open()
         if self.connector is None and not self.is_neighbour:
-            self.most_unsettled = self.node.config.caps.max_unsettled or maxsize
+            self.max_unsettled = self.node.config.caps.max_unsettled or maxsize
         limit_messages(self.engine, self.max_message_size, self._at_hand)
 
     def _handle_open(self) -> None:
@@ -170,15 +176,15 @@ class RouterConnection(Guest):
         if connector is not None and any(event[0] == events.CLOSED for event in self._at_hand):
             return  # The peer rejected the connection; its close frame carries the reason.
         try:
-            hello = hello_of(remote)
+            hello = read_hello(remote)
         except ValueError as error:
-            self.refuse(str(error), "amqp:invalid-field")
+            self.reject(str(error), "amqp:invalid-field")
             return
         if connector is None and hello is not None:
             engine.offered_capabilities = (CAPABILITIES[hello.role],)
         reason = self._rejection_reason(hello)
         if reason is not None:
-            self.refuse(reason)
+            self.reject(reason)
         elif connector is not None:
             self._add_neighbour(hello)
             connector.opened()
@@ -203,7 +209,7 @@ class RouterConnection(Guest):
             if connector is not None:
                 return f"peer {self.container_id!r} is not a router"
             return f"this listener accepts only routers in the role {role!r}"
-        text = refusal(
+        text = validate_neighbour(
             hello,
             router=node.router,
             mode=node.mode,
@@ -211,7 +217,7 @@ class RouterConnection(Guest):
             dialled=connector is not None,
             has_uplink=node.uplink is not None,
         )
-        if text is None and node.reach.distance(ROUTER + hello.router) is not None:
+        if text is None and node.routing_table.distance(ROUTER + hello.router) is not None:
             return self._describe_loop(hello.router)
         return text
 
@@ -228,16 +234,16 @@ class RouterConnection(Guest):
         node, engine = self.node, self.engine
         self.neighbour = hello
         engine.limits = replace(engine.limits, max_links=LARGEST_UINT)  # It carries the links of many clients.
-        node.reach.welcome(self)
+        node.routing_table.add_neighbour(self)
         node.neighbours[self] = None
-        node.reach_changed(node.reach.learn(self, {ROUTER + hello.router: 0}, ()))
+        node.routes_changed(node.routing_table.learn(self, {ROUTER + hello.router: 0}, ()))
         if isinstance(self.connector, Connector):
             self.connector.router = hello.router
         else:
-            node.reach.begin(join_key(hello.role, hello.router, node.router))
+            node.routing_table.add_local(join_key(hello.role, hello.router, node.router))
         session = self._new_session()
-        self.teller = Teller(self, session)
-        session.context.append(self.teller)
+        self.control_sender = ControlSender(self, session)
+        session.context.append(self.control_sender)
 
     def _new_session(self) -> EngineSession:
         session = self.engine.begin()
@@ -245,34 +251,34 @@ class RouterConnection(Guest):
         self.sessions.append(session)
         return session
 
-    def refuse(self, text: str, condition: str = "amqp:not-allowed") -> None:
+    def reject(self, text: str, condition: str = "amqp:not-allowed") -> None:
         """Log the reason and close the connection with it."""
-        self.node.refused(self, text)
+        self.node.log_rejected_peer(self, text)
         self.close(AmqpError(condition, text))
 
-    def learn(self, update: Update) -> None:
+    def apply_update(self, update: Update) -> None:
         """Validate a neighbour's route update and apply it to the routing table."""
         hello = self.neighbour
         is_edge = hello is not None and hello.mode == EDGE
-        problem = edge_fault(update, hello.router) if hello is not None and is_edge else None
+        problem = validate_edge_update(update, hello.router) if hello is not None and is_edge else None
         limit = EDGE_KEYS_LIMIT if is_edge else KEYS_LIMIT
-        if problem is None and self.node.reach.count(self) + len(update.add) > limit:
+        if problem is None and self.node.routing_table.count(self) + len(update.add) > limit:
             problem = f"too many addresses and routes: a neighbour may advertise at most {limit}"
         if problem is not None:
-            self.refuse(problem)
+            self.reject(problem)
             return
         try:
-            changed = self.node.reach.learn(self, update.add, update.remove)
-        except RingError as error:
-            self.refuse(self._describe_loop(error.router))
+            changed = self.node.routing_table.learn(self, update.add, update.remove)
+        except RoutingLoopError as error:
+            self.reject(self._describe_loop(error.router))
             return
-        self.node.reach_changed(changed)
+        self.node.routes_changed(changed)
 
-    def ask(self, ingress: Ingress, delivery: Delivery) -> None:
-        """Execute a management request that arrived on an anonymous link."""
-        ask(ingress, delivery)
+    def handle_request(self, ingress: Ingress, delivery: Delivery) -> None:
+        """Execute a management request with the permissions of this connection."""
+        execute_request(self, ingress, delivery)
 
-    def reach_out(self, address: Address, incoming: Link) -> Egress:
+    def open_egress(self, address: Address, incoming: Link) -> Egress:
         """Open a link to this neighbour for the messages of one incoming link.
 
         The link gets its own session if a channel is free, so that a slow receiver does not block other links.
@@ -283,8 +289,8 @@ class RouterConnection(Guest):
         try:
             session = self._new_session()
         except EngineStateError:
-            assert self.teller is not None
-            session = self.teller.link.session
+            assert self.control_sender is not None
+            session = self.control_sender.link.session
         self._links += 1
         try:
             link = session.sender(
@@ -318,7 +324,7 @@ class RouterConnection(Guest):
             session.end()
             self.touched()
 
-    def closed_link(self, link: Link) -> None:
+    def remove_egress(self, link: Link) -> None:
         """Remove a link from :meth:`open_egress`, and end its session if that is now empty."""
         session = link.session
         if session.context and link.context in session.context:
@@ -354,12 +360,12 @@ class RouterConnection(Guest):
     def _attached(self, link: Link) -> None:
         if self.ended:
             return
-        terminal = link.context
-        if terminal is not None:
-            terminal.attached()
+        endpoint = link.context
+        if endpoint is not None:
+            endpoint.attached()
             return
         try:
-            link.context = answer(self, link)
+            link.context = accept_link(self, link)
         except Refusal as refusal:
             if isinstance(refusal, LinkDenied):
                 note_denied(self, link, refusal)
@@ -368,32 +374,32 @@ class RouterConnection(Guest):
         link.session.context.append(link.context)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        terminal: Terminal | None = link.context
-        if terminal is None:
+        endpoint: LinkEndpoint | None = link.context
+        if endpoint is None:
             link.detach(closed=closed)
             return
         self._parting.detached(link)
-        if terminal in link.session.context:
-            link.session.context.remove(terminal)
-            terminal.detached(closed, error)
+        if endpoint in link.session.context:
+            link.session.context.remove(endpoint)
+            endpoint.detached(closed, error)
 
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
-        terminal = link.context
-        if isinstance(terminal, (Egress, Teller, RelayIn)):
-            terminal.flowed()
+        endpoint = link.context
+        if isinstance(endpoint, (Egress, ControlSender, RelayIn)):
+            endpoint.flowed()
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
-        terminal: Ingress | Listener | RelayIn | None = link.context
-        if terminal is not None and not terminal.over:
-            if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.most_unsettled:
+        endpoint: Ingress | ControlReceiver | RelayIn | None = link.context
+        if endpoint is not None and not endpoint.over:
+            if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
                 return
-            terminal.delivered(delivery)
+            endpoint.delivered(delivery)
         else:
             self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _fail_unsettled_limit(self, session: EngineSession) -> None:
-        count, limit = len(session.incoming), self.most_unsettled
+        count, limit = len(session.incoming), self.max_unsettled
         text = f"the session has {count} unsettled incoming messages; max_unsettled is {limit}"
         session.fail(AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
 
@@ -404,14 +410,14 @@ class RouterConnection(Guest):
         """
         if isinstance(state, TransactionalState) and self._is_client_side(session):
             text = f"part of a transaction was dropped because the router ended {where}"
-            self.give_up(session, AmqpError(CONNECTION_FORCED, text))
+            self.force_rollback(session, AmqpError(CONNECTION_FORCED, text))
 
     def _is_client_side(self, session: EngineSession) -> bool:
         if not self.is_neighbour:
             return self.connector is None
         return any(isinstance(end, RelayIn) and end.is_near for end in session.context or ())
 
-    def give_up(self, session: EngineSession, error: AmqpError) -> None:
+    def force_rollback(self, session: EngineSession, error: AmqpError) -> None:
         """Roll back a client's transactions by closing its connection, or its session on a neighbour's connection."""
         if not self.is_neighbour:
             self.close(error)
@@ -419,19 +425,19 @@ class RouterConnection(Guest):
             session.fail(error)
 
     def _partial(self, link: Link, delivery: Delivery) -> None:
-        terminal = link.context
+        endpoint = link.context
         # A delivery that has completed in the meantime also gets a DELIVERED event.
-        if isinstance(terminal, (Ingress, RelayIn)) and not terminal.over:
-            if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.most_unsettled:
+        if isinstance(endpoint, (Ingress, RelayIn)) and not endpoint.over:
+            if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
             elif not delivery.complete:
-                terminal.began(delivery)
+                endpoint.stream_started(delivery)
         else:
             self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _arrived(self, link: Link, delivery: Delivery) -> None:
         if isinstance(link.context, (Ingress, RelayIn)):
-            link.context.more_came(delivery)
+            link.context.data_arrived(delivery)
 
     def _sent(self, link: Link, delivery: Delivery) -> None:
         if isinstance(link.context, Egress):
@@ -453,32 +459,32 @@ class RouterConnection(Guest):
                     copy.disposed(state, settled)
         elif settled:
             for delivery in deliveries:
-                terminal = delivery.link.context
-                if isinstance(terminal, (Ingress, RelayIn)):
-                    terminal.settled(delivery)
+                endpoint = delivery.link.context
+                if isinstance(endpoint, (Ingress, RelayIn)):
+                    endpoint.settled(delivery)
 
     def _failed(self, error: AmqpError) -> None:
         self.end(str(error))
 
     def _too_large(self, link: Link, delivery: Delivery) -> None:
-        terminal = link.context
-        if terminal is None or terminal.over:
+        endpoint = link.context
+        if endpoint is None or endpoint.over:
             self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
-        elif isinstance(terminal, Listener):
-            terminal.too_large()
-        elif isinstance(terminal, (Ingress, RelayIn)) and isinstance(delivery.context, Passage):
-            terminal.aborted(delivery)  # Abort the forwarded copies now; the rejection may be sent later.
+        elif isinstance(endpoint, ControlReceiver):
+            endpoint.too_large()
+        elif isinstance(endpoint, (Ingress, RelayIn)) and isinstance(delivery.context, ForwardedMessage):
+            endpoint.aborted(delivery)  # Abort the forwarded copies now; the rejection may be sent later.
         self._oversize.begun(self, link, delivery)
 
     def census(self) -> tuple[int, int, int]:
         """Return the number of sessions, of the peer's senders and of the peer's receivers."""
-        links = [terminal.link for session in self.sessions for terminal in session.context]
+        links = [endpoint.link for session in self.sessions for endpoint in session.context]
         receivers = sum(link.is_sender for link in links)
         return len(self.sessions), len(links) - receivers, receivers
 
     def count_links(self, *, receivers: bool) -> int:
         """Count the peer's receivers or senders, excluding coordinator links."""
-        links = [terminal.link for session in self.sessions for terminal in session.context]
+        links = [endpoint.link for session in self.sessions for endpoint in session.context]
         matching = [link for link in links if link.is_sender is receivers]
         return sum(not isinstance(link.remote_target, Coordinator) for link in matching)
 
@@ -489,10 +495,10 @@ class RouterConnection(Guest):
         on_lost = self._relay_sessions.pop(session, None)
         if on_lost is not None:
             on_lost(error or AmqpError("amqp:session:ended", "the broker ended the session"))
-        terminals: list[Terminal] = session.context
-        for terminal in list(terminals):
-            terminal.lost()
-        terminals.clear()
+        endpoints: list[LinkEndpoint] = session.context
+        for endpoint in list(endpoints):
+            endpoint.lost()
+        endpoints.clear()
         graces = [egress for _, egress in self._graces if egress.link.session is session]
         self._graces = [(due, egress) for due, egress in self._graces if egress.link.session is not session]
         for egress in graces:
@@ -511,7 +517,7 @@ class RouterConnection(Guest):
             self._lose_session(session, AmqpError("amqp:not-found", f"the route to the broker was lost: {reason}"))
         for table in (self._stalled, self._held, self.answers):
             table.clear()
-        self.teller = self.listener = None
+        self.control_sender = self.control_receiver = None
         if self.connector is not None:
             self.connector.lost(reason)
 

@@ -21,7 +21,7 @@ from jmsish.broker.router.roles import EDGE, INTER_ROUTER, NORMAL
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
-    from jmsish.broker.router.linkroutes import Through
+    from jmsish.broker.router.link_routes import RelayConnector
     from jmsish.broker.router.node import RouterNode
 
 DOWN, DIALLING, OPENING, UP, CLOSED = range(5)
@@ -29,7 +29,7 @@ STATES: Final = ("down", "dialling", "opening", "up", "closed")
 DUE, DIALLED, FAILED, OPENED, LOST, CLOSE = range(6)
 INPUTS: Final = ("due", "dialled", "failed", "opened", "lost", "close")
 
-TABLE: Final[tuple[tuple[int | None, ...], ...]] = (
+TRANSITIONS: Final[tuple[tuple[int | None, ...], ...]] = (
     (DIALLING, None, None, None, None, CLOSED),  # DOWN
     (None, OPENING, DOWN, None, None, CLOSED),  # DIALLING
     (None, None, None, UP, DOWN, CLOSED),  # OPENING
@@ -38,10 +38,10 @@ TABLE: Final[tuple[tuple[int | None, ...], ...]] = (
 )
 
 FIRST_DELAY: Final = 0.02
-AFTER_A_LOSS: Final = 0.3
+RECONNECT_DELAY: Final = 0.3
 """Seconds before reconnecting after a loss. It exceeds `ingress.LINGER`, so that messages in flight are released first.
 """
-LONGEST_DELAY: Final = 1.0
+MAX_DELAY: Final = 1.0
 """Longest delay between attempts, in seconds. Delays have jitter, so that routers that all disconnected on detecting a
 loop do not recreate it simultaneously.
 """
@@ -51,14 +51,14 @@ loop do not recreate it simultaneously.
 class Dial:
     """A request to the driver to connect to ``url`` and then call ``connector.dialled`` or ``connector.failed``."""
 
-    connector: Connector | Through
+    connector: Connector | RelayConnector
     url: str = field(repr=False)
 
 
 class Connector:
     """Maintains one outbound connection until the connector or the router is closed."""
 
-    __slots__ = ("_chance", "_delay", "connection", "error", "name", "node", "role", "router", "state", "url")
+    __slots__ = ("_jitter", "_delay", "connection", "error", "name", "node", "role", "router", "state", "url")
 
     def __init__(self, node: RouterNode, name: str, url: str, role: str) -> None:
         self.node = node
@@ -75,10 +75,10 @@ class Connector:
         self._jitter = Random(f"{node.router} {name}")
 
     def __repr__(self) -> str:
-        return f"<Connector {self.name!r} to {self.shown} {STATES[self.state]}>"
+        return f"<Connector {self.name!r} to {self.redacted_url} {STATES[self.state]}>"
 
     @property
-    def shown(self) -> str:
+    def redacted_url(self) -> str:
         """The URL without its password."""
         return shown_url(self.url)
 
@@ -88,7 +88,7 @@ class Connector:
 
     def _advance(self, event: int) -> bool:
         """Apply an event and return whether it is valid in the current state."""
-        next_state = TABLE[self.state][event]
+        next_state = TRANSITIONS[self.state][event]
         if next_state is None:
             return False
         self.state = next_state
@@ -115,22 +115,22 @@ class Connector:
         """Record that the peer accepted the connection."""
         if self._advance(OPENED):
             self._delay, self.error = 0.0, ""
-            self.node.came_up(self)
+            self.node.connector_up(self)
 
     def lost(self, reason: str) -> None:
         """Schedule a reconnection after either side ended the connection."""
         self.connection = None
         was_up = self.is_up
         if self._advance(LOST) and self.state == DOWN:
-            self._retry(reason, AFTER_A_LOSS)
+            self._retry(reason, RECONNECT_DELAY)
         if was_up:
-            self.node.went_down(self)
+            self.node.connector_down(self)
 
     def _retry(self, reason: str, min_delay: float) -> None:
         previous, self.error = self.error, reason  # Set before logging, so that a log handler sees it.
         if reason != previous:
             self.node.log_down(self, reason)
-        self._delay = min(max(self._delay * 2, min_delay), LONGEST_DELAY)
+        self._delay = min(max(self._delay * 2, min_delay), MAX_DELAY)
         self.node.remind(self.node.now() + self._delay * self._jitter.uniform(0.7, 1), self)
 
     def close(self) -> None:
@@ -138,7 +138,7 @@ class Connector:
         was_up = self.is_up
         self._advance(CLOSE)
         if was_up:
-            self.node.went_down(self)
+            self.node.connector_down(self)
         self.node.dismiss(self)
         connection, self.connection = self.connection, None
         if connection is not None:

@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.router.routing_table import ADDRESS, BETWEEN, CONNECTOR, HOPS_LIMIT, JOIN, PREFIX, ROUTER
+from jmsish.broker.router.routing_table import ADDRESS, CONNECTOR, HOPS_LIMIT, JOIN, PREFIX, ROUTER, SEPARATOR
 from jmsish.codec import DecodeError, decode, encode
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.transactions import AmqpError, Source, Target
 from jmsish.types import Described, UInt
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -34,7 +34,7 @@ EDGE_KEYS_LIMIT: Final = 10_000
 """Maximum number of keys from one edge router. It is far below `KEYS_LIMIT`, the limit for an interior router, so that
 one edge cannot push its interior router over that limit.
 """
-KINDS: Final = (ADDRESS, PREFIX, CONNECTOR, ROUTER, JOIN)
+KEY_TYPES: Final = (ADDRESS, PREFIX, CONNECTOR, ROUTER, JOIN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +71,10 @@ def decode_update(payload: bytes) -> Update:
             raise DecodeError(f"invalid key: {key!r}", 0)
     return Update(
         int(number),
-        {str(key): int(hops) for key, hops in add.items() if key[0] in KINDS},  # Ignore key types of later versions.
-        [str(key) for key in remove if key[0] in KINDS],
+        {
+            str(key): int(hops) for key, hops in add.items() if key[0] in KEY_TYPES
+        },  # Ignore key types of later versions.
+        [str(key) for key in remove if key[0] in KEY_TYPES],
     )
 
 
@@ -80,14 +82,14 @@ def _is_key(key: object) -> bool:
     return isinstance(key, str) and 1 < len(key) <= KEY_LIMIT and len(key.encode("utf-8", "replace")) <= KEY_LIMIT
 
 
-def edge_fault(update: Update, router: str) -> str | None:
+def validate_edge_update(update: Update, router: str) -> str | None:
     """Return why an update from an edge router is invalid, or None. An edge may advertise only its own keys."""
     for key, hops in update.add.items():
         kind, rest = key[0], key[1:]
-        home = rest.rpartition(BETWEEN)[2].partition("/")[0]
+        broker_id = rest.rpartition(SEPARATOR)[2].partition("/")[0]
         if hops:
             return f"edge router advertised {rest!r} at {hops} hops; expected 0"
-        if kind == JOIN or (kind == ROUTER and rest != router) or (kind in (PREFIX, CONNECTOR) and home != router):
+        if kind == JOIN or (kind == ROUTER and rest != router) or (kind in (PREFIX, CONNECTOR) and broker_id != router):
             return f"edge router advertised {rest!r}, which belongs to another router"
     return None
 
@@ -95,12 +97,12 @@ def edge_fault(update: Update, router: str) -> str | None:
 CREDIT = 100
 
 
-class Teller:
+class ControlSender:
     """Sends route updates to one neighbour, numbered from zero."""
 
     __slots__ = ("_number", "connection", "link")
 
-    def __init__(self, connection: RouterConnection, session: EngineSession) -> None:
+    def __init__(self, connection: LinkHost, session: EngineSession) -> None:
         self.connection = connection
         self._number = 0
         router = connection.node.router
@@ -108,14 +110,14 @@ class Teller:
         self.link.context = self
         connection.touched()
 
-    def tell(self) -> None:
+    def send_updates(self) -> None:
         """Send pending changes while there is credit and buffer space."""
-        reach = self.connection.node.reach
-        while self.link.credit > 0 and (reach.has_news(self.connection) or not self._number):
+        table = self.connection.node.routing_table
+        while self.link.credit > 0 and (table.has_changes(self.connection) or not self._number):
             if self.connection.is_full:
-                self.connection.stall(self.tell)
+                self.connection.after_output(self.send_updates)
                 return
-            add, remove = reach.take_news(self.connection, UPDATE_KEYS)
+            add, remove = table.take_changes(self.connection, UPDATE_KEYS)
             if add or remove or not self._number:
                 self.link.send(encode_update(Update(self._number, add, remove)), settled=True)
                 self._number += 1
@@ -125,21 +127,21 @@ class Teller:
         """Do nothing: updates are sent when credit arrives."""
 
     def flowed(self) -> None:
-        self.tell()
+        self.send_updates()
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
-        self.connection.refuse("the control link was detached")
+        self.connection.reject("the control link was detached")
 
     def lost(self) -> None:
         """Do nothing: the connection removes the neighbour's routes."""
 
 
-class Listener:
+class ControlReceiver:
     """Receives route updates from one neighbour."""
 
     __slots__ = ("_number", "_on_update", "connection", "link", "over")
 
-    def __init__(self, connection: RouterConnection, link: Link, on_update: Callable[[Update], None]) -> None:
+    def __init__(self, connection: LinkHost, link: Link, on_update: Callable[[Update], None]) -> None:
         self._on_update = on_update
         self.connection = connection
         self.link = link
@@ -153,10 +155,10 @@ class Listener:
         try:
             update = decode_update(delivery.payload)
         except (DecodeError, ValueError) as error:
-            self.connection.refuse(f"cannot decode route update: {error}", "amqp:decode-error")
+            self.connection.reject(f"cannot decode route update: {error}", "amqp:decode-error")
             return
         if update.number != self._number:
-            self.connection.refuse(
+            self.connection.reject(
                 f"received route update {update.number}, expected {self._number}", "amqp:invalid-field"
             )
             return
@@ -166,10 +168,10 @@ class Listener:
         self._on_update(update)
 
     def too_large(self) -> None:
-        self.connection.refuse(f"route update exceeds {UPDATE_LIMIT} bytes", MESSAGE_SIZE_EXCEEDED)
+        self.connection.reject(f"route update exceeds {UPDATE_LIMIT} bytes", MESSAGE_SIZE_EXCEEDED)
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
-        self.connection.refuse("the control link was detached")
+        self.connection.reject("the control link was detached")
 
     def lost(self) -> None:
         self.over = True

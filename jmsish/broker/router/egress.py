@@ -5,28 +5,28 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
-from jmsish.broker.router.forwarding import Copy, Crossing
+from jmsish.broker.router.forwarding import Copy, DirectForward
 from jmsish.codec.transactions import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.native.transfers import OutgoingStream
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
-    from jmsish.broker.router.forwarding import Sender
+    from jmsish.broker.router.forwarding import Upstream
     from jmsish.broker.router.ingress import Branch
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
-FULL: Final = 1 << 17
+OUTPUT_LIMIT: Final = 1 << 17
 """Size of a connection's pending output, in bytes, at which forwarding to it pauses."""
 QUEUE_LIMIT = 250
 """Multicast copies that may wait for one slow receiver before the senders are blocked."""
 
 
-class Origin(Protocol):
+class MessageSource(Protocol):
     """Supplies an outgoing link with messages."""
 
     @property
-    def is_served(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether no dispatch is pending."""
 
     def wake(self) -> None:
@@ -42,9 +42,9 @@ class Egress:
     Deliveries on a link cannot interleave (AMQP 1.0, 2.6.14), so other messages wait while one is being streamed.
     """
 
-    __slots__ = ("address", "amid", "branch", "connection", "gone", "is_local", "link", "queue")
+    __slots__ = ("address", "streaming", "branch", "connection", "stopped", "is_local", "link", "queue")
 
-    def __init__(self, connection: RouterConnection, link: Link, address: Origin, *, is_local: bool) -> None:
+    def __init__(self, connection: LinkHost, link: Link, address: MessageSource, *, is_local: bool) -> None:
         self.connection = connection
         self.link = link
         self.address = address
@@ -52,9 +52,9 @@ class Egress:
         self.queue: deque[Copy] = deque()
         self.branch: Branch | None = None
         """On a link to a neighbour, the branch that the link was opened for."""
-        self.amid: Copy | None = None
+        self.streaming: Copy | None = None
         """The copy that is being streamed."""
-        self.gone = False
+        self.stopped = False
 
     # --- sending
 
@@ -62,14 +62,14 @@ class Egress:
     def can_take(self) -> bool:
         """Whether a message can be sent now. If it cannot, the senders are woken when that changes."""
         link = self.link
-        if link.credit <= 0 or self.amid is not None or self.gone or self.queue:
+        if link.credit <= 0 or self.streaming is not None or self.stopped or self.queue:
             return False
         session = link.session
-        if (session.backlog and session.blocks(link)) or self.connection.engine.out_size >= FULL:
-            self.connection.stall(self._wake_senders)
+        if (session.backlog and session.blocks(link)) or self.connection.engine.out_size >= OUTPUT_LIMIT:
+            self.connection.after_output(self._wake_senders)
             return False
-        if len(session.outgoing) >= self.connection.most_unsettled:
-            self.connection.hold(self._wake_senders)
+        if len(session.outgoing) >= self.connection.max_unsettled:
+            self.connection.after_input(self._wake_senders)
             return False
         return True
 
@@ -80,12 +80,12 @@ class Egress:
 
     def _has_room(self) -> bool:
         connection, session = self.connection, self.link.session
-        if len(session.outgoing) >= connection.most_unsettled:
-            connection.hold(self.address.wake)
+        if len(session.outgoing) >= connection.max_unsettled:
+            connection.after_input(self.address.wake)
             return False
-        if connection.engine.out_size < FULL and not session.blocks(self.link):
+        if connection.engine.out_size < OUTPUT_LIMIT and not session.blocks(self.link):
             return True
-        connection.stall(self.address.wake)
+        connection.after_output(self.address.wake)
         return False
 
     def _wake_senders(self) -> None:
@@ -95,11 +95,10 @@ class Egress:
             self.branch.address.wake_for(self.branch)
 
     # Hot path: runs for every small message.
-    def cross(self, sender: Sender, source: Delivery) -> None:
+    def forward(self, sender: Upstream, source: Delivery) -> None:
         """Forward a complete message on this link only. The caller has checked :attr:`can_take`."""
-        forward = source.context = Crossing(sender, source, self)
-        connection = self.connection
-        connection.node.touch(connection)
+        forward = source.context = DirectForward(sender, source, self)
+        self.connection.touched()
         settled = source.remote_settled
         forward.delivery = self.link.send(
             source.payload,
@@ -113,41 +112,41 @@ class Egress:
 
     def take(self, copy: Copy) -> None:
         """Send a copy, or let it wait for credit."""
-        if self.queue or self.amid is not None or self.link.credit <= 0:
+        if self.queue or self.streaming is not None or self.link.credit <= 0:
             self.queue.append(copy)
-        elif len(self.link.session.outgoing) >= self.connection.most_unsettled:
+        elif len(self.link.session.outgoing) >= self.connection.max_unsettled:
             self.queue.append(copy)
-            self.connection.hold(self.address.wake)
+            self.connection.after_input(self.address.wake)
         else:
             self._send(copy)
 
     def flush(self) -> None:
         """Send the copies that waited for credit."""
-        while self.queue and self.link.credit > 0 and self.amid is None and not self.gone and self._has_room():
+        while self.queue and self.link.credit > 0 and self.streaming is None and not self.stopped and self._has_room():
             self._send(self.queue.popleft())
 
     def _send(self, copy: Copy) -> None:
-        passage, link = copy.passage, self.link
-        source = passage.delivery
+        message, link = copy.message, self.link
+        source = message.delivery
         self.connection.touched()
-        if passage.incoming is None:
+        if message.incoming is None:
             copy.delivery = link.send(
                 source.payload,
                 state=source.remote_state,
-                settled=passage.settled,
+                settled=message.settled,
                 context=copy,
                 message_format=source.message_format,
             )
-            passage.sent(copy)
+            message.sent(copy)
         else:
-            copy.stream = OutgoingStream(link, state=source.remote_state, settled=passage.settled, context=copy)
+            copy.stream = OutgoingStream(link, state=source.remote_state, settled=message.settled, context=copy)
             copy.delivery = copy.stream.delivery
-            self.amid = copy
+            self.streaming = copy
 
-    def left(self, copy: Copy) -> None:
+    def stream_ended(self, copy: Copy) -> None:
         """Resume sending after a streamed copy was completed or aborted."""
-        if self.amid is copy:
-            self.amid = None
+        if self.streaming is copy:
+            self.streaming = None
             self.flush()
             self._wake_senders()
 
@@ -166,19 +165,19 @@ class Egress:
         self.flush()
         self._wake_senders()
         if self.link.drain:
-            self.connection.node.drains(self)
+            self.connection.node.schedule_drain(self)
 
     def drained(self) -> None:
         """Complete a drain, unless copies are still queued."""
-        if not self.gone and not self.queue:
+        if not self.stopped and not self.queue:
             self.link.drained()
             self.connection.touched()
 
     def sent(self, delivery: Delivery) -> None:
         """Continue a streamed message after a buffered chunk was written."""
         copy = delivery.context
-        if isinstance(copy, Copy) and not copy.over:
-            copy.passage.move()
+        if isinstance(copy, Copy) and not copy.ended:
+            copy.message.pump()
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
         """Handle the peer's detach.
@@ -187,33 +186,33 @@ class Egress:
         """
         branch = self.branch
         if branch is None:
-            self.leave()
+            self.stop()
             self.link.detach(closed=closed)
             self.connection.grant_grace(self)
             return
         # A null target means that the neighbour rejected the link, so it has seen no message.
         rejection = error if self.link.remote_target is None else None
-        self.leave(RELEASED if rejection is None else Rejected(rejection))
+        self.stop(RELEASED if rejection is None else Rejected(rejection))
         self.link.detach(closed=closed)
         self.give_back()
-        self.connection.closed_link(self.link)
+        self.connection.remove_egress(self.link)
         if self.link.delivery_count != self.link.initial_delivery_count:
-            branch.parted(self)  # Retrying terminates, because each link carried at least one message.
+            branch.onward_detached(self)  # Retrying terminates, because each link carried at least one message.
         else:
-            branch.refused(self, rejection)
+            branch.onward_rejected(self, rejection)
 
-    def turn_out(self, error: AmqpError) -> None:
+    def force_detach(self, error: AmqpError) -> None:
         """Detach with an error, leaving the receiver a grace period to settle its deliveries."""
-        self.leave()
+        self.stop()
         self.link.detach(error=error)
         self.connection.grant_grace(self)
         self.connection.touched()
 
-    def leave(self, unsent_state: DeliveryState = RELEASED) -> None:
+    def stop(self, unsent_state: DeliveryState = RELEASED) -> None:
         """Stop sending, and return the messages that were not completely sent to their senders."""
-        if self.gone:
+        if self.stopped:
             return
-        self.gone = True
+        self.stopped = True
         if self.is_local:
             self.address.remove_receiver(self)
         unsent = {id(delivery) for delivery in self.link.unsent}
@@ -225,11 +224,11 @@ class Egress:
             if delivery.link is self.link and isinstance(copy, Copy) and id(delivery) not in unsent:
                 if not copy.is_complete:
                     copy.lost()
-        if self.amid is not None:
-            self.amid.lost()  # A pre-settled delivery is not in session.outgoing.
+        if self.streaming is not None:
+            self.streaming.lost()  # A pre-settled delivery is not in session.outgoing.
         queue, self.queue = self.queue, deque()
         for copy in queue:
-            copy.passage.lost(copy, unsent_state)
+            copy.message.lost(copy, unsent_state)
 
     def withdraw(self) -> None:
         """Release the messages that wait for credit or for the session window, because the route was removed."""
@@ -251,10 +250,10 @@ class Egress:
 
     def lost(self) -> None:
         """Clean up after the session ended."""
-        self.leave()
+        self.stop()
         self.give_back()
         if self.branch is not None and not self.connection.ended:
-            self.branch.refused(self, None)  # the neighbour has ended the session
+            self.branch.onward_rejected(self, None)  # the neighbour has ended the session
 
     def give_back(self) -> None:
         """Report every unsettled delivery of this link to its sender as lost."""
@@ -268,7 +267,7 @@ class Egress:
 
     def close(self) -> None:
         """Close a link that this router opened."""
-        self.leave()
+        self.stop()
         self.link.detach()
         self.give_back()
-        self.connection.closed_link(self.link)
+        self.connection.remove_egress(self.link)

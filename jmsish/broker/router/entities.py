@@ -41,7 +41,7 @@ class RouterType(Kind["RouterNode"]):
         raise Refused(NOT_FOUND, f"the router {name!r} is not known to {broker.router!r}")
 
     def entities(self, broker: RouterNode) -> Iterable[tuple[RouterNode, str, int]]:
-        routers = broker.reach.keys(ROUTER).items()
+        routers = broker.routing_table.keys(ROUTER).items()
         return ((broker, router, hops) for router, hops in sorted(routers, key=lambda each: (each[1], each[0])))
 
     def describe(self, entity: tuple[RouterNode, str, int]) -> dict[str, Any]:
@@ -51,7 +51,7 @@ class RouterType(Kind["RouterNode"]):
             return found
         found["mode"] = node.mode
         found["neighbours"] = len(node.neighbours)
-        found["addresses"] = len(node.reach.keys(ADDRESS))
+        found["addresses"] = len(node.routing_table.keys(ADDRESS))
         found["link_routes"] = len(node.link_routes.routes())
         connections = node.opened_connections()
         found["connections"] = len(connections)
@@ -142,9 +142,9 @@ class LinkRouteType(Kind["RouterNode"]):
         return [(*route, routes.is_open(route[1])) for route in sorted(routes.routes())]
 
     def describe(self, entity: tuple[str, str, int, bool]) -> dict[str, Any]:
-        prefix, home, hops, is_up = entity
-        router, _, connector = home.partition("/")
-        name = f"{prefix}@{home}"
+        prefix, broker_id, hops, is_up = entity
+        router, _, connector = broker_id.partition("/")
+        name = f"{prefix}@{broker_id}"
         where = {"prefix": prefix, "router": router, "connector": connector, "hops": hops, "up": is_up}
         return {"name": name, "identity": name, "type": self.name, **where}
 
@@ -168,7 +168,7 @@ class ConnectorType(Kind["RouterNode"]):
             "name": entity.name,
             "identity": entity.name,
             "type": self.name,
-            "url": entity.shown,
+            "url": entity.redacted_url,
             "role": entity.role,
             "up": entity.is_up,
             "state": STATES[entity.state],
@@ -245,7 +245,7 @@ def _read_by_name(entity_type: Kind[RouterNode], node: RouterNode, name: str) ->
     raise Refused(NOT_FOUND, f"{entity_type.name} {name!r} not found")
 
 
-KINDS: Final[tuple[Kind[Any], ...]] = (
+ENTITY_TYPES: Final[tuple[Kind[Any], ...]] = (
     RouterType(), NeighbourType(), JoinType(), AddressType(), LinkRouteType(), ConnectorType(), RouterConnectionType(),
     LinkType(), PolicyKind(), VhostKind(), GroupKind(),
 )  # fmt: skip

@@ -41,40 +41,40 @@ TERMINAL = (Accepted, Rejected, Modified, Released)
 """Terminal outcomes, in order of precedence for a multicast message."""
 
 
-class Sender(Protocol):
+class Upstream(Protocol):
     """The incoming side of a forwarded message."""
 
-    def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
+    def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
 
-    def walk(self) -> SectionWalk | None:
+    def section_validator(self) -> SectionWalk | None:
         """Return a validator for the sections of a streamed message, or None if none is needed."""
 
-    def disordered(self, delivery: Delivery, error: AmqpError) -> None:
+    def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a streamed message whose sections are invalid."""
 
-    def took(self) -> None:
+    def data_consumed(self) -> None:
         """Note that streamed data was consumed, which may reopen the session window."""
 
-    def finished(self, passage: Passage) -> None:
+    def finished(self, message: ForwardedMessage) -> None:
         """Stop tracking a finished message."""
 
-    def crossed(self) -> None:
+    def direct_finished(self) -> None:
         """Stop tracking a finished `DirectForward`."""
 
 
 class Copy:
     """The delivery of a forwarded message on one outgoing link."""
 
-    __slots__ = ("delivery", "egress", "over", "passage", "state", "stream")
+    __slots__ = ("delivery", "egress", "ended", "message", "state", "stream")
 
-    def __init__(self, passage: Passage, egress: Egress) -> None:
-        self.passage = passage
+    def __init__(self, message: ForwardedMessage, egress: Egress) -> None:
+        self.message = message
         self.egress = egress
         self.delivery: Delivery | None = None
         self.stream: OutgoingStream | None = None
         self.state: DeliveryState | None = None
-        self.over = False
+        self.ended = False
 
     @property
     def is_complete(self) -> bool:
@@ -83,41 +83,51 @@ class Copy:
         return (
             delivery is not None
             and delivery not in delivery.link.unsent
-            and (self.stream is None or self.passage.has_left)
+            and (self.stream is None or self.message.fully_sent)
         )
 
     def disposed(self, state: DeliveryState | None, settled: bool) -> None:
         """Handle the receiver's disposition."""
-        self.passage.disposed(self, state, settled)
+        self.message.disposed(self, state, settled)
 
     def lost(self) -> None:
         """Handle the loss of the outgoing link."""
-        self.passage.lost(self)
+        self.message.lost(self)
 
     def forget(self) -> None:
         """Discard the message without notifying the sender."""
-        self.passage.forget()
+        self.message.forget()
 
 
-class Passage:
+class ForwardedMessage:
     """An incoming message and its outgoing copies."""
 
-    __slots__ = ("_rest", "_walk", "copies", "delivery", "finished", "has_left", "incoming", "sender", "settled")
+    __slots__ = (
+        "_remainder",
+        "_validator",
+        "copies",
+        "delivery",
+        "finished",
+        "fully_sent",
+        "incoming",
+        "sender",
+        "settled",
+    )
 
-    def __init__(self, sender: Sender, delivery: Delivery) -> None:
+    def __init__(self, sender: Upstream, delivery: Delivery) -> None:
         self.sender = sender
         self.delivery = delivery
         self.settled = delivery.remote_settled
         self.copies: Sequence[Copy] = ()
         self.finished = False
-        self.has_left = False
+        self.fully_sent = False
         """Whether all copies have been given the last chunk of a streamed message."""
         self.incoming: IncomingStream | None = None
         self._remainder = _EMPTY
         self._validator: SectionWalk | None = None
         delivery.context = self
         if not delivery.complete:
-            self._validator = sender.walk()
+            self._validator = sender.section_validator()
             parts, delivery.parts = delivery.parts or (), None
             self.incoming = delivery.stream = IncomingStream(delivery, parts)
 
@@ -129,45 +139,47 @@ class Passage:
         for copy in copies:
             copy.egress.take(copy)
         if self.incoming is not None:
-            self.move()
+            self.pump()
 
     def sent(self, copy: Copy) -> None:
         """Record that a copy was sent completely, which finishes it if it is pre-settled."""
         if self.settled:
             self._finish_copy(copy, ACCEPTED)
 
-    def move(self) -> None:
+    def pump(self) -> None:
         """Forward the received chunks of a streamed message while every copy can take them."""
         # The engine sets `oversize` and `aborted` before the corresponding event is handled.
-        while not (self.finished or self.has_left or self.delivery.oversize or self.delivery.aborted):
-            copies = [copy for copy in self.copies if not copy.over]
+        while not (self.finished or self.fully_sent or self.delivery.oversize or self.delivery.aborted):
+            copies = [copy for copy in self.copies if not copy.ended]
             if not copies:
                 return
             for copy in copies:
                 if copy.stream is None or copy.stream.waiting:
                     return  # The SENT event resumes forwarding.
                 if copy.egress.connection.is_full:
-                    copy.egress.connection.stall(self.move)
+                    copy.egress.connection.after_output(self.pump)
                     return
             try:
                 part = self._next_chunk(min(copy.stream.room for copy in copies if copy.stream is not None))
             except DecodeError as error:
-                self.sender.disordered(self.delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
+                self.sender.reject_malformed(
+                    self.delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}")
+                )
                 return
             if part is None:
                 return
             for copy in copies:
                 if copy.stream is not None:
-                    copy.stream.put(part, self.has_left)
+                    copy.stream.put(part, self.fully_sent)
                     copy.egress.connection.touched()
-            self.sender.took()
+            self.sender.data_consumed()
             self._complete_copies(copies)
 
     def _complete_copies(self, copies: Sequence[Copy]) -> None:
-        if not self.has_left:
+        if not self.fully_sent:
             return
         for copy in copies:
-            copy.egress.left(copy)
+            copy.egress.stream_ended(copy)
             self.sent(copy)
 
     def _next_chunk(self, room: int) -> bytes | None:
@@ -183,7 +195,7 @@ class Passage:
                 incoming.await_more()
                 return None
         part, self._remainder = self._remainder[:room], self._remainder[room:]
-        self.has_left = self.delivery.complete and not self._remainder and incoming.is_empty
+        self.fully_sent = self.delivery.complete and not self._remainder and incoming.is_empty
         return bytes(part)
 
     def _take(self, incoming: IncomingStream) -> bytes:
@@ -201,7 +213,7 @@ class Passage:
 
     def disposed(self, copy: Copy, state: DeliveryState | None, settled: bool) -> None:
         """Handle a receiver's disposition, unless its copy is already finished."""
-        if copy.over:
+        if copy.ended:
             return
         copy.state = state
         if len(self.copies) == 1:
@@ -213,32 +225,32 @@ class Passage:
             self._finish_copy(copy, state)
 
     def _relay(self, copy: Copy, state: DeliveryState | None, settled: bool) -> None:
-        self.sender.tell(self.delivery, state, settled)
+        self.sender.relay_state(self.delivery, state, settled)
         if settled:
-            copy.over = True
+            copy.ended = True
             if copy.stream is not None or copy.delivery is None:
                 self._stop(copy)
             self._finish()
 
     def lost(self, copy: Copy, unseen: DeliveryState = RELEASED) -> None:
         """Finish a copy whose link was lost. It counts as a failed delivery if the receiver may have seen it."""
-        if copy.over:
+        if copy.ended:
             return
         has_outcome = isinstance(copy.state, TERMINAL)
         self._finish_copy(copy, copy.state if has_outcome else MODIFIED_FAILED if copy.is_complete else unseen)
 
     def _finish_copy(self, copy: Copy, state: DeliveryState | None) -> None:
         """Finish a copy. After the last one, send the combined outcome to the sender."""
-        copy.state, copy.over = state, True
+        copy.state, copy.ended = state, True
         self._stop(copy)
         if self.finished:
             return
-        if not all(each.over for each in self.copies):
+        if not all(each.ended for each in self.copies):
             if self.incoming is not None:
-                self.move()  # the others may have waited for this one
+                self.pump()  # the others may have waited for this one
             return
         if not self.settled:
-            self.sender.tell(self.delivery, self._combined_outcome(), True)
+            self.sender.relay_state(self.delivery, self._combined_outcome(), True)
         self._finish()
 
     def _combined_outcome(self) -> DeliveryState | None:
@@ -255,8 +267,8 @@ class Passage:
         """Relay the sender's settlement to receivers that settle second."""
         for copy in self.copies:
             delivery = copy.delivery
-            if not copy.over and delivery is not None:
-                copy.over = True
+            if not copy.ended and delivery is not None:
+                copy.ended = True
                 delivery.link.session.disposition(delivery, delivery.remote_state, True)
                 copy.egress.connection.touched()
         self._finish()
@@ -264,25 +276,25 @@ class Passage:
     def abort(self) -> None:
         """Abort all incomplete copies, because the sender aborted or disconnected, or the message is too large."""
         for copy in self.copies:
-            if not copy.over:
-                copy.over = True
+            if not copy.ended:
+                copy.ended = True
                 self._stop(copy, force=True)
         self._finish()
 
-    def give_back(self, state: DeliveryState) -> None:
+    def return_to_sender(self, state: DeliveryState) -> None:
         """Settle a message that has no route and of which nothing was sent."""
         if not self.settled:
-            self.sender.tell(self.delivery, state, True)
+            self.sender.relay_state(self.delivery, state, True)
         self._finish()
 
     # --- cleanup
 
     def _stop(self, copy: Copy, *, force: bool = False) -> None:
         """Stop sending an incomplete copy."""
-        if copy.stream is not None and not (self.has_left and not force):
+        if copy.stream is not None and not (self.fully_sent and not force):
             copy.stream.abort()
             copy.egress.connection.touched()
-            copy.egress.left(copy)
+            copy.egress.stream_ended(copy)
         copy.egress.drop(copy)
 
     def _finish(self) -> None:
@@ -291,7 +303,7 @@ class Passage:
         self.finished = True
         if self.incoming is not None:
             self.incoming.drop()
-            self.sender.took()
+            self.sender.data_consumed()
         self.sender.finished(self)
         self._break_cycles()
 
@@ -322,7 +334,7 @@ def forget_copies(session: EngineSession) -> None:
             copy.forget()
 
 
-class Crossing(Copy):
+class DirectForward(Copy):
     """The common case in one object: a complete message that is sent immediately on a single link.
 
     ``source`` is the incoming delivery and ``delivery`` the outgoing one. Settlement clears both references, so that
@@ -331,12 +343,12 @@ class Crossing(Copy):
 
     __slots__ = ("sender", "source")
 
-    def __init__(self, sender: Sender, source: Delivery, egress: Egress) -> None:
+    def __init__(self, sender: Upstream, source: Delivery, egress: Egress) -> None:
         self.sender = sender
         self.source: Delivery | None = source
         self.egress = egress
         self.delivery = self.stream = self.state = None
-        self.over = False
+        self.ended = False
 
     # Hot path: runs for the outcome of every small message.
     def disposed(self, state: DeliveryState | None, settled: bool) -> None:
@@ -345,11 +357,11 @@ class Crossing(Copy):
         if source is None:
             return
         sender = self.sender
-        sender.tell(source, state, settled)
+        sender.relay_state(source, state, settled)
         if settled:
             source.context = self.source = self.delivery = None
-            self.over = True
-            sender.crossed()
+            self.ended = True
+            sender.direct_finished()
         else:
             self.state = state
 
@@ -360,13 +372,13 @@ class Crossing(Copy):
             has_outcome = isinstance(self.state, TERMINAL)
             state = self.state if has_outcome else MODIFIED_FAILED if self.is_complete else RELEASED
             if not source.remote_settled:
-                self.sender.tell(source, state, True)
+                self.sender.relay_state(source, state, True)
             self._finish(source)
 
     def forget(self) -> None:
         if self.source is not None:
             self.source.context = self.source = self.delivery = None
-            self.over = True
+            self.ended = True
 
     def settle(self) -> None:
         """Relay the sender's settlement to a receiver that settles second."""
@@ -383,5 +395,5 @@ class Crossing(Copy):
 
     def _finish(self, source: Delivery) -> None:
         source.context = self.source = self.delivery = None
-        self.over = True
-        self.sender.crossed()
+        self.ended = True
+        self.sender.direct_finished()

@@ -19,16 +19,23 @@ from jmsish.broker.common.errors import (
 )
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.links.coordinator import allows_rejected
-from jmsish.broker.router.authorization import TO, asks_for_user, check_to, check_user, field_of, walk_of
+from jmsish.broker.router.authorization import (
+    TO,
+    check_to,
+    check_user,
+    checks_user_id,
+    create_section_validator,
+    read_field,
+)
 from jmsish.broker.router.egress import Egress
-from jmsish.broker.router.forwarding import Crossing, Passage
+from jmsish.broker.router.forwarding import DirectForward, ForwardedMessage
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.transactions import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.native.transfers import IncomingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.address import Address
-    from jmsish.broker.router.connection import RouterConnection
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.codec.message.sections import SectionWalk
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
@@ -43,7 +50,7 @@ LINGER = 0.2
 Messages sent meanwhile are released instead of reaching the next connection. A run of oversized messages therefore
 closes an edge's uplink once, not once per message.
 """
-REFUSED_FOR = 1.0
+RETRY_DELAY = 1.0
 """Seconds before retrying a neighbour that rejected a link, unless the route changes earlier."""
 IDLE_BRANCHES = 64
 """Number of idle addresses for which an anonymous link keeps its onward links open."""
@@ -59,19 +66,19 @@ class Branch:
     def __init__(self, ingress: Ingress, address: Address) -> None:
         self.ingress = ingress
         self.address = address
-        self.waiting: deque[Passage] = deque()
+        self.waiting: deque[ForwardedMessage] = deque()
         self.is_ready = False
         """Whether the address has scheduled this branch for dispatch."""
         self.in_flight = 0
-        self.onward: dict[RouterConnection, Egress] = {}
+        self.onward: dict[LinkHost, Egress] = {}
         self.nearest: list[Egress] | None = None
         """Cached links to the nearest neighbours. Cleared when the routes change."""
-        self._refused: dict[RouterConnection, DeliveryState] = {}
+        self._refused: dict[LinkHost, DeliveryState] = {}
         """Neighbours that recently rejected or ended the onward link, with the outcome to give to messages."""
         address.branches[self] = None
 
     @property
-    def origin(self) -> RouterConnection | None:
+    def origin(self) -> LinkHost | None:
         """The neighbour that sends these messages. They are never routed back to it."""
         connection = self.ingress.connection
         return connection if connection.is_neighbour else None
@@ -81,12 +88,12 @@ class Branch:
         address = self.address
         if not self._refused:
             return address.is_reachable(self.origin)
-        return bool(address.receivers) or any(True for _ in self.ways())
+        return bool(address.receivers) or any(True for _ in self.routes())
 
-    def ways(self) -> Iterator[tuple[int, RouterConnection]]:
+    def routes(self) -> Iterator[tuple[int, LinkHost]]:
         """Yield the hop count and neighbour of each usable route."""
         address = self.address
-        for route in address.node.reach.ways(address.key, self.origin):
+        for route in address.node.routing_table.routes(address.key, self.origin):
             if route[1] not in self._refused:
                 yield route
 
@@ -97,23 +104,23 @@ class Branch:
         self.in_flight += 1
         self.ingress.in_flight += 1
         if not self.waiting and delivery.complete:
-            egress = address.way_at_once(self)
+            egress = address.direct_target(self)
             if egress is not None:
                 address.deliveries_out += 1
-                egress.cross(self, delivery)
+                egress.forward(self, delivery)
                 return
-        passage = Passage(self, delivery)
+        message = ForwardedMessage(self, delivery)
         if not self.is_reachable:
-            passage.give_back(next(iter(self._refused.values()), RELEASED))
+            message.return_to_sender(next(iter(self._refused.values()), RELEASED))
             return
-        address.queue(self, passage)
+        address.queue(self, message)
 
-    def link_to(self, neighbour: RouterConnection) -> Egress | None:
+    def link_to(self, neighbour: LinkHost) -> Egress | None:
         """Return the onward link to a neighbour, opening it on first use, or None if it cannot be opened."""
         egress = self.onward.get(neighbour)
-        if egress is None or egress.gone:
+        if egress is None or egress.stopped:
             try:
-                egress = neighbour.reach_out(self.address, self.ingress.link)
+                egress = neighbour.open_egress(self.address, self.ingress.link)
             except EngineStateError as error:
                 self._refuse(neighbour, AmqpError(RESOURCE_LIMIT_EXCEEDED, str(error)))
                 return None
@@ -123,19 +130,19 @@ class Branch:
 
     def links(self, *, nearest: bool) -> list[Egress]:
         """Return the onward links for all routes, or only for the shortest."""
-        known = list(self.ways())
+        known = list(self.routes())
         shortest = min((hops for hops, _ in known), default=0)
         found = [self.link_to(neighbour) for hops, neighbour in known if hops == shortest or not nearest]
         return [egress for egress in found if egress is not None]
 
-    def refused(self, egress: Egress, error: AmqpError | None) -> None:
+    def onward_rejected(self, egress: Egress, error: AmqpError | None) -> None:
         """Suspend the route through a neighbour that rejected the link, and return messages with no other route."""
         neighbour = egress.connection
         if self.onward.get(neighbour) is egress:
             del self.onward[neighbour]
         self._refuse(neighbour, error)
 
-    def parted(self, egress: Egress) -> None:
+    def onward_detached(self, egress: Egress) -> None:
         """Forget an onward link that the neighbour detached after use. The next message opens a new one."""
         if self.onward.get(egress.connection) is egress:
             del self.onward[egress.connection]
@@ -143,90 +150,89 @@ class Branch:
         if self.waiting:
             self.address.wake_for(self)
 
-    def _refuse(self, neighbour: RouterConnection, error: AmqpError | None) -> None:
+    def _refuse(self, neighbour: LinkHost, error: AmqpError | None) -> None:
         node = self.address.node
         self.nearest = None
         if neighbour in self._refused:
             return
         state = self._refused[neighbour] = RELEASED if error is None else Rejected(error)
-        node.way_refused(neighbour, self.address.name, error)
-        node.remind(node.now() + REFUSED_FOR, self)
-        self._reevaluate(state, torn=error is None)
+        node.log_rejected_link(neighbour, self.address.name, error)
+        node.remind(node.now() + RETRY_DELAY, self)
+        self._reevaluate(state, connection_lost=error is None)
 
     def on_time(self, now: float) -> None:
         """Retry the neighbours that rejected a link."""
         if self._refused:
             self._refused.clear()
-            self._reevaluate(RELEASED, torn=False)
+            self._reevaluate(RELEASED, connection_lost=False)
 
-    def nearest_ways(self) -> list[Egress]:
+    def nearest_links(self) -> list[Egress]:
         """Return the onward links for the shortest routes."""
-        ways = self.nearest
-        if ways is not None:
-            for egress in ways:
-                if egress.gone:
+        routes = self.nearest
+        if routes is not None:
+            for egress in routes:
+                if egress.stopped:
                     break
             else:
-                return ways
-        ways = self.links(nearest=True)
-        self.nearest = ways
-        return ways
+                return routes
+        routes = self.links(nearest=True)
+        self.nearest = routes
+        return routes
 
-    def reach_changed(self, *, torn: bool) -> None:
+    def routes_changed(self, *, connection_lost: bool) -> None:
         """Apply a route change, releasing waiting messages that no longer have a route."""
         self._refused.clear()
-        ways = {neighbour for _, neighbour in self.ways()}
-        self._reevaluate(RELEASED, torn=torn)
+        routes = {neighbour for _, neighbour in self.routes()}
+        self._reevaluate(RELEASED, connection_lost=connection_lost)
         for neighbour, egress in list(self.onward.items()):
-            if neighbour not in ways:
+            if neighbour not in routes:
                 egress.withdraw()
 
-    def _reevaluate(self, state: DeliveryState, *, torn: bool) -> None:
+    def _reevaluate(self, state: DeliveryState, *, connection_lost: bool) -> None:
         self.nearest = None
         if not self.is_reachable:
             waiting, self.waiting = self.waiting, deque()
-            for passage in waiting:
-                passage.give_back(state)
+            for message in waiting:
+                message.return_to_sender(state)
         elif self.waiting:
             self.address.wake_for(self)
-        self.ingress.reach_changed(torn=torn)
+        self.ingress.routes_changed(connection_lost=connection_lost)
 
-    def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
+    def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
         ingress = self.ingress
         if not ingress.over:
             delivery.link.session.disposition(delivery, state, settled)
-            connection = ingress.connection
-            connection.node.touch(connection)
+            ingress.connection.touched()
 
-    def walk(self) -> SectionWalk | None:
-        return walk_of(self.ingress.connection)
+    def section_validator(self) -> SectionWalk | None:
+        return create_section_validator(self.ingress.connection)
 
-    def disordered(self, delivery: Delivery, error: AmqpError) -> None:
+    def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a malformed streamed message and close the link, as for an oversized message."""
         self.ingress.refuse_oversize(delivery, error)
         self.ingress.connection.touched()
 
-    def took(self) -> None:
+    def data_consumed(self) -> None:
         self.ingress.connection.touched()
 
-    def finished(self, passage: Passage) -> None:
-        if not passage.copies and passage in self.waiting:
-            self.waiting.remove(passage)
-        self.crossed()
+    def finished(self, message: ForwardedMessage) -> None:
+        if not message.copies and message in self.waiting:
+            self.waiting.remove(message)
+        self.direct_finished()
 
-    def crossed(self) -> None:
+    def direct_finished(self) -> None:
         self.in_flight -= 1
         ingress = self.ingress
         ingress.finished()
         if ingress.over and not self.in_flight:
             self.close()
 
-    def forsaken(self) -> None:
+    def sender_lost(self) -> None:
         """Drop the waiting messages of a sender that is gone, except complete pre-settled ones."""
-        for passage in list(self.waiting):
-            if not passage.settled or not passage.delivery.complete:
-                passage.abort()
+        for message in list(self.waiting):
+            if not message.settled or not message.delivery.complete:
+                message.abort()
         if not self.in_flight:
             self.close()
 
@@ -246,24 +252,33 @@ class Ingress:
     """An incoming link. If it has no address (anonymous relay), each message is routed by its ``to`` field."""
 
     __slots__ = (
-        "_asks", "_branches", "_credit", "_only", "_plain", "_window", "connection", "in_flight", "link", "over",
+        "_checks_user_id",
+        "_branches",
+        "_credit",
+        "_fixed_branch",
+        "_unchecked_branch",
+        "_window",
+        "connection",
+        "in_flight",
+        "link",
+        "over",
         "partial",
-    )  # fmt: skip
+    )
 
-    def __init__(self, connection: RouterConnection, link: Link, address: Address | None) -> None:
+    def __init__(self, connection: LinkHost, link: Link, address: Address | None) -> None:
         self.connection = connection
         self.link = link
         self.in_flight = 0
         self.over = False
-        self.partial: Passage | None = None
+        self.partial: ForwardedMessage | None = None
         """The streamed message that is arriving."""
         self._credit = NO_CREDIT
         self._window = 2 * WINDOW if connection.is_neighbour else WINDOW
         """A neighbour has at most `WINDOW` messages in flight, so with twice that it never waits for credit."""
         self._fixed_branch = None if address is None else Branch(self, address)
         """The only branch of a link that has an address."""
-        self._asks = asks_for_user(connection)
-        self._unchecked_branch = None if self._asks else self._fixed_branch
+        self._checks_user_id = checks_user_id(connection)
+        self._unchecked_branch = None if self._checks_user_id else self._fixed_branch
         """The same branch, if its messages need no checks."""
         self._branches: dict[str, Branch] = (
             {} if self._fixed_branch is None else {self._fixed_branch.address.name: self._fixed_branch}
@@ -281,7 +296,7 @@ class Ingress:
 
     # --- credit
 
-    def reach_changed(self, *, torn: bool = False) -> None:
+    def routes_changed(self, *, connection_lost: bool = False) -> None:
         """Grant credit while there is a route, and withdraw it otherwise (after `LINGER` if a connection was lost)."""
         if self.over:
             return
@@ -289,7 +304,7 @@ class Ingress:
             if self._credit != OPEN:
                 self._credit = OPEN
                 self._grant()
-        elif torn and self._credit == OPEN:
+        elif connection_lost and self._credit == OPEN:
             self._credit = LINGERING
             node = self.connection.node
             node.remind(node.now() + LINGER, self)
@@ -328,11 +343,11 @@ class Ingress:
         else:
             self._route(delivery)
 
-    def began(self, delivery: Delivery) -> None:
+    def stream_started(self, delivery: Delivery) -> None:
         """Route the start of a streamed message."""
         self._route(delivery)
         context = delivery.context
-        self.partial = context if isinstance(context, Passage) and not context.finished else None
+        self.partial = context if isinstance(context, ForwardedMessage) and not context.finished else None
 
     def _route(self, delivery: Delivery) -> None:
         if self.over:
@@ -340,7 +355,7 @@ class Ingress:
         try:
             if delivery.remote_state is not None:
                 raise Refusal(NOT_IMPLEMENTED, "transactions require a link route, and this address has none")
-            if self._asks:
+            if self._checks_user_id:
                 check_user(self.connection, delivery)
             branch = self._fixed_branch or self._branch_of(delivery)
         except Refusal as refusal:
@@ -351,7 +366,7 @@ class Ingress:
 
     def _branch_of(self, delivery: Delivery) -> Branch | None:
         """Return the branch for the message's ``to`` address. A management request is executed and yields None."""
-        to = field_of(delivery, TO, "to")
+        to = read_field(delivery, TO, "to")
         if not isinstance(to, str) or not to:
             raise Refusal(PRECONDITION_FAILED, "a message on an anonymous link requires an address in `to`")
         connection = self.connection
@@ -370,7 +385,7 @@ class Ingress:
         if not delivery.complete:
             text = f"a request larger than {STREAM_FROM} bytes requires a link to {MANAGEMENT!r}"
             raise Refusal(NOT_IMPLEMENTED, text)
-        self.connection.ask(self, delivery)
+        self.connection.handle_request(self, delivery)
 
     def branch_to(self, to: str) -> Branch:
         """Return the branch of an anonymous link for an address, creating it if necessary."""
@@ -387,7 +402,7 @@ class Ingress:
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a message and discard its remainder. Close the link if the sender cannot receive the outcome."""
         if not delivery.complete:
-            drop(delivery)
+            discard_stream(delivery)
         link = self.link
         if delivery.remote_settled or not allows_rejected(link.remote_source):
             link.detach(closed=True, error=error)
@@ -398,30 +413,30 @@ class Ingress:
         self.in_flight += 1
         self.finished()
 
-    def more_came(self, delivery: Delivery) -> None:
+    def data_arrived(self, delivery: Delivery) -> None:
         """Forward newly received data of a streamed message."""
-        passage = delivery.context
+        message = delivery.context
         if delivery.complete:
             self.partial = None
-        if isinstance(passage, Passage) and not passage.finished:
-            passage.move()
+        if isinstance(message, ForwardedMessage) and not message.finished:
+            message.pump()
 
     def aborted(self, delivery: Delivery) -> None:
         """Abort the copies of a message that the sender aborted, and restore its credit."""
         self.partial = None
-        passage = delivery.context
-        if isinstance(passage, Passage):
-            if not passage.finished:
-                passage.abort()
+        message = delivery.context
+        if isinstance(message, ForwardedMessage):
+            if not message.finished:
+                message.abort()
         else:
             self.in_flight += 1
             self.finished()
 
     def settled(self, delivery: Delivery) -> None:
         """Relay the sender's settlement."""
-        passage = delivery.context
-        if isinstance(passage, Crossing) or (isinstance(passage, Passage) and not passage.finished):
-            passage.settle()
+        message = delivery.context
+        if isinstance(message, DirectForward) or (isinstance(message, ForwardedMessage) and not message.finished):
+            message.settle()
 
     # --- cleanup
 
@@ -433,12 +448,12 @@ class Ingress:
         self.link.detach(closed=True, error=error)
         self.lost()
 
-    def turn_out(self, error: AmqpError) -> None:
+    def force_detach(self, error: AmqpError) -> None:
         """Release the waiting messages and detach with an error."""
         for branch in self._branches.values():
             waiting, branch.waiting = branch.waiting, deque()
-            for passage in waiting:
-                passage.give_back(RELEASED)
+            for message in waiting:
+                message.return_to_sender(RELEASED)
         self.link.detach(error=error)
         self.lost()
         self.connection.touched()
@@ -457,10 +472,10 @@ class Ingress:
         if partial is not None and not partial.finished:
             partial.abort()
         for branch in list(self._branches.values()):
-            branch.forsaken()
+            branch.sender_lost()
 
 
-def drop(delivery: Delivery) -> None:
+def discard_stream(delivery: Delivery) -> None:
     """Discard the received and the remaining data of a streamed message."""
     delivery.parts = None
     if delivery.stream is None:

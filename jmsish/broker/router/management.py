@@ -17,8 +17,8 @@ from jmsish.broker.links.authorization import shortened
 from jmsish.broker.management.operations import answer
 from jmsish.broker.router.authorization import check_user, may_send
 from jmsish.broker.router.egress import Egress
-from jmsish.broker.router.entities import KINDS
-from jmsish.broker.router.forwarding import Passage
+from jmsish.broker.router.entities import ENTITY_TYPES
+from jmsish.broker.router.forwarding import ForwardedMessage
 from jmsish.broker.router.ingress import Ingress
 from jmsish.codec.transactions import ACCEPTED, AmqpError, DeliveryState, Source
 from jmsish.engine.native.delivery import UNSENT, Delivery
@@ -32,7 +32,7 @@ REQUEST_LIMIT: Final = 1 << 20
 _log = logging.getLogger("jmsish.broker")
 
 
-class Requests(Ingress):
+class RequestLink(Ingress):
     """An incoming link for management requests. Responses are sent pre-settled."""
 
     __slots__ = ()
@@ -41,7 +41,7 @@ class Requests(Ingress):
         limit = connection.max_message_size
         link.attach(max_message_size=min(limit, REQUEST_LIMIT) if limit else REQUEST_LIMIT)
         super().__init__(connection, link, None)
-        self.reach_changed()
+        self.routes_changed()
 
     @property
     def is_anonymous(self) -> bool:
@@ -55,12 +55,12 @@ class Requests(Ingress):
         try:
             if delivery.remote_state is not None:
                 raise Refusal(NOT_IMPLEMENTED, "management requests to a router cannot be transactional")
-            if self._asks:
+            if self._checks_user_id:
                 check_user(self.connection, delivery)
         except Refusal as refusal:
             self._refuse(delivery, refusal.error)
         else:
-            ask(self, delivery)
+            self.connection.handle_request(self, delivery)
 
     def finished(self) -> None:
         """Restore the credit of a request and close idle response branches."""
@@ -71,10 +71,9 @@ class Requests(Ingress):
             branch.close()
 
 
-def ask(ingress: Ingress, delivery: Delivery) -> None:
+def execute_request(connection: RouterConnection, ingress: Ingress, delivery: Delivery) -> None:
     """Execute a request and send the response. The delivery is accepted even if the operation fails."""
-    connection = ingress.connection
-    reply_to, response = answer(connection.node, delivery.payload, connection, KINDS)
+    reply_to, response = answer(connection.node, delivery.payload, connection, ENTITY_TYPES)
     if connection.ended:
         return  # The request deleted its own connection.
     if not delivery.remote_settled:
@@ -82,19 +81,18 @@ def ask(ingress: Ingress, delivery: Delivery) -> None:
     connection.touched()
     if isinstance(response, Future):
         raise TypeError("router management operations must complete synchronously")
-    if reply_to is None or not _reply(ingress, reply_to, response):
+    if reply_to is None or not _reply(connection, ingress, reply_to, response):
         ingress.in_flight += 1
         ingress.finished()
 
 
-def _reply(ingress: Ingress, reply_to: str, response: bytes) -> bool:
+def _reply(connection: RouterConnection, ingress: Ingress, reply_to: str, response: bytes) -> bool:
     """Send a response. Return False if the reply address is unreachable or not permitted."""
-    connection = ingress.connection
     delivery = Delivery(ingress.link, UNSENT, None, response, False, True)
     reply_link = connection.answers.get(reply_to)
     if reply_link is not None and reply_link.egress is not None:
         ingress.in_flight += 1
-        Passage(ResponseUpstream(ingress), delivery).start([reply_link.egress])
+        ForwardedMessage(ResponseUpstream(ingress), delivery).start([reply_link.egress])
         return True
     if not may_send(connection, reply_to) or not connection.node.reaches(reply_to):
         _log.info("dropped a management response: %r is unreachable or not permitted", shortened(reply_to))
@@ -111,26 +109,26 @@ class ResponseUpstream:
     def __init__(self, ingress: Ingress) -> None:
         self._ingress = ingress
 
-    def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
+    def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         pass
 
-    def walk(self) -> None:
+    def section_validator(self) -> None:
         pass
 
-    def disordered(self, delivery: Delivery, error: AmqpError) -> None:
+    def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         pass
 
-    def took(self) -> None:
+    def data_consumed(self) -> None:
         pass
 
-    def finished(self, passage: Passage) -> None:
-        self.crossed()
+    def finished(self, message: ForwardedMessage) -> None:
+        self.direct_finished()
 
-    def crossed(self) -> None:
+    def direct_finished(self) -> None:
         self._ingress.finished()
 
 
-class Answers:
+class ResponseLink:
     """Registers an outgoing link as the destination of the responses for its target address."""
 
     __slots__ = ("_connection", "_reply_to", "egress")
@@ -142,7 +140,7 @@ class Answers:
         connection.answers[self._reply_to] = self
 
     @property
-    def is_served(self) -> bool:
+    def is_idle(self) -> bool:
         """Always true: responses wait only for credit."""
         return True
 
@@ -156,12 +154,12 @@ class Answers:
         self.egress = None
 
 
-def answers(connection: RouterConnection, link: Link) -> Egress:
+def attach_response_link(connection: RouterConnection, link: Link) -> Egress:
     """Accept a link that receives from the management node."""
     link.snd_settle_mode = link.remote_snd_settle_mode
     source = link.remote_source
     assert isinstance(source, Source)
     link.attach(source=replace(source, filter=None, distribution_mode="move"))
-    reply_link = Answers(connection, link)
+    reply_link = ResponseLink(connection, link)
     assert reply_link.egress is not None
     return reply_link.egress

@@ -26,9 +26,9 @@ from jmsish.broker.router.address import Address
 from jmsish.broker.router.connection import RouterConnection
 from jmsish.broker.router.connectors import Connector, Dial
 from jmsish.broker.router.egress import Egress
-from jmsish.broker.router.linkroutes import LinkRoutes, Through
-from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, introduce
-from jmsish.broker.router.routing_table import ADDRESS, PREFIX, Reach, join_key
+from jmsish.broker.router.link_routes import LinkRoutes, RelayConnector
+from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, identity_properties
+from jmsish.broker.router.routing_table import ADDRESS, PREFIX, RoutingTable, join_key
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.throttle import Slowing
@@ -41,6 +41,7 @@ from jmsish.sasl.negotiation import SaslClient
 
 if TYPE_CHECKING:
     from jmsish.broker.config import BrokerConfig
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.sasl.mechanisms import Question
     from jmsish.sasl.oauth import AskToken
 
@@ -56,7 +57,7 @@ HIGH_WATER = 1 << 18
 """Bytes of unsent output above which the driver takes no more from a connection."""
 MAX_REJECTION_REASONS = 1000
 """Number of recent rejection reasons that are counted for log rate limiting."""
-MESSAGES_A_STEP = 200
+MESSAGES_PER_STEP = 200
 """Waiting messages dispatched per step. It keeps a step to a few milliseconds, so that other work is not starved."""
 CHANNEL_MAX = 65535
 """The protocol maximum, because each link between routers has its own session."""
@@ -80,7 +81,7 @@ class RouterNode:
         self.now = clock
         if config.queues or config.exchanges or config.bindings:
             _log.warning("router %r ignores the configured queues, exchanges and bindings: it stores no messages", name)
-        self.reach: Reach[RouterConnection] = Reach(self.router)
+        self.routing_table: RoutingTable[LinkHost] = RoutingTable(self.router)
         self.denials = Denials()
         self.told = Told()
         self.dials: list[Dial] = []
@@ -133,7 +134,7 @@ class RouterNode:
         return self._add(connection)
 
     def connect_out(
-        self, connector: Connector | Through, peer: str, *, container_id: str | None = None
+        self, connector: Connector | RelayConnector, peer: str, *, container_id: str | None = None
     ) -> RouterConnection:
         """Create an outbound connection and start its handshake."""
         url = urlsplit(connector.url)
@@ -169,7 +170,7 @@ class RouterNode:
             idle_timeout=caps.idle_timeout or None,
             opening_timeout=caps.opening_timeout or None,
             limits=self._engine_limits,
-            properties={**properties, **introduce(self.router, self.mode)},
+            properties={**properties, **identity_properties(self.router, self.mode)},
             incoming_window=INCOMING_WINDOW,
             **options,
         )
@@ -183,18 +184,18 @@ class RouterNode:
 
     def step(self) -> list[RouterConnection]:
         """Dispatch waiting messages and return the connections that have output."""
-        budget = MESSAGES_A_STEP
+        budget = MESSAGES_PER_STEP
         while self._scheduled and budget > 0:
-            budget -= self._scheduled.popleft().serve(budget) + 1
+            budget -= self._scheduled.popleft().dispatch(budget) + 1
         draining, self._draining = self._draining, []
         for egress in draining:
-            if egress.address.is_served:
+            if egress.address.is_idle:
                 egress.drained()
             else:
                 self._draining.append(egress)
         for neighbour in list(self.neighbours):
-            if neighbour.teller is not None:
-                neighbour.teller.tell()
+            if neighbour.control_sender is not None:
+                neighbour.control_sender.send_updates()
         if self._waiters:
             self._check_waiters()
         touched, self._touched = self._touched, {}
@@ -233,7 +234,7 @@ class RouterNode:
         connector.on_time(self.now())
         return connector
 
-    def dial(self, connector: Connector | Through) -> None:
+    def dial(self, connector: Connector | RelayConnector) -> None:
         """Request a connection attempt from the driver."""
         self.dials.append(Dial(connector, connector.url))
 
@@ -280,7 +281,7 @@ class RouterNode:
 
     def reaches(self, name: str) -> bool:
         """Return whether the address has a receiver anywhere in the network."""
-        return self.reach.distance(ADDRESS + name) is not None
+        return self.routing_table.distance(ADDRESS + name) is not None
 
     # --- used by connections and links
 
@@ -298,6 +299,9 @@ class RouterNode:
         """Return whether the configuration makes the address multicast."""
         return any(name.startswith(prefix) for prefix in self.config.multicast)
 
+    def is_link_routed(self, name: str) -> bool:
+        return self.link_routes.broker_for(name) is not None
+
     def known_address(self, name: str) -> Address | None:
         """Return the address if a link of this router uses it."""
         return self._addresses.get(name)
@@ -310,7 +314,7 @@ class RouterNode:
         """Generate a unique name for a dynamic address."""
         return f"temp.{self.router}.{token_hex(12)}"
 
-    def perhaps_unused(self, address: Address) -> None:
+    def remove_if_unused(self, address: Address) -> None:
         """Remove the address if it has no senders or receivers."""
         if not address.receivers and not address.branches and self._addresses.get(address.name) is address:
             del self._addresses[address.name]
@@ -320,15 +324,15 @@ class RouterNode:
         """The connection of an edge to its interior router."""
         return next((each for each in self.neighbours if each.neighbour_role == EDGE and each.connector), None)
 
-    def reach_changed(self, keys: Iterable[str], *, torn: bool = False) -> None:
+    def routes_changed(self, keys: Iterable[str], *, connection_lost: bool = False) -> None:
         """Notify the addresses and link routes affected by changed routing keys."""
         for key in keys:
             if key[:1] == ADDRESS:
                 address = self._addresses.get(key[1:])
                 if address is not None:
-                    address.reach_changed(torn=torn)
-            elif key[:1] == PREFIX and self.reach.distance(key) is not None:
-                self.link_routes.came(key)
+                    address.routes_changed(connection_lost=connection_lost)
+            elif key[:1] == PREFIX and self.routing_table.distance(key) is not None:
+                self.link_routes.prefix_added(key)
 
     def admit(self, connection: RouterConnection, role: str) -> bool:
         """Apply the policy to a client or edge router, and close the connection if it is rejected.
@@ -345,7 +349,7 @@ class RouterNode:
             connection.close(error)
         return error is None
 
-    def refused(self, connection: RouterConnection, text: str) -> None:
+    def log_rejected_peer(self, connection: RouterConnection, text: str) -> None:
         """Log a rejected peer. Per reason, only the first ten, the 100th, the 1,000th and so on are logged."""
         times = self._rejections.pop(text, 0) + 1
         if len(self._rejections) >= MAX_REJECTION_REASONS:
@@ -357,7 +361,7 @@ class RouterNode:
         peer = connection.peer or "its peer"
         _log.warning("router %r is closing the connection with %s: %s%s", self.router, peer, text, more)
 
-    def way_refused(self, connection: RouterConnection, address: str, error: AmqpError | None) -> None:
+    def log_rejected_link(self, connection: LinkHost, address: str, error: AmqpError | None) -> None:
         """Log that a neighbour rejected or ended a link to an address that it advertised."""
         text = "%r is not accepting messages from router %r for %r: %s"
         reason = "it ended the link" if error is None else error
@@ -365,17 +369,17 @@ class RouterNode:
         level = logging.INFO if error is None else logging.WARNING
         _log.log(level, text, connection, self.router, shortened(address), shortened(str(reason)))
 
-    def came_up(self, connector: Connector) -> None:
+    def connector_up(self, connector: Connector) -> None:
         """Advertise the link routes of a connector that is now up."""
         self.link_routes.announce(connector)
-        _log.info("the router %r is connected to %s", self.router, connector.shown)
+        _log.info("the router %r is connected to %s", self.router, connector.redacted_url)
 
-    def went_down(self, connector: Connector) -> None:
+    def connector_down(self, connector: Connector) -> None:
         """Withdraw the link routes of a connector that is now down."""
         self.link_routes.withdraw(connector)
 
     def log_down(self, connector: Connector, reason: str) -> None:
-        _log.warning("the router %r is not connected to %s: %s", self.router, connector.shown, reason)
+        _log.warning("the router %r is not connected to %s: %s", self.router, connector.redacted_url, reason)
 
     def connector_closed(self, connector: Connector) -> None:
         if self.connectors.get(connector.name) is connector:
@@ -389,13 +393,15 @@ class RouterNode:
         if connection in self.neighbours:
             del self.neighbours[connection]
             if connection.neighbour is not None and connection.connector is None:
-                self.reach.end(join_key(connection.neighbour_role, connection.neighbour.router, self.router))
-            self.reach_changed(self.reach.farewell(connection), torn=True)
+                self.routing_table.remove_local(
+                    join_key(connection.neighbour_role, connection.neighbour.router, self.router)
+                )
+            self.routes_changed(self.routing_table.remove_neighbour(connection), connection_lost=True)
 
     def wake(self, address: Address) -> None:
         self._scheduled.append(address)
 
-    def drains(self, egress: Egress) -> None:
+    def schedule_drain(self, egress: Egress) -> None:
         """Complete the link's drain once its address has no dispatch pending."""
         self._draining.append(egress)
 

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 from jmsish.broker.common.errors import Refusal
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.size_limit import DESCRIPTION, LINK
-from jmsish.broker.router.authorization import asks_for_user, check_user, walk_of
+from jmsish.broker.router.authorization import check_user, checks_user_id, create_section_validator
 from jmsish.broker.router.egress import Egress
-from jmsish.broker.router.forwarding import Crossing, Passage
-from jmsish.broker.router.ingress import STREAM_FROM, drop
+from jmsish.broker.router.forwarding import DirectForward, ForwardedMessage
+from jmsish.broker.router.ingress import STREAM_FROM, discard_stream
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
 from jmsish.codec.transactions import AmqpError, Coordinator, DeliveryState, Rejected, TransactionalState
 from jmsish.engine.native.endpoint import LOCAL_OPEN
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
-    from jmsish.broker.router.connection import RouterConnection
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.codec.message.sections import SectionWalk
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
@@ -41,10 +41,19 @@ class RelayIn:
     """The endpoint of a relayed link that receives messages."""
 
     __slots__ = (
-        "_asks", "_out", "connection", "link", "over", "owes_drain", "owes_echo", "partial", "relay", "waiting",
-    )  # fmt: skip
+        "_checks_user_id",
+        "_out",
+        "connection",
+        "link",
+        "over",
+        "drain_pending",
+        "echo_pending",
+        "partial",
+        "relay",
+        "waiting",
+    )
 
-    def __init__(self, connection: RouterConnection, link: Link, relay: RelayLink) -> None:
+    def __init__(self, connection: LinkHost, link: Link, relay: RelayLink) -> None:
         self.connection = connection
         self.link = link
         self.relay = relay
@@ -52,10 +61,10 @@ class RelayIn:
         self.over = False
         self.echo_pending = False
         self.drain_pending = False
-        self.partial: Passage | None = None
-        self.waiting: deque[Passage] = deque()
+        self.partial: ForwardedMessage | None = None
+        self.waiting: deque[ForwardedMessage] = deque()
         link.stream_from = STREAM_FROM
-        self._asks = asks_for_user(connection) and not relay.is_control
+        self._checks_user_id = checks_user_id(connection) and not relay.is_control
 
     @property
     def out(self) -> RelayOut | None:
@@ -103,7 +112,7 @@ class RelayIn:
         self.echo_pending = False
         out.connection.touched()
 
-    def grant(self, out: RelayOut) -> None:
+    def relay_credit(self, out: RelayOut) -> None:
         """Relay the receiver's credit to the sender."""
         link, outgoing = self.link, out.link
         if self.over or not link.attached:
@@ -125,7 +134,7 @@ class RelayIn:
         """Forward or queue a complete message, or the start of a streamed one."""
         if self.over:
             return
-        if self._asks:
+        if self._checks_user_id:
             try:
                 check_user(self.connection, delivery)
             except Refusal as refusal:
@@ -139,11 +148,11 @@ class RelayIn:
             and out.link.local_open
             and out.can_take
         ):
-            out.cross(self, delivery)
+            out.forward(self, delivery)
             if (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
                 self._answer_flow()
             return
-        self.waiting.append(Passage(self, delivery))
+        self.waiting.append(ForwardedMessage(self, delivery))
         self.relay.wake()
 
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
@@ -152,7 +161,7 @@ class RelayIn:
         If the sender of a transactional message cannot receive the outcome, close the connection to prevent a commit.
         """
         if not delivery.complete:
-            drop(delivery)
+            discard_stream(delivery)
         link, state = self.link, delivery.remote_state
         outcome = Rejected(error)
         response = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
@@ -167,14 +176,14 @@ class RelayIn:
             link.session.disposition(delivery, response, True)
             out = self.out
             if out is not None:
-                self.grant(out)  # The broker's credit was not used.
+                self.relay_credit(out)  # The broker's credit was not used.
         self.connection.touched()
 
-    def began(self, delivery: Delivery) -> None:
+    def stream_started(self, delivery: Delivery) -> None:
         """Handle the start of a streamed message."""
         self.delivered(delivery)
         context = delivery.context
-        self.partial = context if isinstance(context, Passage) and not context.finished else None
+        self.partial = context if isinstance(context, ForwardedMessage) and not context.finished else None
 
     def wake(self) -> None:
         """Forward waiting messages while the outgoing link can take them."""
@@ -184,8 +193,8 @@ class RelayIn:
         while self.waiting and out is not None and out.can_take:
             if self.relay.is_control:
                 # A discharge must not overtake earlier transfers or dispositions on any session.
-                if self.relay.session.way.is_busy:
-                    out.connection.hold(self.relay.wake)
+                if self.relay.session.path.is_busy:
+                    out.connection.after_input(self.relay.wake)
                     return
                 flush_dispositions(out.connection.engine)
             self.waiting.popleft().start((out,))
@@ -193,31 +202,31 @@ class RelayIn:
         if not self.waiting and (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
             self._answer_flow()
 
-    def more_came(self, delivery: Delivery) -> None:
+    def data_arrived(self, delivery: Delivery) -> None:
         """Forward newly received data of a streamed message."""
-        passage = delivery.context
+        message = delivery.context
         if delivery.complete:
             self.partial = None
-        if isinstance(passage, Passage) and not passage.finished:
-            passage.move()
+        if isinstance(message, ForwardedMessage) and not message.finished:
+            message.pump()
 
     def aborted(self, delivery: Delivery) -> None:
         """Relay the sender's abort."""
         self.partial = None
-        passage = delivery.context
-        if isinstance(passage, Passage) and not passage.finished:
-            passage.abort()
+        message = delivery.context
+        if isinstance(message, ForwardedMessage) and not message.finished:
+            message.abort()
 
     def settled(self, delivery: Delivery) -> None:
         """Relay the sender's settlement."""
-        passage = delivery.context
-        if isinstance(passage, Crossing) or (isinstance(passage, Passage) and not passage.finished):
-            passage.settle()
+        message = delivery.context
+        if isinstance(message, DirectForward) or (isinstance(message, ForwardedMessage) and not message.finished):
+            message.settle()
 
-    def walk(self) -> SectionWalk | None:
-        return walk_of(self.connection) if self._asks else None
+    def section_validator(self) -> SectionWalk | None:
+        return create_section_validator(self.connection) if self._checks_user_id else None
 
-    def disordered(self, delivery: Delivery, error: AmqpError) -> None:
+    def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a malformed streamed message and close the link."""
         self._stop(delivery, error, error)
 
@@ -232,10 +241,10 @@ class RelayIn:
         ``rollback_error`` ends the client's connection or session if a transaction could otherwise commit without the
         message. It is None if the caller closes the connection anyway.
         """
-        if isinstance(delivery.context, Passage):
+        if isinstance(delivery.context, ForwardedMessage):
             self.aborted(delivery)
         else:
-            drop(delivery)
+            discard_stream(delivery)
         session, state, outcome = self.link.session, delivery.remote_state, Rejected(error)
         in_transaction = isinstance(state, TransactionalState) and not delivery.aborted
         cannot_reject = delivery.remote_settled or not allows_rejected(self.link.remote_source)
@@ -246,7 +255,7 @@ class RelayIn:
         self._end(error)
         if rollback_error is not None:
             if in_transaction and cannot_reject:
-                self.connection.give_up(session, rollback_error)
+                self.connection.force_rollback(session, rollback_error)
             self.report_dropped(dropped)
 
     def _end(self, error: AmqpError) -> None:
@@ -259,25 +268,25 @@ class RelayIn:
 
     # --- Upstream
 
-    def tell(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
+    def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
         relay, connection = self.relay, self.connection
-        if relay.session.over:
+        if relay.session.ended:
             return
         if relay.is_control:
             # The outcomes of a transaction's sends must precede the outcome of its discharge.
             flush_dispositions(connection.engine)
         delivery.link.session.disposition(delivery, state, settled)
-        connection.node.touch(connection)
+        connection.touched()
 
-    def took(self) -> None:
+    def data_consumed(self) -> None:
         self.connection.touched()
 
-    def finished(self, passage: Passage) -> None:
-        if passage in self.waiting:
-            self.waiting.remove(passage)
+    def finished(self, message: ForwardedMessage) -> None:
+        if message in self.waiting:
+            self.waiting.remove(message)
 
-    def crossed(self) -> None:
+    def direct_finished(self) -> None:
         """Do nothing: the broker manages the credit."""
 
     # --- cleanup
@@ -296,7 +305,7 @@ class RelayIn:
         if not self.is_near or self.over:
             return []
         unfinished = self.link.current
-        dropped = [passage.delivery for passage in self.waiting if passage.delivery is not unfinished]
+        dropped = [message.delivery for message in self.waiting if message.delivery is not unfinished]
         if ended_here and unfinished is not None and not unfinished.oversize:
             dropped.append(unfinished)
         return dropped
@@ -311,8 +320,8 @@ class RelayIn:
         self.over = True
         self._abort_partial()
         waiting, self.waiting = self.waiting, deque()
-        for passage in waiting:
-            passage.forget()
+        for message in waiting:
+            message.forget()
 
     def _abort_partial(self) -> None:
         partial, self.partial = self.partial, None
@@ -326,9 +335,9 @@ class RelayIn:
 class RelayOut(Egress):
     """The endpoint of a relayed link that sends messages."""
 
-    __slots__ = ("owes_echo", "relay")
+    __slots__ = ("echo_pending", "relay")
 
-    def __init__(self, connection: RouterConnection, link: Link, relay: RelayLink) -> None:
+    def __init__(self, connection: LinkHost, link: Link, relay: RelayLink) -> None:
         super().__init__(connection, link, relay, is_local=False)
         self.relay = relay
         self.echo_pending = False
@@ -349,18 +358,18 @@ class RelayOut(Egress):
         """Relay the receiver's flow frame."""
         self.echo_pending = False
         source = self.relay.incoming
-        if source is not None and not self.gone:
+        if source is not None and not self.stopped:
             source.wake()
-            source.grant(self)
+            source.relay_credit(self)
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
         self.relay.detached(self.link, closed, error)
 
     def stop_relaying(self) -> None:
         """Stop sending and abort a partially sent message."""
-        if self.amid is not None:
-            self.amid.passage.abort()
-        self.gone = True
+        if self.streaming is not None:
+            self.streaming.message.abort()
+        self.stopped = True
         self.queue.clear()
 
     def lost(self) -> None:
@@ -374,24 +383,29 @@ ROUTE: Final = Symbol("jmsish-route")
 """Attach property between routers: a list of broker id, origin, link name and container id."""
 
 
-class Way:
+class RelayPath:
     """The onward connection that carries one client's links towards one broker."""
 
-    __slots__ = ("_on_closed", "connection", "container", "home", "origin", "sessions", "whence")
+    __slots__ = ("_on_closed", "connection", "container", "broker_id", "origin", "sessions", "inbound")
 
     def __init__(
-        self, on_closed: Callable[[Way], None], whence: RouterConnection, home: str, origin: str, container: str
+        self,
+        on_closed: Callable[[RelayPath], None],
+        inbound: LinkHost,
+        broker_id: str,
+        origin: str,
+        container: str,
     ) -> None:
         self._on_closed = on_closed
-        self.whence = whence
+        self.inbound = inbound
         """The connection of the client or of the previous router."""
-        self.home = home
+        self.broker_id = broker_id
         """The destination, as ``router/connector``."""
         self.origin = origin
         """The client's connection, as ``router/number``."""
         self.container = container
         """The client's container id, which is presented to the broker."""
-        self.connection: RouterConnection | None = None
+        self.connection: LinkHost | None = None
         self.sessions: list[RelaySession] = []
 
     @property
@@ -404,7 +418,7 @@ class Way:
         """Whether any session has messages that have not been forwarded yet."""
         return any(session.is_busy for session in self.sessions)
 
-    def opened(self, connection: RouterConnection) -> None:
+    def opened(self, connection: LinkHost) -> None:
         """Begin the waiting sessions on the newly opened connection."""
         self.connection = connection
         for session in self.sessions[:]:
@@ -427,21 +441,21 @@ class Way:
 class RelaySession:
     """A client-side session and its broker-side counterpart."""
 
-    __slots__ = ("far", "links", "near", "over", "way")
+    __slots__ = ("far", "links", "near", "ended", "path")
 
-    def __init__(self, near: EngineSession, way: Way) -> None:
+    def __init__(self, near: EngineSession, path: RelayPath) -> None:
         self.near = near
-        self.way = way
+        self.path = path
         self.far: EngineSession | None = None
         self.links: list[RelayLink] = []
-        self.over = False
-        way.sessions.append(self)
+        self.ended = False
+        path.sessions.append(self)
         self.open()
 
     def open(self) -> None:
         """Begin the far session and attach the waiting links, if the onward connection is open."""
-        connection = self.way.connection
-        if self.over or connection is None:
+        connection = self.path.connection
+        if self.ended or connection is None:
             return
         try:
             self.far = connection.begin_session(self.far_lost)
@@ -449,7 +463,7 @@ class RelaySession:
             self.refuse(AmqpError("amqp:resource-limit-exceeded", str(error)))
             return
         for link in self.links[:]:
-            link.reach_out()
+            link.attach_far()
 
     @property
     def is_busy(self) -> bool:
@@ -457,7 +471,7 @@ class RelaySession:
         if self.far is not None and self.far.backlog:
             return True
         return any(
-            end.amid is not None or bool(link.incoming and link.incoming.waiting)
+            end.streaming is not None or bool(link.incoming and link.incoming.waiting)
             for link in self.links
             if not link.is_control
             for end in link.ends.values()
@@ -466,57 +480,57 @@ class RelaySession:
 
     def refuse(self, error: AmqpError) -> None:
         """Detach all links, because the far session is unavailable."""
-        self.over = True
+        self.ended = True
         self._fail_links(error)
 
     def add(self, link: RelayLink) -> None:
         self.links.append(link)
         if self.far is not None:
-            link.reach_out()
+            link.attach_far()
 
     def near_lost(self) -> None:
         """End the far session after the near one ended."""
-        if self.over:
+        if self.ended:
             return
-        self.over = True
+        self.ended = True
         for link in self.links:
             link.stop_relaying()
         self.links.clear()
-        if self.far is not None and self.way.connection is not None:
-            self.way.connection.end_session(self.far)
-        self.way.leave(self)
+        if self.far is not None and self.path.connection is not None:
+            self.path.connection.end_session(self.far)
+        self.path.leave(self)
 
     def far_lost(self, error: AmqpError) -> None:
         """Detach the near links with an error after the far session ended."""
-        if self.over:
+        if self.ended:
             return
-        self.over = True
+        self.ended = True
         self._fail_links(error)
 
     def _fail_links(self, error: AmqpError) -> None:
         for link in self.links[:]:
-            link.gone(error)
+            link.fail(error)
         self.links.clear()
-        self.way.leave(self)
+        self.path.leave(self)
 
 
 class RelayLink:
     """A client-side link (``near``) and its broker-side counterpart (``far``)."""
 
-    __slots__ = ("_is_awake", "far", "is_control", "name", "near", "over", "session")
+    __slots__ = ("_forwarding", "far", "is_control", "name", "near", "ended", "session")
 
-    def __init__(self, session: RelaySession, near: Link, name: str, connection: RouterConnection) -> None:
+    def __init__(self, session: RelaySession, near: Link, name: str, connection: LinkHost) -> None:
         self.session = session
         self.near = near
         self.name = name
         self.far: Link | None = None
-        self.over = False
+        self.ended = False
         self.is_control = isinstance(near.remote_target, Coordinator)
         self._forwarding = False
         near.relays_echo = True
         self._end(connection, near)
 
-    def _end(self, connection: RouterConnection, link: Link) -> RelayEnd:
+    def _end(self, connection: LinkHost, link: Link) -> RelayEnd:
         end = RelayOut(connection, link, self) if link.is_sender else RelayIn(connection, link, self)
         link.context = end
         return end
@@ -547,23 +561,23 @@ class RelayLink:
             self._forwarding = False
 
     @property
-    def is_served(self) -> bool:
+    def is_idle(self) -> bool:
         """Always true: the broker answers drains."""
         return True
 
     def remove_receiver(self, egress: Egress) -> None:
         """Do nothing: the broker tracks its receivers."""
 
-    def reach_out(self) -> None:
+    def attach_far(self) -> None:
         """Attach the far link with the fields of the client's attach."""
-        session, near, way = self.session.far, self.near, self.session.way
-        connection = way.connection
+        session, near, path = self.session.far, self.near, self.session.path
+        connection = path.connection
         assert session is not None and connection is not None
         properties: dict[Any, Any] | Mapping[Any, Any] | None = near.remote_properties
         name = self.name
-        if way.is_hop:
-            properties = {**(properties or {}), ROUTE: [way.home, way.origin, self.name, way.container]}
-            name = f"{way.origin}:{self.name}"
+        if path.is_hop:
+            properties = {**(properties or {}), ROUTE: [path.broker_id, path.origin, self.name, path.container]}
+            name = f"{path.origin}:{self.name}"
         attach = session.receiver if near.is_sender else session.sender
         try:
             self.far = far = attach(
@@ -578,10 +592,10 @@ class RelayLink:
                 max_message_size=near.remote_max_message_size,
             )
         except PeerLimitError as limit:
-            self.gone(AmqpError(limit.condition, limit.description))
+            self.fail(AmqpError(limit.condition, limit.description))
             return
         except EngineStateError as error:
-            self.gone(AmqpError("amqp:resource-limit-exceeded", str(error)))
+            self.fail(AmqpError("amqp:resource-limit-exceeded", str(error)))
             return
         far.relays_echo = True
         far.stream_from = 0 if far.is_sender else STREAM_FROM
@@ -593,7 +607,7 @@ class RelayLink:
     def attached(self) -> None:
         """Relay the far side's attach response."""
         near, far = self.near, self.far
-        if far is None or self.over or not near.allows(LOCAL_OPEN):
+        if far is None or self.ended or not near.allows(LOCAL_OPEN):
             return
         if (far.remote_target if far.is_sender else far.remote_source) is None and not self._is_lookup:
             return  # The link was rejected; a detach with the reason follows.
@@ -618,7 +632,7 @@ class RelayLink:
     def detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         """Relay a detach. The side that detached first is answered after the other side has answered."""
         other = self.other(link)
-        if link.local_closed or other is None or self.over:
+        if link.local_closed or other is None or self.ended:
             self._finish_detach(link, closed, error)
             return
         if other.local_closed:
@@ -638,7 +652,7 @@ class RelayLink:
     def _finish_detach(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         """Detach whichever side is still open, and remove the link from its session."""
         other = self.other(link)
-        self.over = True
+        self.ended = True
         if not link.local_closed:
             link.detach(closed=closed)
         if other is not None and not other.local_closed:
@@ -647,9 +661,9 @@ class RelayLink:
         if self in self.session.links:
             self.session.links.remove(self)
 
-    def gone(self, error: AmqpError) -> None:
+    def fail(self, error: AmqpError) -> None:
         """Reject or detach the near link, because the far link is unavailable."""
-        if self.over:
+        if self.ended:
             return
         end = self.near.context
         dropped = end.unforwarded(ended_here=True) if isinstance(end, RelayIn) else []
@@ -664,7 +678,7 @@ class RelayLink:
 
     def stop_relaying(self) -> None:
         """Stop relaying on both endpoints."""
-        self.over = True
+        self.ended = True
         for end in self.ends.values():
             end.stop_relaying()
 

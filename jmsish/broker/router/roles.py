@@ -41,12 +41,12 @@ class Hello:
     role: str
 
 
-def introduce(router: str, mode: str) -> dict[Symbol, str | bool]:
+def identity_properties(router: str, mode: str) -> dict[Symbol, str | bool]:
     """Return the connection properties that identify a router."""
     return {ID_PROPERTY: router, MODE_PROPERTY: mode, SHARED_WINDOWS: True}
 
 
-def hello_of(frame: Open) -> Hello | None:
+def read_hello(frame: Open) -> Hello | None:
     """Return the peer's identity, or None if it is not a router. Raises ValueError if the identity is invalid."""
     offered = frame.offered_capabilities
     roles = [role for role, capability in CAPABILITIES.items() if capability in offered]
@@ -66,7 +66,9 @@ def hello_of(frame: Open) -> Hello | None:
     return Hello(str(router), str(mode), roles[0])
 
 
-def refusal(hello: Hello, *, router: str, mode: str, role: str, dialled: bool, has_uplink: bool) -> str | None:
+def validate_neighbour(
+    hello: Hello, *, router: str, mode: str, role: str, dialled: bool, has_uplink: bool
+) -> str | None:
     """Return why the peer cannot be a neighbour in ``role``, or None. The caller checks for loops."""
     if hello.router == router:
         return f"the router {router!r} cannot be its own neighbour"

@@ -24,7 +24,7 @@ JOIN: Final = "J"
 HOPS_LIMIT: Final = 1000
 """Hop counts from this value upwards are invalid."""
 
-BETWEEN: Final = "\n"
+SEPARATOR: Final = "\n"
 """Separates the parts of a key. Router ids and connector names cannot contain it."""
 
 Neighbour = TypeVar("Neighbour")
@@ -32,10 +32,10 @@ Neighbour = TypeVar("Neighbour")
 
 def join_key(role: str, dialler: str, dialled: str) -> str:
     """Return the key for a pair of neighbours."""
-    return f"{JOIN}{role}{BETWEEN}{dialler}{BETWEEN}{dialled}"
+    return f"{JOIN}{role}{SEPARATOR}{dialler}{SEPARATOR}{dialled}"
 
 
-class RingError(Exception):
+class RoutingLoopError(Exception):
     """A router is reachable by two routes: the network has a loop or a duplicate router id."""
 
     def __init__(self, router: str) -> None:
@@ -43,7 +43,7 @@ class RingError(Exception):
         self.router = router
 
 
-class Reach(Generic[Neighbour]):
+class RoutingTable(Generic[Neighbour]):
     """Local and learned keys, and the changes still to be advertised to each neighbour."""
 
     def __init__(self, router: str) -> None:
@@ -57,14 +57,14 @@ class Reach(Generic[Neighbour]):
 
     # --- local keys
 
-    def begin(self, key: str) -> bool:
+    def add_local(self, key: str) -> bool:
         """Add a reference to a local key and return whether it is the first."""
         count = self._local[key] = self._local.get(key, 0) + 1
         if count == 1:
             self._changed(key)
         return count == 1
 
-    def end(self, key: str) -> bool:
+    def remove_local(self, key: str) -> bool:
         """Remove a reference to a local key and return whether it was the last."""
         count = self._local[key] - 1
         if count:
@@ -74,12 +74,12 @@ class Reach(Generic[Neighbour]):
         self._changed(key)
         return True
 
-    def is_here(self, key: str) -> bool:
+    def is_local(self, key: str) -> bool:
         return key in self._local
 
     # --- learned keys
 
-    def welcome(self, neighbour: Neighbour) -> None:
+    def add_neighbour(self, neighbour: Neighbour) -> None:
         """Add a neighbour and schedule the whole table to be advertised to it."""
         self._advertised[neighbour] = {}
         keys = (*self._local, *self._learned)
@@ -96,7 +96,7 @@ class Reach(Generic[Neighbour]):
             if key[:1] == ROUTER and (
                 key in self._local or any(other != neighbour for other in self._learned.get(key, ()))
             ):
-                raise RingError(key[1:])
+                raise RoutingLoopError(key[1:])
         changed = []
         for key in remove:
             if self._unlearn(neighbour, key):
@@ -112,7 +112,7 @@ class Reach(Generic[Neighbour]):
             self._changed(key)
         return changed
 
-    def farewell(self, neighbour: Neighbour) -> list[str]:
+    def remove_neighbour(self, neighbour: Neighbour) -> list[str]:
         """Remove a neighbour and its routes, and return the keys whose routes changed."""
         self._advertised.pop(neighbour, None)
         self._pending.pop(neighbour, None)
@@ -145,9 +145,9 @@ class Reach(Generic[Neighbour]):
         """Return the lowest hop count (0 if local, None if unreachable), ignoring routes through ``exclude``."""
         if key in self._local:
             return 0
-        return min((hops for hops, _ in self.ways(key, exclude)), default=None)
+        return min((hops for hops, _ in self.routes(key, exclude)), default=None)
 
-    def ways(self, key: str, exclude: Neighbour | None = None) -> Iterator[tuple[int, Neighbour]]:
+    def routes(self, key: str, exclude: Neighbour | None = None) -> Iterator[tuple[int, Neighbour]]:
         """Yield the hop count and neighbour of each route to a key."""
         for neighbour, hops in self._learned.get(key, {}).items():
             if neighbour is not exclude:
@@ -173,7 +173,7 @@ class Reach(Generic[Neighbour]):
 
     # --- advertising
 
-    def take_news(self, neighbour: Neighbour, limit: int) -> tuple[dict[str, int], list[str]]:
+    def take_changes(self, neighbour: Neighbour, limit: int) -> tuple[dict[str, int], list[str]]:
         """Take up to ``limit`` pending changes for a neighbour: added keys with hop counts, and removed keys."""
         advertised, waiting = self._advertised[neighbour], self._pending[neighbour]
         changes = list(islice(waiting, limit))
@@ -191,6 +191,6 @@ class Reach(Generic[Neighbour]):
                 advertised[key] = add[key] = hops
         return add, remove
 
-    def has_news(self, neighbour: Neighbour) -> bool:
+    def has_changes(self, neighbour: Neighbour) -> bool:
         """Return whether changes are pending for a neighbour."""
         return bool(self._pending.get(neighbour))

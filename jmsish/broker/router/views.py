@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal
 
-from jmsish.broker.router.control import Listener, Teller
+from jmsish.broker.router.control import ControlReceiver, ControlSender
 from jmsish.broker.router.relay import RelayIn, RelayOut
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, INTERIOR
-from jmsish.broker.router.routing_table import ADDRESS, BETWEEN, JOIN, ROUTER
+from jmsish.broker.router.routing_table import ADDRESS, JOIN, ROUTER, SEPARATOR
 from jmsish.codec.transactions import Coordinator
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection, Terminal
+    from jmsish.broker.router.connection import LinkEndpoint, RouterConnection
     from jmsish.broker.router.node import RouterNode
     from jmsish.engine.native.link import Link
 
@@ -90,8 +90,8 @@ class LinkView:
 def joins(node: RouterNode) -> list[Join]:
     """Return all connections between the routers of the network."""
     found = []
-    for key in node.reach.keys(JOIN):
-        parts = key.split(BETWEEN)
+    for key in node.routing_table.keys(JOIN):
+        parts = key.split(SEPARATOR)
         if len(parts) == 3 and parts[0] in (EDGE, INTER_ROUTER):
             found.append(Join(*parts))
     return sorted(found, key=lambda join: (join.role, join.dialler, join.dialled))
@@ -104,7 +104,7 @@ def neighbours(node: RouterNode) -> list[NeighbourView]:
         hello = connection.neighbour
         if hello is not None:
             name = None if connection.connector is None else connection.connector.name
-            behind = node.reach.behind(connection, ROUTER)
+            behind = node.routing_table.behind(connection, ROUTER)
             view = NeighbourView(
                 hello.router, hello.mode, hello.role, True, name, connection.number, connection.peer, behind
             )
@@ -112,7 +112,7 @@ def neighbours(node: RouterNode) -> list[NeighbourView]:
     for connector in node.connectors.values():
         if connector.router and not connector.is_up:
             view = NeighbourView(
-                connector.router, INTERIOR, connector.role, False, connector.name, None, connector.shown, {}
+                connector.router, INTERIOR, connector.role, False, connector.name, None, connector.redacted_url, {}
             )
             found.append(view)
     return found
@@ -121,12 +121,12 @@ def neighbours(node: RouterNode) -> list[NeighbourView]:
 def address(node: RouterNode, name: str) -> AddressView | None:
     """Return the state of an address, or None if it has no receiver anywhere and no local sender."""
     local = node.known_address(name)
-    hops = node.reach.distance(ADDRESS + name)
+    hops = node.routing_table.distance(ADDRESS + name)
     if local is None and hops is None:
         return None
     towards = [
         peer.neighbour.router
-        for distance, peer in node.reach.ways(ADDRESS + name)
+        for distance, peer in node.routing_table.routes(ADDRESS + name)
         if hops and distance == hops and peer.neighbour
     ]
     if local is None:
@@ -141,7 +141,7 @@ def address(node: RouterNode, name: str) -> AddressView | None:
 
 def addresses(node: RouterNode) -> Iterator[AddressView]:
     """Yield all known addresses, sorted by name."""
-    for name in sorted({*node.reach.keys(ADDRESS), *node.address_names()}):
+    for name in sorted({*node.routing_table.keys(ADDRESS), *node.address_names()}):
         view = address(node, name)
         if view is not None:
             yield view
@@ -156,14 +156,14 @@ def links(node: RouterNode) -> Iterator[LinkView]:
 def _links_of(connection: RouterConnection) -> Iterator[LinkView]:
     for session in connection.sessions:
         unsettled = Counter(id(delivery.link) for delivery in (*session.incoming.values(), *session.outgoing.values()))
-        for terminal in session.context:
-            link = terminal.link
+        for endpoint in session.context:
+            link = endpoint.link
             yield LinkView(
                 connection.number,
                 link.name,
                 "out" if link.is_sender else "in",
-                _kind(terminal),
-                _address(terminal, link),
+                _kind(endpoint),
+                _address(endpoint, link),
                 connection.container_id if connection.neighbour is None else connection.neighbour.router,
                 link.credit,
                 unsettled[id(link)],
@@ -171,13 +171,13 @@ def _links_of(connection: RouterConnection) -> Iterator[LinkView]:
             )
 
 
-def _kind(terminal: Terminal) -> str:
-    if isinstance(terminal, (Teller, Listener)):
+def _kind(endpoint: LinkEndpoint) -> str:
+    if isinstance(endpoint, (ControlSender, ControlReceiver)):
         return "control"
-    return "route" if isinstance(terminal, (RelayIn, RelayOut)) else "mobile"
+    return "route" if isinstance(endpoint, (RelayIn, RelayOut)) else "mobile"
 
 
-def _address(terminal: Terminal, link: Link) -> str | None:
+def _address(endpoint: LinkEndpoint, link: Link) -> str | None:
     terminus = (link.source or link.remote_source) if link.is_sender else (link.target or link.remote_target)
     if terminus is None or isinstance(terminus, Coordinator):
         return None

@@ -20,13 +20,13 @@ def error_of(network: Network, name: str, connector: str) -> str:
 def test_a_line_is_whole() -> None:
     network = Network(LINE)
     for node in network.nodes.values():
-        assert node.reach.keys("R").keys() == network.nodes.keys()
-    assert network["EA1"].reach.keys("R") == {"EA1": 0, "INT.A": 1, "INT.B": 2, "EB1": 3}
+        assert node.routing_table.keys("R").keys() == network.nodes.keys()
+    assert network["EA1"].routing_table.keys("R") == {"EA1": 0, "INT.A": 1, "INT.B": 2, "EB1": 3}
 
 
 def test_a_tree_is_whole() -> None:
     network = Network("EA1-INT.A, EA2-INT.A, INT.A-INT.B, INT.B-INT.C, INT.B-EB1")
-    assert network["EB1"].reach.keys("R").keys() == network.nodes.keys()
+    assert network["EB1"].routing_table.keys("R").keys() == network.nodes.keys()
 
 
 def test_a_connection_that_would_close_a_ring_is_refused() -> None:
@@ -49,7 +49,7 @@ def test_two_connections_at_the_same_time_do_not_close_a_ring() -> None:
     for _ in range(20):
         network.wait_for_next()
     for node in network.nodes.values():
-        assert node.reach.keys("R").keys() == network.nodes.keys()
+        assert node.routing_table.keys("R").keys() == network.nodes.keys()
     assert sum(len(node.neighbours) for node in network.nodes.values()) == 4
 
 
@@ -57,7 +57,7 @@ def test_a_second_router_of_one_id_is_refused() -> None:
     network = Network("INT.A-INT.B")
     twin = network.router("INT.C")
     twin.router = "INT.A"
-    twin.reach = type(twin.reach)("INT.A")
+    twin.routing_table = type(twin.routing_table)("INT.A")
     network.join("INT.C", "INT.B")
     network.run()
     assert "'INT.A' is reached from 'INT.B' already" in error_of(network, "INT.C", "to-INT.B")
@@ -161,10 +161,10 @@ def test_a_cut_is_healed_and_everything_is_told_anew() -> None:
     network.wire("INT.A", "INT.B").cut()
     network.run()
     assert not network["EA1"].reaches("orders")
-    assert network["EA1"].reach.keys("R").keys() == {"EA1", "INT.A"}
+    assert network["EA1"].routing_table.keys("R").keys() == {"EA1", "INT.A"}
     network.advance(2)
     assert network["EA1"].reaches("orders")
-    assert network["EA1"].reach.keys("R").keys() == network.nodes.keys()
+    assert network["EA1"].routing_table.keys("R").keys() == network.nodes.keys()
 
 
 def test_a_router_that_comes_later_is_found_within_two_seconds() -> None:

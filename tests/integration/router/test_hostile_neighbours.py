@@ -17,8 +17,8 @@ from jmsish.broker.router.control import (
     decode_update,
     encode_update,
 )
-from jmsish.broker.router.linkroutes import ROUTE
-from jmsish.broker.router.roles import introduce
+from jmsish.broker.router.link_routes import ROUTE
+from jmsish.broker.router.roles import identity_properties
 from jmsish.broker.router.routing_table import HOPS_LIMIT
 from jmsish.codec import encode
 from jmsish.codec.transactions import ACCEPTED, RELEASED, Coordinator, Source, Target
@@ -68,7 +68,7 @@ def test_the_id_of_another_is_refused(line: Network, router: str) -> None:
 
 @pytest.mark.parametrize("router", ["", "a/b", "a\nb", "x" * 128, 7])
 def test_an_id_that_is_none_is_refused(line: Network, router: Any) -> None:
-    properties = {**introduce("x", "interior")}
+    properties = {**identity_properties("x", "interior")}
     properties[next(iter(properties))] = router
     peer = Peer(
         Site(line, line["INT.A"]),
@@ -115,7 +115,7 @@ def test_an_edge_answers_for_itself_alone(line: Network, tells: dict[str, int], 
     stranger.tell({"Anew": 0, **tells})
     assert why in stranger.why
     assert not line["INT.B"].reaches("mine") and not line["INT.B"].reaches("new")
-    assert line["EA1"].link_routes.home_of("orders.1") == "INT.B/broker"
+    assert line["EA1"].link_routes.broker_for("orders.1") == "INT.B/broker"
 
 
 def test_an_interior_that_knows_a_router_which_is_here_already_is_let_go(line: Network) -> None:
@@ -159,7 +159,7 @@ def test_what_later_routers_may_tell_is_left_out(line: Network) -> None:
     stranger = Stranger(line, "INT.A")
     stranger.tell({"Zsomething": 0, "Anew": 0}, ["Zelse"])
     assert not stranger.closed and line["INT.B"].reaches("new")
-    assert not any(key[:1] == "Z" for key in line["INT.A"].reach._learned)
+    assert not any(key[:1] == "Z" for key in line["INT.A"].routing_table._learned)
 
 
 @pytest.mark.parametrize("number", [1, 7, -1, 1 << 31])
@@ -203,7 +203,7 @@ def test_very_many_addresses_are_too_many(line: Network, monkeypatch: pytest.Mon
     stranger.tell({f"Ay{number}": 0 for number in range(20)})
     assert "too many for one neighbour" in stranger.why
     assert not any(node.reaches("x1") for node in line.nodes.values())
-    assert line["INT.A"].reach._counts.keys() == set(line["INT.A"].neighbours)
+    assert line["INT.A"].routing_table._counts.keys() == set(line["INT.A"].neighbours)
 
 
 def test_many_addresses_are_told_in_many_updates(line: Network) -> None:
@@ -369,4 +369,4 @@ def test_a_neighbour_that_does_not_answer_its_attach_leaves_what_waits_to_come_b
 def test_a_neighbour_that_does_not_speak_at_all_knows_nothing_and_is_told_everything(line: Network) -> None:
     stranger = Stranger(line, "INT.A", speaks=False)
     assert stranger.told and not stranger.closed
-    assert line["EA1"].reach.keys("R").keys() >= {"INT.X"}
+    assert line["EA1"].routing_table.keys("R").keys() >= {"INT.X"}

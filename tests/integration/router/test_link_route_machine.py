@@ -178,7 +178,7 @@ class LinkRouting(RuleBasedStateMachine):
         self.opened(self.controllers, peer.controller(session=self.session(peer, own)), "")
 
     def opened(self, group: list[Any], end: Any, address: str) -> None:
-        if address and end.peer.connection.node.link_routes.home_of(address) is None:
+        if address and end.peer.connection.node.link_routes.broker_for(address) is None:
             end.detach()  # nobody here knows of the broker now: it is a mobile address
             return
         group.append(end)
@@ -223,7 +223,7 @@ class LinkRouting(RuleBasedStateMachine):
         if not is_there(sender) or sender.link.credit <= 0:
             return
         txn = self.txn_of(sender.peer, wanted)
-        if txn is not None and self.addresses[sender][:6] != self.home_of(txn):
+        if txn is not None and self.addresses[sender][:6] != self.broker_for(txn):
             return
         told: list[Any] = []
         identity = len(self.letters)
@@ -268,7 +268,7 @@ class LinkRouting(RuleBasedStateMachine):
             return
         letter = self.letters[identity_of(delivery)]
         txn = self.txn_of(receiver.peer, wanted) if state is ACCEPTED else None
-        if txn is not None and self.addresses[receiver][:6] != self.home_of(txn):
+        if txn is not None and self.addresses[receiver][:6] != self.broker_for(txn):
             return
         said = state if txn is None else TransactionalState(txn.id, state)
         receiver.session.disposition(delivery, said, True)

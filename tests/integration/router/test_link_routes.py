@@ -39,17 +39,17 @@ def depth(network: Network, name: str = "orders.new") -> int:
 
 
 def is_open(node: RouterNode, address: str) -> bool:
-    return node.link_routes.is_open(node.link_routes.home_of(address))
+    return node.link_routes.is_open(node.link_routes.broker_for(address))
 
 
 def test_a_prefix_is_known_everywhere_and_whether_its_broker_is_there() -> None:
     network = Network(LINE, routes={"orders": ("INT.B", "broker")})
-    assert [node.link_routes.home_of("orders.new") for node in network.nodes.values()] == ["INT.B/broker"] * 4
-    assert network["EA1"].link_routes.home_of("other") is None
+    assert [node.link_routes.broker_for("orders.new") for node in network.nodes.values()] == ["INT.B/broker"] * 4
+    assert network["EA1"].link_routes.broker_for("other") is None
     assert all(is_open(node, "orders.new") for node in network.nodes.values())
     network.wire("INT.B", "broker").cut()
     network.run()
-    assert [node.link_routes.home_of("orders.new") for node in network.nodes.values()] == ["INT.B/broker"] * 4
+    assert [node.link_routes.broker_for("orders.new") for node in network.nodes.values()] == ["INT.B/broker"] * 4
     assert not any(is_open(node, "orders.new") for node in network.nodes.values())
 
 
@@ -228,7 +228,7 @@ def test_a_lost_router_between_ends_the_links(net: Network) -> None:
     sender = peer.sender("orders.new")
     net.wire("EA1", "INT.A").cut()
     net.run()
-    home_is_here = net["EA1"].link_routes.home_of("orders.new") == "EA1/broker"
+    home_is_here = net["EA1"].link_routes.broker_for("orders.new") == "EA1/broker"
     assert sender.detached is not home_is_here
     net.advance(2)
     assert peer.sender("orders.new", session=peer.begin()).send("again") == [[ACCEPTED]]

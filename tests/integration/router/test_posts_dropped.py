@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.router.linkroutes import Through
+from jmsish.broker.router.link_routes import RelayConnector
 from jmsish.codec.transactions import Rejected, TransactionalState
 from tests.support.broker.world import Peer, in_transaction, message
 from tests.support.router.world import Network
@@ -171,7 +171,7 @@ def test_what_its_client_detaches_behind_has_left() -> None:
 def test_what_comes_from_the_broker_is_no_post() -> None:
     """A message acquired in the transaction says so, and comes too late for a consumer that has closed."""
     stage = Stage()
-    (connection,) = [each for each in stage.net["INT.A"]._connections if isinstance(each.connector, Through)]
+    (connection,) = [each for each in stage.net["INT.A"]._connections if isinstance(each.connector, RelayConnector)]
     for session in connection.sessions:
         connection.missed(session, "its link", stage.state)
     assert stage.controller.commit(stage.txn) is None and not connection.ended

@@ -7,72 +7,72 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jmsish.broker.router.control import Update, decode_update, encode_update
-from jmsish.broker.router.routing_table import Reach, RingError
+from jmsish.broker.router.routing_table import RoutingLoopError, RoutingTable
 from jmsish.codec import DecodeError, encode
 from tests.support.effort import examples
 
 
-def joined(*pairs: tuple[Reach[str], Reach[str]]) -> None:
+def joined(*pairs: tuple[RoutingTable[str], RoutingTable[str]]) -> None:
     for one, other in pairs:
-        one.welcome(other.router)
-        other.welcome(one.router)
+        one.add_neighbour(other.router)
+        other.add_neighbour(one.router)
     tell(*pairs)
 
 
-def tell(*pairs: tuple[Reach[str], Reach[str]]) -> None:
+def tell(*pairs: tuple[RoutingTable[str], RoutingTable[str]]) -> None:
     """Carry what is new to and fro until nothing is."""
     moved = True
     while moved:
         moved = False
         for pair in pairs:
             for speaker, listener in (pair, pair[::-1]):
-                add, remove = speaker.take_news(listener.router, 100)
+                add, remove = speaker.take_changes(listener.router, 100)
                 if add or remove:
                     moved = True
                     listener.learn(speaker.router, add, remove)
 
 
 def test_hops_are_counted() -> None:
-    a, b, c = Reach[str]("a"), Reach[str]("b"), Reach[str]("c")
+    a, b, c = RoutingTable[str]("a"), RoutingTable[str]("b"), RoutingTable[str]("c")
     joined((a, b), (b, c))
-    c.begin("Ax")
+    c.add_local("Ax")
     tell((a, b), (b, c))
     assert (a.distance("Ax"), b.distance("Ax"), c.distance("Ax")) == (2, 1, 0)
 
 
 def test_what_lies_behind_a_neighbour_is_not_reached_over_itself() -> None:
-    a, b = Reach[str]("a"), Reach[str]("b")
+    a, b = RoutingTable[str]("a"), RoutingTable[str]("b")
     joined((a, b))
-    b.begin("Ax")
+    b.add_local("Ax")
     tell((a, b))
     assert a.distance("Ax", "b") is None
-    assert not a.has_news("b") or a.take_news("b", 100) == ({}, [])
+    assert not a.has_changes("b") or a.take_changes("b", 100) == ({}, [])
 
 
 def test_only_the_first_and_the_last_are_told() -> None:
-    a, b = Reach[str]("a"), Reach[str]("b")
+    a, b = RoutingTable[str]("a"), RoutingTable[str]("b")
     joined((a, b))
-    assert a.begin("Ax") and not a.begin("Ax")
-    assert a.take_news("b", 100) == ({"Ax": 0}, [])
-    assert not a.end("Ax") and not a.has_news("b")
-    assert a.end("Ax")
-    assert a.take_news("b", 100) == ({}, ["Ax"])
+    assert a.add_local("Ax") and not a.add_local("Ax")
+    assert a.take_changes("b", 100) == ({"Ax": 0}, [])
+    assert not a.remove_local("Ax") and not a.has_changes("b")
+    assert a.remove_local("Ax")
+    assert a.take_changes("b", 100) == ({}, ["Ax"])
 
 
 def test_what_comes_and_goes_between_two_tellings_is_not_told() -> None:
-    a, b = Reach[str]("a"), Reach[str]("b")
+    a, b = RoutingTable[str]("a"), RoutingTable[str]("b")
     joined((a, b))
-    a.begin("Ax")
-    a.end("Ax")
-    assert a.take_news("b", 100) == ({}, [])
+    a.add_local("Ax")
+    a.remove_local("Ax")
+    assert a.take_changes("b", 100) == ({}, [])
 
 
 def test_a_ring_is_found_before_anything_is_believed() -> None:
-    a = Reach[str]("a")
+    a = RoutingTable[str]("a")
     a.learn("b", {"Rc": 1}, ())
-    with pytest.raises(RingError, match="c"):
+    with pytest.raises(RoutingLoopError, match="c"):
         a.learn("d", {"Ax": 0, "Rc": 1}, ())
-    with pytest.raises(RingError, match="a"):
+    with pytest.raises(RoutingLoopError, match="a"):
         a.learn("d", {"Ra": 1}, ())
     assert a.distance("Ax") is None
 
@@ -81,11 +81,11 @@ class Tree:
     """Routers in a random tree, and a model of what each should reach."""
 
     def __init__(self, parents: list[int]) -> None:
-        self.reaches = [Reach[str](str(number)) for number in range(len(parents) + 1)]
+        self.reaches = [RoutingTable[str](str(number)) for number in range(len(parents) + 1)]
         self.edges = [(child + 1, parent % (child + 1)) for child, parent in enumerate(parents)]
         joined(*self.pairs())
 
-    def pairs(self) -> list[tuple[Reach[str], Reach[str]]]:
+    def pairs(self) -> list[tuple[RoutingTable[str], RoutingTable[str]]]:
         return [(self.reaches[one], self.reaches[other]) for one, other in self.edges]
 
     def far(self, start: int, wanted: set[int]) -> int | None:
@@ -113,10 +113,10 @@ def test_every_router_of_a_tree_reaches_what_there_is(
         where %= len(tree.reaches)
         if begins:
             here[name].append(where)
-            tree.reaches[where].begin("A" + name)
+            tree.reaches[where].add_local("A" + name)
         elif where in here[name]:
             here[name].remove(where)
-            tree.reaches[where].end("A" + name)
+            tree.reaches[where].remove_local("A" + name)
         if tells:
             tell(*tree.pairs())
     tell(*tree.pairs())

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.router.ingress import LINGER, REFUSED_FOR
+from jmsish.broker.router.ingress import LINGER, RETRY_DELAY
 from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, Modified, Rejected, Target
 from tests.integration.router.test_mobile import bodies, to
 from tests.support.router.stranger import Stranger, refusing, taking
@@ -44,12 +44,12 @@ def test_it_is_asked_again_after_a_while_and_not_with_each_message(line: Network
     assert sender.send("a") == [[NO]]
     assert sender.link.credit == 0
     for _ in range(3):
-        line.advance(REFUSED_FOR / 2)
-        line.advance(REFUSED_FOR / 2)
+        line.advance(RETRY_DELAY / 2)
+        line.advance(RETRY_DELAY / 2)
         assert sender.send("b") == [[NO]]
     assert len(stranger.attached) == 4
     stranger.answers = taking()
-    line.advance(REFUSED_FOR)
+    line.advance(RETRY_DELAY)
     (told,) = sender.send("c")
     assert bodies(stranger.arrived) == ["c"]
     for delivery in stranger.arrived:
@@ -164,7 +164,7 @@ def test_sessions_of_refused_links_do_not_stay(line: Network) -> None:
     sender = line.connect("INT.B").sender("orders")
     for _ in range(5):
         sender.send("a")
-        line.advance(REFUSED_FOR)
+        line.advance(RETRY_DELAY)
     (neighbour,) = [each for each in line["INT.B"].neighbours if each.container_id == "INT.X"]
     assert len(neighbour.sessions) == 2  # those of the two control links
     sender.detach()

@@ -327,7 +327,7 @@ class Routing(RuleBasedStateMachine):
             }
             assert not left, (node.name, left)
             assert not node.link_routes._ways and not node.link_routes._relays
-            assert set(node.reach.keys("A")) == set()
+            assert set(node.routing_table.keys("A")) == set()
             for neighbour in node.neighbours:
                 assert len(neighbour.sessions) == 2
                 for session in neighbour.sessions:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.router.node import MESSAGES_A_STEP
+from jmsish.broker.router.node import MESSAGES_PER_STEP
 from tests.integration.router.test_mobile import bodies
 from tests.support.broker.world import Receiver, Sender, message
 from tests.support.router.world import Network
@@ -41,10 +41,10 @@ def test_a_step_moves_so_many_and_the_rest_later(crowded: tuple[Network, Any, li
     while left(network) < SENDERS * EACH:
         before = left(network)
         network.named.update(node.step())
-        assert 0 < left(network) - before <= MESSAGES_A_STEP
+        assert 0 < left(network) - before <= MESSAGES_PER_STEP
         assert node.unfinished or left(network) == SENDERS * EACH
         steps += 1
-    assert steps >= SENDERS * EACH // MESSAGES_A_STEP
+    assert steps >= SENDERS * EACH // MESSAGES_PER_STEP
     network.run()
     assert len(receiver.arrived) == SENDERS * EACH
 
@@ -55,7 +55,7 @@ def test_each_sender_has_its_turn(crowded: tuple[Network, Any, list[Any]]) -> No
     receiver.peer.hear()
     came = [body.partition(":")[0] for body in bodies(receiver.arrived)]
     counts = [came.count(str(number)) for number in range(SENDERS)]
-    assert min(counts) >= MESSAGES_A_STEP // SENDERS and max(counts) - min(counts) <= 1
+    assert min(counts) >= MESSAGES_PER_STEP // SENDERS and max(counts) - min(counts) <= 1
 
 
 def test_another_address_has_its_turn_between(crowded: tuple[Network, Any, list[Any]]) -> None:
@@ -79,7 +79,7 @@ def test_another_address_has_its_turn_between(crowded: tuple[Network, Any, list[
     node.step()
     crowd.peer.hear()
     assert bodies(quick.arrived) == ["now"]
-    assert left(network) <= before + 2 * MESSAGES_A_STEP
+    assert left(network) <= before + 2 * MESSAGES_PER_STEP
     assert node.unfinished
 
 

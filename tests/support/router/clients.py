@@ -112,7 +112,7 @@ def wait_until_all_know_of_all(network: RouterNetwork, address: str) -> None:
         count, reach = len(router.router.neighbours), router.router._node.reach
 
         def all_ways(reach: Any = reach, count: int = count) -> bool:
-            return len(list(reach.ways(ADDRESS + address))) == count
+            return len(list(reach.routes(ADDRESS + address))) == count
 
         router.router._wait_until(all_ways, f"receivers of {address!r} behind all its neighbours", PATIENCE)
 

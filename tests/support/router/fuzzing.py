@@ -14,8 +14,8 @@ from time import monotonic
 from typing import Any
 
 from jmsish.broker.router.control import CONTROL, Update, encode_update
-from jmsish.broker.router.linkroutes import ROUTE
-from jmsish.broker.router.roles import CAPABILITIES, introduce
+from jmsish.broker.router.link_routes import ROUTE
+from jmsish.broker.router.roles import CAPABILITIES, identity_properties
 from jmsish.codec.transactions import ACCEPTED
 from jmsish.types import Symbol
 from tests.fuzz.conversations import Speaker
@@ -46,7 +46,7 @@ class Neighbour(Speaker):
             say(
                 "open", container_id=router, max_frame_size=self.rng.choice((None, 512, 4096)),
                 channel_max=self.rng.choice((None, None, 0, 1)), offered_capabilities=[CAPABILITIES[role]],
-                properties=dict(introduce(router, self.mode)),
+                properties=dict(identity_properties(router, self.mode)),
             )
         )  # fmt: skip
 
@@ -176,7 +176,7 @@ class Arena:
             assert connection not in node._connections and connection not in node.neighbours
             kept = set(node._addresses) - {"others"}
             assert not kept, f"{node.name} keeps {kept}"
-            assert set(node.reach.keys("R")) == {"EA1", "INT.A", "INT.B"}, node.reach.keys("R")
+            assert set(node.routing_table.keys("R")) == {"EA1", "INT.A", "INT.B"}, node.routing_table.keys("R")
             assert {way.origin.partition("/")[0] for way in node.link_routes._ways.values()} == {"EA1"}
             for neighbour in node.neighbours:
                 # those of the control links, that of the mobile link, and that of the link route

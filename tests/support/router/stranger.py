@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from jmsish.broker.router.control import CONTROL, Update, encode_update
-from jmsish.broker.router.roles import CAPABILITIES, introduce
+from jmsish.broker.router.roles import CAPABILITIES, identity_properties
 from jmsish.codec.transactions import AmqpError, Source, Target
 from jmsish.engine import events
 from tests.support.broker.world import Peer
@@ -39,7 +39,7 @@ class Stranger(Peer):
             Site(network, network[at]),  # type: ignore[arg-type]
             router,
             offered_capabilities=(CAPABILITIES[role],),
-            properties=introduce(router, mode),
+            properties=identity_properties(router, mode),
         )
         network.peers.append(self)
         self.network = network

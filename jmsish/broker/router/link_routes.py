@@ -14,14 +14,15 @@ import logging
 from typing import TYPE_CHECKING
 
 from jmsish.broker.common.errors import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, Refusal
-from jmsish.broker.router.relay import ROUTE, RelayEnd, RelayLink, RelaySession, Way
+from jmsish.broker.router.relay import ROUTE, RelayEnd, RelayLink, RelayPath, RelaySession
 from jmsish.broker.router.roles import EDGE, NORMAL
-from jmsish.broker.router.routing_table import BETWEEN, CONNECTOR, PREFIX
+from jmsish.broker.router.routing_table import CONNECTOR, PREFIX, SEPARATOR
 from jmsish.codec.transactions import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
     from jmsish.broker.router.connectors import Connector
+    from jmsish.broker.router.interfaces import LinkHost
     from jmsish.broker.router.node import RouterNode
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -29,36 +30,36 @@ if TYPE_CHECKING:
 _log = logging.getLogger("jmsish.broker")
 
 
-class Through:
+class RelayConnector:
     """Connects to a broker on behalf of one client. It does not reconnect: a loss ends the client's links."""
 
-    __slots__ = ("_connector", "connection", "name", "role", "url", "way")
+    __slots__ = ("_connector", "connection", "name", "role", "url", "path")
 
-    def __init__(self, connector: Connector, way: Way) -> None:
+    def __init__(self, connector: Connector, path: RelayPath) -> None:
         self._connector = connector
         self.name = connector.name
         self.url = connector.url
         self.role = NORMAL
-        self.way = way
+        self.path = path
         self.connection: RouterConnection | None = None
 
     def dialled(self, peer: str) -> RouterConnection | None:
         """Return the connection for a newly established transport, or None if the client no longer needs it."""
-        if not self.way.sessions:
+        if not self.path.sessions:
             return None
-        self.connection = self._connector.node.connect_out(self, peer, container_id=self.way.container)
+        self.connection = self._connector.node.connect_out(self, peer, container_id=self.path.container)
         return self.connection
 
     def failed(self, reason: str) -> None:
-        self.way.failed(self._error(reason))
+        self.path.failed(self._error(reason))
 
     def opened(self) -> None:
         if self.connection is not None:
-            self.way.opened(self.connection)
+            self.path.opened(self.connection)
 
     def lost(self, reason: str) -> None:
         self.connection = None
-        self.way.failed(self._error(reason))
+        self.path.failed(self._error(reason))
 
     def _error(self, reason: str) -> AmqpError:
         return AmqpError("amqp:not-found", f"the link route to {self.name!r} has lost its broker: {reason}")
@@ -69,7 +70,7 @@ class LinkRoutes:
 
     def __init__(self, node: RouterNode) -> None:
         self._node = node
-        self._paths: dict[tuple[RouterConnection, str, str], Way] = {}
+        self._paths: dict[tuple[LinkHost, str, str], RelayPath] = {}
         """Keyed by incoming connection, client and broker id. Including the connection prevents a neighbour from using
         the path of another neighbour's client.
         """
@@ -78,7 +79,7 @@ class LinkRoutes:
         """The broker id of each session's transaction coordinator."""
         named = {connector.name for connector in node.config.connectors}
         for route in node.config.link_routes:
-            node.reach.begin(f"{PREFIX}{route.prefix}{BETWEEN}{self._broker_id(route.connector)}")
+            node.routing_table.add_local(f"{PREFIX}{route.prefix}{SEPARATOR}{self._broker_id(route.connector)}")
             if route.connector not in named:
                 text = "router %r has no connector %r yet; the link route %r requires it"
                 _log.warning(text, node.router, route.connector, route.prefix)
@@ -88,12 +89,12 @@ class LinkRoutes:
     def announce(self, connector: Connector) -> None:
         """Advertise that the connector's broker is reachable."""
         if self._has_route(connector.name):
-            self._node.reach.begin(CONNECTOR + self._broker_id(connector.name))
+            self._node.routing_table.add_local(CONNECTOR + self._broker_id(connector.name))
 
     def withdraw(self, connector: Connector) -> None:
         """Advertise that the connector's broker is no longer reachable."""
         if self._has_route(connector.name):
-            self._node.reach.end(CONNECTOR + self._broker_id(connector.name))
+            self._node.routing_table.remove_local(CONNECTOR + self._broker_id(connector.name))
 
     def _has_route(self, connector: str) -> bool:
         return any(route.connector == connector for route in self._node.config.link_routes)
@@ -101,39 +102,39 @@ class LinkRoutes:
     def _broker_id(self, connector: str) -> str:
         return f"{self._node.router}/{connector}"
 
-    def is_open(self, home: str | None) -> bool:
+    def is_open(self, broker_id: str | None) -> bool:
         """Return whether the broker is reachable."""
-        return home is not None and self._node.reach.distance(CONNECTOR + home) is not None
+        return broker_id is not None and self._node.routing_table.distance(CONNECTOR + broker_id) is not None
 
     def open_routes(self) -> list[tuple[str, str, int]]:
         """Return the :meth:`routes` whose broker is reachable."""
         return [route for route in self.routes() if self.is_open(route[1])]
 
-    def came(self, key: str) -> None:
+    def prefix_added(self, key: str) -> None:
         """Detach clients from mobile addresses that a new prefix covers.
 
         New links go to the broker, so the existing ones would otherwise wait forever.
         """
-        prefix = key[1:].rpartition(BETWEEN)[0]
+        prefix = key[1:].rpartition(SEPARATOR)[0]
         for name in [name for name in self._node.address_names() if name.startswith(prefix)]:
             address = self._node.known_address(name)
             if address is not None and address.owner is None:
                 text = f"{name!r} now belongs to a link route: attach the link again"
-                address.turn_out(AmqpError("amqp:link:detach-forced", text))
+                address.force_detach(AmqpError("amqp:link:detach-forced", text))
 
     def routes(self) -> list[tuple[str, str, int]]:
         """Return the prefix, broker id and hop count of every link route, reachable or not."""
         found = []
-        for key, hops in self._node.reach.keys(PREFIX).items():
-            prefix, _, home = key.rpartition(BETWEEN)
-            found.append((prefix, home, hops))
+        for key, hops in self._node.routing_table.keys(PREFIX).items():
+            prefix, _, broker_id = key.rpartition(SEPARATOR)
+            found.append((prefix, broker_id, hops))
         return found
 
-    def home_of(self, address: str) -> str | None:
+    def broker_for(self, address: str) -> str | None:
         """Return the broker id for an address, or None if the address is mobile."""
         found = [
-            ((len(prefix), self.is_open(home), -hops), home)
-            for prefix, home, hops in self.routes()
+            ((len(prefix), self.is_open(broker_id), -hops), broker_id)
+            for prefix, broker_id, hops in self.routes()
             if address.startswith(prefix)
         ]
         return max(found)[1] if found else None
@@ -141,7 +142,7 @@ class LinkRoutes:
     # --- relaying
 
     def relay(
-        self, connection: RouterConnection, link: Link, address: str | None, home: str | None = None
+        self, connection: RouterConnection, link: Link, address: str | None, broker_id: str | None = None
     ) -> RelayEnd | None:
         """Start relaying a link and return its local endpoint, or return None if no link route applies.
 
@@ -149,43 +150,47 @@ class LinkRoutes:
         """
         requested = (link.remote_properties or {}).get(ROUTE) if connection.is_neighbour else None
         if requested is not None:
-            home, origin, name, container = _parse_route(requested)
-            self._check_requested(connection, home, origin, address)
+            broker_id, origin, name, container = _parse_route(requested)
+            self._check_requested(connection, broker_id, origin, address)
         else:
             origin, name, container = f"{self._node.router}/{connection.number}", link.name, connection.container_id
-            if home is None:
-                home = self.only_home(connection, link, strict=True) if address is None else self.home_of(address)
-            if home is None:
+            if broker_id is None:
+                broker_id = (
+                    self.default_broker(connection, link, strict=True) if address is None else self.broker_for(address)
+                )
+            if broker_id is None:
                 return None
         relays = self._relays.setdefault(link.session, {})
-        if self._coordinators.get(link.session, home) != home:
+        if self._coordinators.get(link.session, broker_id) != broker_id:
             raise Refusal(
                 NOT_IMPLEMENTED,
                 f"a session cannot use transactions at two brokers: its coordinator is at "
-                f"{self._coordinators[link.session]!r}, but this address is routed to {home!r}",
+                f"{self._coordinators[link.session]!r}, but this address is routed to {broker_id!r}",
             )
-        session = relays.get(home)
-        if session is None or session.over:
-            session = relays[home] = RelaySession(link.session, self._path(connection, origin, home, container))
+        session = relays.get(broker_id)
+        if session is None or session.ended:
+            session = relays[broker_id] = RelaySession(
+                link.session, self._path(connection, origin, broker_id, container)
+            )
         if address is None:
-            self._coordinators[link.session] = home
+            self._coordinators[link.session] = broker_id
         relay = RelayLink(session, link, name, connection)
         session.add(relay)
         return relay.ends[link]
 
-    def only_home(self, connection: RouterConnection, link: Link, *, strict: bool = False) -> str | None:
+    def default_broker(self, connection: RouterConnection, link: Link, *, strict: bool = False) -> str | None:
         """Choose the broker for a link without an address: the session's, the connection's, or the only one known.
 
         With ``strict``, which coordinator links use, an ambiguous choice rejects the link.
         """
-        in_session = {home for home, each in self._relays.get(link.session, {}).items() if not each.over}
+        in_session = {broker_id for broker_id, each in self._relays.get(link.session, {}).items() if not each.ended}
         in_connection = {
-            home
+            broker_id
             for session in connection.sessions
-            for home, each in self._relays.get(session, {}).items()
-            if not each.over
+            for broker_id, each in self._relays.get(session, {}).items()
+            if not each.ended
         }
-        for broker_ids in (in_session, in_connection, {home for _, home, _ in self.routes()}):
+        for broker_ids in (in_session, in_connection, {broker_id for _, broker_id, _ in self.routes()}):
             if len(broker_ids) == 1:
                 return next(iter(broker_ids))
             if broker_ids and strict:
@@ -196,39 +201,41 @@ class LinkRoutes:
                 )
         return None
 
-    def _check_requested(self, connection: RouterConnection, home: str, origin: str, address: str | None) -> None:
+    def _check_requested(self, connection: RouterConnection, broker_id: str, origin: str, address: str | None) -> None:
         """Reject a neighbour's link if no link route covers it, or if an edge claims another router's client."""
         hello = connection.neighbour
         if hello is not None and hello.mode == EDGE and origin.partition("/")[0] != hello.router:
             raise Refusal(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {hello.router!r}")
-        if address and not any(address.startswith(prefix) for prefix, target, _ in self.routes() if target == home):
-            raise Refusal(NOT_FOUND, f"no link route leads from {address!r} to {home!r}")
+        if address and not any(
+            address.startswith(prefix) for prefix, target, _ in self.routes() if target == broker_id
+        ):
+            raise Refusal(NOT_FOUND, f"no link route leads from {address!r} to {broker_id!r}")
 
-    def _path(self, connection: RouterConnection, origin: str, home: str, container: str) -> Way:
-        way = self._paths.get((connection, origin, home))
-        if way is not None:
-            return way
+    def _path(self, connection: RouterConnection, origin: str, broker_id: str, container: str) -> RelayPath:
+        path = self._paths.get((connection, origin, broker_id))
+        if path is not None:
+            return path
         node = self._node
-        router, _, name = home.partition("/")
-        way = Way(self.forget, connection, home, origin, container)
+        router, _, name = broker_id.partition("/")
+        path = RelayPath(self.forget, connection, broker_id, origin, container)
         if router == node.router:
             connector = node.connectors.get(name)
             if connector is None or connector.role != NORMAL or not connector.is_up:
                 raise Refusal(NOT_FOUND, f"the broker of the link route to {name!r} is not connected")
-            node.dial(Through(connector, way))
+            node.dial(RelayConnector(connector, path))
         else:
-            ways = sorted(node.reach.ways(CONNECTOR + home), key=lambda each: each[0])
-            if not ways:
-                raise Refusal(NOT_FOUND, f"the link route to {home!r} cannot be reached from {node.router!r}")
-            way.connection = ways[0][1]
-        self._paths[connection, origin, home] = way
-        return way
+            routes = sorted(node.routing_table.routes(CONNECTOR + broker_id), key=lambda each: each[0])
+            if not routes:
+                raise Refusal(NOT_FOUND, f"the link route to {broker_id!r} cannot be reached from {node.router!r}")
+            path.connection = routes[0][1]
+        self._paths[connection, origin, broker_id] = path
+        return path
 
-    def forget(self, way: Way) -> None:
+    def forget(self, path: RelayPath) -> None:
         """Remove an unused path and close its broker connection, if it has one."""
-        if self._paths.get((way.whence, way.origin, way.home)) is way:
-            del self._paths[way.whence, way.origin, way.home]
-        connection, way.connection = way.connection, None
+        if self._paths.get((path.inbound, path.origin, path.broker_id)) is path:
+            del self._paths[path.inbound, path.origin, path.broker_id]
+        connection, path.connection = path.connection, None
         if connection is not None and not connection.is_neighbour:
             connection.close(None)
 
@@ -241,8 +248,8 @@ class LinkRoutes:
 
 def _parse_route(requested: object) -> tuple[str, str, str, str]:
     if isinstance(requested, list) and len(requested) == 4 and all(isinstance(each, str) for each in requested):
-        home, origin, name, container = (str(each) for each in requested)
-        return home, origin, name, container
+        broker_id, origin, name, container = (str(each) for each in requested)
+        return broker_id, origin, name, container
     raise Refusal(
         INVALID_FIELD, "invalid jmsish-route property: expected broker id, origin, link name and container id"
     )
