@@ -74,7 +74,7 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({**INTERIOR, **connector(role="edge")}, "role 'edge' is the uplink of an edge, and this router is an interior"),
     ({**EDGE, **connector(name="")}, "name must be a text without control characters, not ''"),
     ({**EDGE, **connector(name="x" * 256)}, "[[connectors]] 1 name has at most 255 octets, not 256"),
-    ({**EDGE, **STORE, **route(prefix="x" * 1025)}, "[[link_routes]] 1 prefix has at most 1024 octets"),
+    ({**EDGE, **STORE, **route(prefix="x" * 1025)}, "[[link_routes]] 1 prefix has 1024 bytes"),
     ({"router": {"id": "a/b", "mode": "edge"}}, "[router] id must be a name without control characters and slashes"),
     ({**EDGE, **connector(name="a\nb")}, "name must be a text without control characters, not 'a\\nb'"),
     ({**EDGE, "connectors": [{"role": "edge"}]}, "url is missing: whom is it to dial?"),

@@ -28,7 +28,7 @@ def test_queues_in_the_configuration_of_a_router_are_told_to_be_of_no_use(caplog
     config = {"router": {"id": "INT.A", "mode": "interior"}, "queues": {"orders": {}}}
     with caplog.at_level(logging.WARNING):
         jmsish.EmbeddedBroker(config=config)
-    assert "holds no queues and exchanges" in caplog.text
+    assert "ignores the configured queues" in caplog.text
 
 
 def test_a_link_route_leads_to_no_router() -> None:

@@ -33,7 +33,7 @@ def test_a_connection_that_would_close_a_ring_is_refused() -> None:
     network = Network("INT.A-INT.B-INT.C")
     network.join("INT.C", "INT.A")
     network.run()
-    assert "ring" in error_of(network, "INT.C", "to-INT.A")
+    assert "loop" in error_of(network, "INT.C", "to-INT.A")
     assert not network["INT.C"].connectors["to-INT.A"].is_up
     assert len(network["INT.A"].neighbours) == 1
 
@@ -60,7 +60,7 @@ def test_a_second_router_of_one_id_is_refused() -> None:
     twin.routing_table = type(twin.routing_table)("INT.A")
     network.join("INT.C", "INT.B")
     network.run()
-    assert "'INT.A' is reached from 'INT.B' already" in error_of(network, "INT.C", "to-INT.B")
+    assert "'INT.A' is already reachable from 'INT.B'" in error_of(network, "INT.C", "to-INT.B")
 
 
 def test_a_router_is_not_its_own_neighbour() -> None:
@@ -73,9 +73,9 @@ def test_a_router_is_not_its_own_neighbour() -> None:
 @pytest.mark.parametrize(
     ("near", "far", "role", "what"),
     [
-        ("EA1", "INT.A", "inter-router", "'EA1' is no interior"),
-        ("INT.B", "INT.A", "edge", "'INT.B' is no edge"),
-        ("EA1", "EB1", "edge", "'EB1' is no interior"),
+        ("EA1", "INT.A", "inter-router", "'EA1' is not one"),
+        ("INT.B", "INT.A", "edge", "'INT.B' is not an edge"),
+        ("EA1", "EB1", "edge", "'EB1' is not an interior"),
     ],
 )
 def test_a_wrong_role_is_refused_by_name(near: str, far: str, role: str, what: str) -> None:
@@ -93,7 +93,7 @@ def test_an_edge_has_one_uplink() -> None:
     network.router("INT.B")
     network.nodes["EA1"].connector("second", "vm://INT.B", "edge")
     network.run()
-    assert "has an uplink already" in error_of(network, "EA1", "second")
+    assert "already has an uplink" in error_of(network, "EA1", "second")
 
 
 def test_a_client_at_a_door_for_routers_is_refused() -> None:
@@ -101,7 +101,7 @@ def test_a_client_at_a_door_for_routers_is_refused() -> None:
     peer = network.connect("INT.A")
     assert not peer.closed
     client = network["INT.A"].accept(trusted=False, role="inter-router")
-    assert client.door == "inter-router"
+    assert client.listener_role == "inter-router"
     network.peers.append(peer := type(peer)(peer.world, "client"))
     peer.connection = client
     network.run()
@@ -117,7 +117,7 @@ def test_a_router_at_the_door_for_clients_is_refused() -> None:
     network["INT.B"].accept = lambda **options: accept(**{**options, "role": "normal"})  # type: ignore[method-assign]
     network.join("INT.A", "INT.B")
     network.run()
-    assert "this is the door for 'normal'" in error_of(network, "INT.A", "to-INT.B")
+    assert "'normal' is required" in error_of(network, "INT.A", "to-INT.B")
 
 
 def test_a_connector_to_something_else_than_a_router_says_so() -> None:

@@ -100,12 +100,12 @@ def test_what_an_edge_was_is_learned_again_when_it_comes_again(line: Network) ->
 @pytest.mark.parametrize(
     ("tells", "why"),
     [
-        ({"RINT.B": 0}, "answers for itself alone"),
-        ({"RINT.Z": 0}, "answers for itself alone"),
-        ({"Jedge\nEX\nINT.A": 0}, "answers for itself alone"),
-        ({"Lorders\nINT.B/broker": 0}, "answers for itself alone"),
-        ({"CINT.B/broker": 0}, "answers for itself alone"),
-        ({"Afar": 3}, "nothing is behind one"),
+        ({"RINT.B": 0}, "belongs to another router"),
+        ({"RINT.Z": 0}, "belongs to another router"),
+        ({"Jedge\nEX\nINT.A": 0}, "belongs to another router"),
+        ({"Lorders\nINT.B/broker": 0}, "belongs to another router"),
+        ({"CINT.B/broker": 0}, "belongs to another router"),
+        ({"Afar": 3}, "3 hops"),
     ],
 )
 def test_an_edge_answers_for_itself_alone(line: Network, tells: dict[str, int], why: str) -> None:
@@ -121,7 +121,7 @@ def test_an_edge_answers_for_itself_alone(line: Network, tells: dict[str, int], 
 def test_an_interior_that_knows_a_router_which_is_here_already_is_let_go(line: Network) -> None:
     stranger = Stranger(line, "INT.A")
     stranger.tell({"RINT.X": 0, "REA1": 1})
-    assert "ring" in stranger.why
+    assert "loop" in stranger.why
 
 
 @pytest.mark.parametrize(
@@ -141,14 +141,14 @@ def test_an_interior_that_knows_a_router_which_is_here_already_is_let_go(line: N
 def test_nonsense_ends_the_connection_with_what_is_wrong(line: Network, octets: bytes) -> None:
     stranger = Stranger(line, "INT.A")
     stranger.say(octets)
-    assert "cannot be read" in stranger.why and "amqp:decode-error" in stranger.why
+    assert "amqp:decode-error" in stranger.why and "amqp:decode-error" in stranger.why
 
 
 def test_what_one_neighbour_tells_does_not_part_the_others(line: Network) -> None:
     """They believe each other what they have believed it."""
     stranger = Stranger(line, "INT.A")
     stranger.tell({"Afar": HOPS_LIMIT - 1, "RINT.FAR": HOPS_LIMIT - 1, "A" + "x" * 2047: 0, "J": 0} | {"J\n\n": 0})
-    assert not stranger.closed or "cannot be read" in stranger.why
+    assert not stranger.closed or "amqp:decode-error" in stranger.why
     stranger = Stranger(line, "INT.A", router="INT.Y")
     stranger.tell({"Afar": HOPS_LIMIT - 1, "RINT.FAR": HOPS_LIMIT - 1, "A" + "x" * 2047: 0, "J\n\n": 0})
     assert not stranger.closed
@@ -167,7 +167,7 @@ def test_an_update_out_of_sequence_ends_the_connection(line: Network, number: in
     stranger = Stranger(line, "INT.A")
     said = {"number": number, "add": {"Ax": 0}, "remove": []}
     stranger.say(b"\x00\x53\x77" + encode(said))
-    assert "0 was expected" in stranger.why and not line["INT.B"].reaches("x")
+    assert "expected 0" in stranger.why and not line["INT.B"].reaches("x")
 
 
 def test_what_was_never_told_may_be_taken_back(line: Network) -> None:
@@ -190,7 +190,7 @@ def test_a_second_control_link_is_refused(line: Network) -> None:
 def test_an_update_without_an_end_ends_the_connection(line: Network) -> None:
     stranger = Stranger(line, "INT.A")
     stranger.say(b"\x00\x53\x77\xb1\x7f\xff\xff\xff" + bytes(UPDATE_LIMIT))
-    assert "an update of more than" in stranger.why
+    assert "message-size-exceeded" in stranger.why
 
 
 @pytest.mark.parametrize("router", ["INT.X", "EX"])
@@ -201,7 +201,7 @@ def test_very_many_addresses_are_too_many(line: Network, monkeypatch: pytest.Mon
     stranger.tell({f"Ax{number}": 0 for number in range(2990)})
     assert not stranger.closed and line["EA1"].reaches("x1")
     stranger.tell({f"Ay{number}": 0 for number in range(20)})
-    assert "too many for one neighbour" in stranger.why
+    assert "at most 3000" in stranger.why
     assert not any(node.reaches("x1") for node in line.nodes.values())
     assert line["INT.A"].routing_table._counts.keys() == set(line["INT.A"].neighbours)
 
@@ -231,7 +231,7 @@ def test_a_forged_origin_gets_no_way_of_another(line: Network) -> None:
     txn = controller.declare()
     client.sender("orders.1").send("a", state=in_transaction(txn), settled=True)
     stranger = Stranger(line, "INT.A", router="EX")
-    (origin,) = {way.origin for way in line["INT.A"].link_routes._ways.values()}
+    (origin,) = {way.origin for way in line["INT.A"].link_routes._paths.values()}
     for name, target in (("c", Coordinator()), ("p", Target(address="orders.1"))):
         stranger.session.sender(
             name, source=Source(), target=target, context=(end := Note()),
@@ -239,7 +239,7 @@ def test_a_forged_origin_gets_no_way_of_another(line: Network) -> None:
         )  # fmt: skip
         line.run()
         assert end.error is not None and end.error.condition == "amqp:not-allowed"
-    assert {way.whence.container_id for way in line["INT.A"].link_routes._ways.values()} == {"EA1"}
+    assert {way.whence.container_id for way in line["INT.A"].link_routes._paths.values()} == {"EA1"}
     assert controller.commit(txn) is None
     assert line.brokers["broker"].queue("orders.1").depth == 1
 

@@ -481,9 +481,9 @@ class LinkRouting(RuleBasedStateMachine):
         for broker in self.brokers:
             assert len(broker.connections()) == 1  # the connector's own
         for node in self.network.nodes.values():
-            assert not node.link_routes._ways and not node.link_routes._relays and not node.link_routes._controls
+            assert not node.link_routes._paths and not node.link_routes._relays and not node.link_routes._coordinators
             for neighbour in node.neighbours:
-                assert len(neighbour.sessions) == 2 and not neighbour._continued
+                assert len(neighbour.sessions) == 2 and not neighbour._relay_sessions
             assert len(node.neighbours) == (1 if node.name.startswith("E") else 2)
 
 

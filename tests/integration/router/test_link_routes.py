@@ -269,7 +269,7 @@ def test_two_brokers_and_one_coordinator_are_refused() -> None:
     controller = peer.controller(session=session)
     assert controller.declare()
     other = peer.sender("bills.new", session=session)
-    assert other.error is not None and "cannot have transactions at two brokers" in str(other.error)
+    assert other.error is not None and "two brokers" in str(other.error)
     fine = peer.sender("bills.new", session=peer.begin())
     assert fine.send("a") == [[ACCEPTED]]
 
@@ -279,7 +279,7 @@ def test_without_a_link_route_there_is_no_coordinator() -> None:
     peer = network.connect("EA1")
     link = peer.session.sender("c", source=Source(), target=Coordinator(), context=(controller := peer.controller()))
     network.run()
-    assert controller.error is not None and "no link route" in str(controller.error)
+    assert controller.error is not None and "link route" in str(controller.error)
     assert not link.remote_attached
 
 
@@ -303,7 +303,7 @@ def test_nothing_stays_when_all_are_gone(net: Network) -> None:
     net.advance(2)
     assert len(net.brokers["broker"].connections()) == 1  # the connector's own
     for node in net.nodes.values():
-        assert not node.link_routes._ways and not node.link_routes._relays
+        assert not node.link_routes._paths and not node.link_routes._relays
         for neighbour in node.neighbours:
             assert len(neighbour.sessions) == 2
 

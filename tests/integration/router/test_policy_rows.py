@@ -339,7 +339,7 @@ def test_a_post_in_a_transaction_to_a_mobile_address_is_refused_by_name(address:
     sender = peer.sender(address)
     (answers,) = sender.send("x", properties=to("a"), state=in_transaction(txn), settled=settled)
     error = sender.error if settled else answers[0].error
-    assert error is not None and error.condition == "amqp:not-implemented" and "link routes" in str(error)
+    assert error is not None and error.condition == "amqp:not-implemented" and "link route" in str(error)
     assert receiver.arrived == [] and not peer.closed
 
 

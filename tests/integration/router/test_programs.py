@@ -122,7 +122,7 @@ def test_an_address_may_be_any_text(address: str) -> None:
 
 def test_an_address_that_is_too_long_is_refused_with_the_reason(transport: str) -> None:
     with RouterNetwork("INT.A", transport=transport) as network, clients(network, "INT.A") as (client,):
-        with pytest.raises(jmsish.JMSError, match="at most 1024 octets"):
+        with pytest.raises(jmsish.JMSError, match="1024 bytes"):
             client.consumer("a" * 1025)
 
 

@@ -175,5 +175,5 @@ def test_each_refusal_is_told_the_log_once(line: Network, caplog: pytest.LogCapt
     telling(line, "INT.B", refusing())
     sender = line.connect("INT.B").sender("orders")
     sender.send(*map(str, range(100)))
-    (record,) = [each for each in caplog.records if "takes none of the messages" in each.getMessage()]
+    (record,) = [each for each in caplog.records if "not accepting messages" in each.getMessage()]
     assert "'INT.X'" in record.getMessage() and "not here" in record.getMessage()

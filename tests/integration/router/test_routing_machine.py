@@ -326,7 +326,7 @@ class Routing(RuleBasedStateMachine):
                 for name, address in node._addresses.items()
             }
             assert not left, (node.name, left)
-            assert not node.link_routes._ways and not node.link_routes._relays
+            assert not node.link_routes._paths and not node.link_routes._relays
             assert set(node.routing_table.keys("A")) == set()
             for neighbour in node.neighbours:
                 assert len(neighbour.sessions) == 2

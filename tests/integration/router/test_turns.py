@@ -109,7 +109,7 @@ def test_after_an_interrupt_no_address_stays_unserved() -> None:
     node = network["INT.A"]
     receiver.flow(10, run=False)
     receiver.peer.speak()
-    address = node._woken.popleft()
+    address = node._scheduled.popleft()
     address._ready.popleft() if address._ready else None
     node.interrupted()
     network.run()

@@ -109,7 +109,7 @@ def wait_until_all_know_of_all(network: RouterNetwork, address: str) -> None:
     """Until each router knows of receivers behind each of its neighbours: a router that has one of its own reaches the
     address before it has heard of others."""
     for router in network:
-        count, reach = len(router.router.neighbours), router.router._node.reach
+        count, reach = len(router.router.neighbours), router.router._node.routing_table
 
         def all_ways(reach: Any = reach, count: int = count) -> bool:
             return len(list(reach.routes(ADDRESS + address))) == count

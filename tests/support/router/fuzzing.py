@@ -177,7 +177,7 @@ class Arena:
             kept = set(node._addresses) - {"others"}
             assert not kept, f"{node.name} keeps {kept}"
             assert set(node.routing_table.keys("R")) == {"EA1", "INT.A", "INT.B"}, node.routing_table.keys("R")
-            assert {way.origin.partition("/")[0] for way in node.link_routes._ways.values()} == {"EA1"}
+            assert {way.origin.partition("/")[0] for way in node.link_routes._paths.values()} == {"EA1"}
             for neighbour in node.neighbours:
                 # those of the control links, that of the mobile link, and that of the link route
                 assert len(neighbour.sessions) <= 4, f"{node.name}: {len(neighbour.sessions)} sessions"
