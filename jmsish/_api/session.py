@@ -30,7 +30,7 @@ from jmsish.client.session import ClientSession
 from jmsish.client.telemetry import telemetry_of
 from jmsish.codec.message import MessageTemplate, encode_for_send
 from jmsish.destination import Destination
-from jmsish.drivers.transports.proxy import proxy_of_environment
+from jmsish.drivers.transports.proxy import proxy_from_environment
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.websocket import ClientWebSocket, WebSocketCodec
 from jmsish.engine.native.connection import Engine
@@ -80,7 +80,7 @@ def layers(target: ConnectionTarget) -> tuple[WebSocketCodec | None, Proxy | Non
     """
     host, port, proxy = target.host or "", target.port or 0, target.options.proxy
     if proxy is None and target.is_websocket:
-        proxy = proxy_of_environment(host, target.is_secure, port=port)
+        proxy = proxy_from_environment(host, target.is_secure, port=port)
     elif proxy is not None and not proxy.host:
         proxy = None
     if not target.is_websocket:

@@ -31,7 +31,7 @@ from jmsish.aio.session import Session
 from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
 from jmsish.drivers.client.aio import Connect, LoopDriver
-from jmsish.drivers.client.layered_wire import join_layered
+from jmsish.drivers.client.aio_transports import connect_layered
 from jmsish.drivers.server.registry import connect_vm
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
@@ -325,7 +325,7 @@ async def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | 
     online = core.online
     connection = Connection(core, partial(_reach_for_engine, ssl_context))
     try:
-        connection._driver.see_to_loss()
+        connection._driver.start_reconnect()
         await connection._driver.wait(online, None)
     except BaseException:
         connection._driver.stop()
@@ -360,16 +360,16 @@ async def _reach(driver: LoopDriver, place: ConnectionTarget, tls: ssl.SSLContex
     """Connect to one broker, TLS and what else there is around the octets of AMQP included."""
     if place.scheme == "vm":
         assert place.name is not None
-        driver.join_pipe(connect_vm(place.name))
+        driver.attach_pipe(connect_vm(place.name))
         return
     assert place.host is not None and place.port is not None
     timeout = place.options.connect_timeout
     websocket, proxy = layers(place)
     name = place.options.tls_server_name
     if websocket is None and proxy is None and tls is None:
-        await driver.join_socket(place.host, place.port, timeout=timeout)
+        await driver.connect_socket(place.host, place.port, timeout=timeout)
     else:
-        await join_layered(
+        await connect_layered(
             driver,
             place.host,
             place.port,

@@ -14,7 +14,7 @@ from jmsish.aio.exclusive import INSIDE
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled
 from jmsish.drivers.client.callbacks import reject_coroutine
-from jmsish.drivers.threads import tell_fault
+from jmsish.drivers.threads import log_exception
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.message import Message
@@ -106,15 +106,15 @@ class ListenerTask:
         except asyncio.CancelledError:
             if is_cancelled():
                 raise
-            tell_fault(log, "a listener of %s awaited what was cancelled", consumer.destination)
+            log_exception(log, "a listener of %s awaited what was cancelled", consumer.destination)
             return await self._handle_failure(consumer)
         except Exception:
-            tell_fault(log, "a listener of %s failed", consumer.destination)
+            log_exception(log, "a listener of %s failed", consumer.destination)
             return await self._handle_failure(consumer)
         finally:
             self.consumer = None
         driver.call(core.ledger.listener_returned)
-        driver.nudge()
+        driver.flush_soon()
         return 0
 
     async def _call(self, listener: Callable[[Message], Any], message: Message) -> None:

@@ -65,7 +65,7 @@ class MessageProducer(ProducerFace, Closing):
             if stream is not None:
                 return await self._send_stream(core, stream, message_or_body, target, wanted, on_completion)
             message, payload, mode = self._make(message_or_body, target, wanted, on_completion is not None)
-            if driver.wire is not None and driver.wire.paused:
+            if driver.transport is not None and driver.transport.paused:
                 await self._room_for(core, payload)
             context = None
             if on_completion is not None or mode in core.blocking_modes:
@@ -81,7 +81,7 @@ class MessageProducer(ProducerFace, Closing):
     async def _room_for(self, core: ClientProducer, payload: bytes) -> None:
         """Wait until the wire takes more; not for the sake of what the broker would not take."""
         core.check_size(len(payload))
-        await self._session._driver.room(core.session.connection.send_deadline())
+        await self._session._driver.drain(core.session.connection.send_deadline())
 
     async def _await_outcome(self, outcome: Future[Any]) -> None:
         """Wait until the broker has answered; raises what the answer means."""
@@ -122,7 +122,7 @@ class MessageProducer(ProducerFace, Closing):
             await self._put(sending, parts.end(), last=True)
         except BaseException:
             driver.call(sending.abort)
-            driver.nudge()
+            driver.flush_soon()
             raise
         if isinstance(context, Future):
             await self._await_outcome(context)
@@ -134,7 +134,7 @@ class MessageProducer(ProducerFace, Closing):
             await driver.run(sending.wait(), cancellable=True)
         driver.flush()
         if driver.is_blocked:
-            await driver.room(self._core.session.connection.send_deadline())
+            await driver.drain(self._core.session.connection.send_deadline())
 
     async def close(self) -> None:
         """Close the producer, once the outcome of everything it sent is known.  Twice is silent."""

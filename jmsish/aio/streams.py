@@ -49,7 +49,7 @@ class BodyFile:
             driver = self._session._driver
             while size:
                 piece = driver.call(body.take, size)
-                driver.nudge()
+                driver.flush_soon()
                 if piece is not None:
                     return piece
                 await driver.run(body.wait(), cancellable=True)
@@ -80,7 +80,7 @@ class BodyFile:
             self.closed = True
             if isinstance(self._body, ArrivingBody):
                 self._session._driver.call(self._body.leave)
-                self._session._driver.nudge()
+                self._session._driver.flush_soon()
 
 
 def open_body(session: Session, message: BytesMessage) -> BodyFile:

@@ -11,8 +11,6 @@ import time
 from collections.abc import Iterator
 from importlib.util import find_spec
 
-__all__ = ["Watched", "alone_with", "replace_file"]
-
 #: Seconds to wait for a lock file, which a crashed process may have left behind.
 LOCK_TIMEOUT = 10.0
 
@@ -22,26 +20,26 @@ class Watched:
 
     def __init__(self, *paths: str | None) -> None:
         self.paths = tuple(path for path in paths if path is not None)
-        self._seen = self._look()
+        self._seen = self._signatures()
 
     def changed(self) -> bool:
         """Whether any of them was written, replaced or removed since the last call."""
-        seen = self._look()
+        seen = self._signatures()
         if seen == self._seen:
             return False
         self._seen = seen
         return True
 
-    def _look(self) -> list[tuple[int, int, int] | None]:
-        return [_stamp(path) for path in self.paths]
+    def _signatures(self) -> list[tuple[int, int, int] | None]:
+        return [_signature(path) for path in self.paths]
 
 
-def _stamp(path: str) -> tuple[int, int, int] | None:
+def _signature(path: str) -> tuple[int, int, int] | None:
     try:
-        found = os.stat(path)
+        status = os.stat(path)
     except OSError:
         return None
-    return found.st_mtime_ns, found.st_size, found.st_ino
+    return status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def replace_file(path: str, text: str, *, mode: int = 0o600) -> None:

@@ -13,19 +13,17 @@ import weakref
 from collections.abc import Callable
 from typing import Protocol
 
-__all__ = ["brokers", "in_child", "living"]
 
-
-class Disowned(Protocol):
+class ForkAware(Protocol):
     """What has to be told that it is in a child now. No lock that was there before the fork may be taken."""
 
     def disown(self) -> None: ...
 
 
-brokers: weakref.WeakSet[Disowned] = weakref.WeakSet()
+brokers: weakref.WeakSet[ForkAware] = weakref.WeakSet()
 """Brokers, their drivers and their threads."""
 
-living: weakref.WeakSet[Disowned] = weakref.WeakSet()
+clients: weakref.WeakSet[ForkAware] = weakref.WeakSet()
 """Connections of clients that have begun. They come after the brokers, who would serve the end of one in memory."""
 
 
@@ -35,8 +33,8 @@ def _disown_all() -> None:
     # What is said of a connection that ends is not true here, and the terminal may be locked by a thread of the parent.
     logging.disable(logging.CRITICAL)
     try:
-        for each in (*brokers, *living):
-            each.disown()
+        for owner in (*brokers, *clients):
+            owner.disown()
     finally:
         logging.disable(before)
 

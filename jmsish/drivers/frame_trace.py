@@ -21,7 +21,7 @@ import weakref
 from time import time
 from typing import Any
 
-from jmsish.drivers.threads import Mailbox, began
+from jmsish.drivers.threads import Mailbox, start_daemon
 from jmsish.engine.trace import FrameLine, FrameReader, Saw, watch
 
 __all__ = ["MODES", "begin", "end", "flush", "follow_environment"]
@@ -30,11 +30,11 @@ log = logging.getLogger("jmsish.frames")
 
 VARIABLE = "JMSISH_TRACE"
 MODES = ("frm", "raw")
-PATIENCE = 5.0
+FLUSH_TIMEOUT = 5.0
 """Seconds that the end of the program waits for the last lines."""
 
 
-BEFORE_FORK = 1.0
+FORK_TIMEOUT = 1.0
 """Seconds that a fork waits for what was seen to be told."""
 
 
@@ -47,64 +47,64 @@ class _Trace:
 
     def __init__(self, raw: bool) -> None:
         self._raw = raw
-        self._renew()
+        self._reset()
         self._thread: threading.Thread | None = None
         _traces.add(self)
 
-    def _renew(self) -> None:
-        self._seen: Mailbox[tuple[Any, ...]] = Mailbox()
-        self._starting = threading.Lock()
-        self._telling = threading.Lock()
+    def _reset(self) -> None:
+        self._queue: Mailbox[tuple[Any, ...]] = Mailbox()
+        self._start_lock = threading.Lock()
+        self._log_lock = threading.Lock()
         """Held over each telling, and over a fork: a child would wait for ever for a terminal just written to."""
-        self._forking = 0
+        self._forking_thread = 0
         """The thread that holds it over a fork."""
-        self._process = 0
+        self._pid = 0
         """In which the thread runs: a fork leaves it behind."""
 
-    def follow(self, name: str) -> Saw:
+    def create_observer(self, name: str) -> Saw:
         """The eyes for one engine."""
         readers = {"->": FrameReader(), "<-": FrameReader()}
 
-        def saw(direction: str, octets: bytes) -> None:
-            if self._process != os.getpid():
+        def observe(direction: str, payload: bytes) -> None:
+            if self._pid != os.getpid():
                 self._start()
-            self._seen.put((name, direction, octets, time(), readers[direction]))
+            self._queue.put((name, direction, payload, time(), readers[direction]))
 
-        return saw
+        return observe
 
     def _start(self) -> None:
-        with self._starting:
-            if self._process != os.getpid():
-                thread = began(log, self._run, "jmsish frame trace", self._seen)
+        with self._start_lock:
+            if self._pid != os.getpid():
+                thread = start_daemon(log, self._run, "jmsish frame trace", self._queue)
                 if thread is not None:
-                    self._thread, self._process = thread, os.getpid()
+                    self._thread, self._pid = thread, os.getpid()
 
     def flush(self, timeout: float) -> None:
         """Wait until what was seen so far is told."""
-        if self._process == os.getpid():
-            told = threading.Event()
-            self._seen.put((told,))
-            told.wait(timeout)
+        if self._pid == os.getpid():
+            done = threading.Event()
+            self._queue.put((done,))
+            done.wait(timeout)
 
     def stop(self, timeout: float) -> None:
         """Tell what was seen so far, and end the thread; it begins again with what is seen after that."""
-        with self._starting:
-            thread, process, self._process = self._thread, self._process, 0
-            told, self._seen = self._seen, Mailbox()  # the next thread reads none of what is this one's
+        with self._start_lock:
+            thread, process, self._pid = self._thread, self._pid, 0
+            queue, self._queue = self._queue, Mailbox()  # the next thread reads none of what is this one's
         if thread is not None and process == os.getpid():
-            told.put(())
+            queue.put(())
             thread.join(timeout)
 
     def _run(self, queue: Mailbox[tuple[Any, ...]]) -> None:
-        while seen := queue.get():
-            if len(seen) == 1:
-                seen[0].set()
+        while item := queue.get():
+            if len(item) == 1:
+                item[0].set()
                 continue
-            name, direction, octets, at, reader = seen
-            with self._telling:
+            name, direction, payload, at, reader = item
+            with self._log_lock:
                 try:
-                    for line in reader.feed(octets):
-                        tell(name, direction, line, at, self._raw)
+                    for line in reader.feed(payload):
+                        log_frame(name, direction, line, at, self._raw)
                 except Exception:
                     pass  # a logging handler of the program's fails, so there is nobody to tell
 
@@ -112,48 +112,48 @@ class _Trace:
         """Tell what was seen, and nothing until the fork is over; a terminal that takes nothing is not waited for."""
         if threading.current_thread() is self._thread:
             return  # a logging handler forks: what it writes to is its own affair
-        self.flush(BEFORE_FORK)
-        if self._telling.acquire(timeout=BEFORE_FORK):
-            self._forking = threading.get_ident()
+        self.flush(FORK_TIMEOUT)
+        if self._log_lock.acquire(timeout=FORK_TIMEOUT):
+            self._forking_thread = threading.get_ident()
 
     def after_fork(self) -> None:
         """In the parent."""
-        if self._forking == threading.get_ident():
-            self._forking = 0
-            self._telling.release()
+        if self._forking_thread == threading.get_ident():
+            self._forking_thread = 0
+            self._log_lock.release()
 
     def disown(self) -> None:
         """In the child: its own lines are told by a thread of its own. Who held a lock, or was reading, is not here."""
-        self._renew()
-        self._thread, self._process = None, 0
+        self._reset()
+        self._thread, self._pid = None, 0
 
-    def fall_silent(self, timeout: float) -> None:
+    def shut_down(self, timeout: float) -> None:
         """Tell what was seen so far, and nothing more.
 
         A daemon thread that is stopped for good while it writes to a terminal leaves it locked, and a program that then
         ends cannot write its own last words there.
         """
         self.flush(timeout)
-        self._telling.acquire(timeout=timeout)
+        self._log_lock.acquire(timeout=timeout)
 
 
-def tell(name: str, direction: str, line: FrameLine, at: float, raw: bool) -> None:
+def log_frame(name: str, direction: str, line: FrameLine, at: float, raw: bool) -> None:
     """Log one frame, as of the time ``at``."""
     extra = {"connection": name, "direction": direction, "channel": line.channel, "performative": line.performative}
     text = f"{name} {direction} {line}"
     if raw:
-        text += "".join("\n" + row for row in dump(line.octets))
+        text += "".join("\n" + row for row in hex_dump(line.octets))
     record = log.makeRecord(log.name, logging.DEBUG, "", 0, text, (), None, "", extra)
     record.created, record.msecs = at, (at - int(at)) * 1000
     log.handle(record)
 
 
-def dump(octets: bytes) -> list[str]:
+def hex_dump(payload: bytes) -> list[str]:
     """Octets as lines of sixteen: offset, hexadecimal, ASCII."""
     rows = []
-    for start in range(0, len(octets), 16):
-        row = octets[start : start + 16]
-        shown = "".join(chr(octet) if 32 <= octet < 127 else "." for octet in row)
+    for start in range(0, len(payload), 16):
+        row = payload[start : start + 16]
+        shown = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in row)
         rows.append(f"    {start:06x}  {row.hex(' '):<47}  {shown}")
     return rows
 
@@ -194,26 +194,26 @@ def begin(mode: str = "frm") -> None:
         terminal.setFormatter(logging.Formatter("%(asctime)s.%(msecs)03d %(message)s", "%H:%M:%S"))
         log.addHandler(terminal)
     _current = _Trace(mode == "raw")
-    watch(_current.follow)
+    watch(_current.create_observer)
 
 
 def end() -> None:
     """Trace no further connections; returns when what was seen so far is told."""
     watch(None)
     if _current is not None:
-        _current.stop(PATIENCE)
+        _current.stop(FLUSH_TIMEOUT)
 
 
-def flush(timeout: float = PATIENCE) -> None:
+def flush(timeout: float = FLUSH_TIMEOUT) -> None:
     """Wait until every frame seen so far has been logged, at most ``timeout`` seconds."""
     if _current is not None:
         _current.flush(timeout)
 
 
-def _fall_silent() -> None:
+def _shut_down() -> None:
     """At the end of the program."""
     if _current is not None:
-        _current.fall_silent(PATIENCE)
+        _current.shut_down(FLUSH_TIMEOUT)
 
 
 def follow_environment() -> None:
@@ -224,4 +224,4 @@ def follow_environment() -> None:
         log.warning("%s=%s: a trace is %s", VARIABLE, os.environ[VARIABLE], " or ".join(MODES))
     if known:
         begin("raw" if "raw" in known else "frm")
-        atexit.register(_fall_silent)
+        atexit.register(_shut_down)

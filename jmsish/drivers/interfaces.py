@@ -15,8 +15,6 @@ from jmsish.errors import JMSError
 from jmsish.options import ConnectionTarget
 from jmsish.sasl.negotiation import Question, Verdict
 
-__all__ = ["BrokerCore", "Login", "ServerConnection", "SteppedClock", "stepped"]
-
 
 class ServerConnection(Protocol):
     """One connection inside the broker: bytes in, bytes out, deadline out."""
@@ -107,7 +105,7 @@ class SteppedClock(Protocol):
     def unsubscribe(self, listener: Any) -> None: ...
 
 
-def stepped(clock: Callable[[], float]) -> SteppedClock | None:
+def as_stepped_clock(clock: Callable[[], float]) -> SteppedClock | None:
     """The clock, where it is one that is moved.
 
     A plain function, such as ``time.time``, is not asked whether it has the methods: that is a fifth of what the start
@@ -171,16 +169,5 @@ class ClientCore(Protocol):
 
     def reconnect(self) -> Steps[None]: ...
 
-    def join(self, place: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
+    def join(self, target: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
         """The wire leads to `place` from now on, where an engine speaks that is made for a container id, or none."""
-
-
-COALESCE_OCTETS = 16384
-"""Output beyond this is written at once: a write costs 5 µs, and 16 KiB spread it over some sixty small messages."""
-
-LINGER_OCTETS = 1400
-"""What is said in a transaction is written by the packet: an Ethernet frame carries 1,448 octets of TCP."""
-
-COALESCE_SECONDS = 0.001
-"""Output that nobody waits for is written at once unless something was written within this time: a lone
-acknowledgement leaves immediately, a stream of them a thousand times a second."""

@@ -20,18 +20,15 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Generic, TypeVar
 
-__all__ = ["Wakeup", "began", "tell_fault"]
-
-
 T = TypeVar("T")
 
-MOMENT = 40e-6 if (os.cpu_count() or 1) > 1 else 0.0
+SPIN_SECONDS = 40e-6 if (os.cpu_count() or 1) > 1 else 0.0
 """Seconds: about what being put to sleep and woken costs. On a single processor the peer could not work meanwhile."""
 
-RETRY = 16
+RETRY_INTERVAL = 16
 
 
-class Alertness:
+class SpinWait:
     """One waiter's memory of whether it paid."""
 
     __slots__ = ("_misses",)
@@ -39,38 +36,38 @@ class Alertness:
     def __init__(self) -> None:
         self._misses = 0
 
-    def look(self, ready: Callable[[int], list[T]]) -> list[T]:
+    def poll(self, ready: Callable[[int], list[T]]) -> list[T]:
         """What `ready(0)` gives now or within a moment; empty when it is time to sleep."""
-        found = ready(0)
-        if found or (self._misses and self._misses % RETRY):
-            self._misses = 0 if found else self._misses + 1
-            return found
-        end = perf_counter() + MOMENT
-        while not found and perf_counter() < end:
-            found = ready(0)
-        self._misses = 0 if found else self._misses + 1
-        return found
+        events = ready(0)
+        if events or (self._misses and self._misses % RETRY_INTERVAL):
+            self._misses = 0 if events else self._misses + 1
+            return events
+        end = perf_counter() + SPIN_SECONDS
+        while not events and perf_counter() < end:
+            events = ready(0)
+        self._misses = 0 if events else self._misses + 1
+        return events
 
 
-def tell_fault(log: logging.Logger, text: str, *arguments: object) -> None:
+def log_exception(log: logging.Logger, text: str, *args: object) -> None:
     """Log the exception that is being handled. A handler of the program's that fails itself ends no thread of ours, and
     leaves nothing half done."""
     try:
-        log.exception(text, *arguments)
+        log.exception(text, *args)
     except Exception:
         pass  # there is nobody left to tell
 
 
-def began(log: logging.Logger, target: Callable[..., object], name: str, *arguments: Any) -> threading.Thread | None:
+def start_daemon(log: logging.Logger, target: Callable[..., object], name: str, *args: Any) -> threading.Thread | None:
     """A daemon thread that has begun; None, which is told, where the system has none left.
 
     Who needs it tries again when there is the next thing to do.
     """
-    thread = threading.Thread(target=target, args=arguments, name=name, daemon=True)
+    thread = threading.Thread(target=target, args=args, name=name, daemon=True)
     try:
         thread.start()
     except RuntimeError:
-        tell_fault(log, "the thread %r cannot begin, and is tried again", name)
+        log_exception(log, "the thread %r cannot begin, and is tried again", name)
         return None
     return thread
 

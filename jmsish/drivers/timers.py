@@ -13,19 +13,13 @@ import threading
 import weakref
 from collections.abc import Callable
 from time import monotonic
-from typing import Any
 
-from jmsish._clock import RealMoment
-from jmsish.drivers.interfaces import ClientCore, SteppedClock
-from jmsish.drivers.threads import began, tell_fault
-
-__all__ = ["Alarm", "PassingTime"]
-
+from jmsish.drivers.threads import log_exception, start_daemon
 
 _log = logging.getLogger("jmsish.drivers")
 
 #: A day: longer than this no condition waits at once (``threading.TIMEOUT_MAX`` is shorter than some deadlines).
-_LONGEST_WAIT = 86400.0
+_MAX_WAIT = 86400.0
 
 
 class Alarm:
@@ -36,9 +30,9 @@ class Alarm:
     entered, not the condition: an interrupt at the end of that one's ``__enter__`` would leave it taken.
     """
 
-    def __init__(self, ring: Callable[[], None], name: str) -> None:
+    def __init__(self, callback: Callable[[], None], name: str) -> None:
         self.at = float("inf")  #: by ``time.monotonic``; read without the lock by the owner, who alone makes it earlier
-        self._ring = weakref.WeakMethod(ring)
+        self._callback = weakref.WeakMethod(callback)
         self._name = name
         # Re-entrant, because the collector may run the owner's finalizer, which stops us, in a thread that holds it.
         self._lock = threading.RLock()
@@ -47,7 +41,7 @@ class Alarm:
         self._wake: Callable[[], None] | None = None
         self._stopped = False
 
-    def entrust(self, wake: Callable[[], None]) -> None:
+    def delegate(self, wake: Callable[[], None]) -> None:
         """Somebody waits anyway, and calls :meth:`has_come` when it is time: this needs no thread any more.
 
         ``wake`` is called by whoever sets an earlier time, under any lock and ours: it only signals.
@@ -57,7 +51,7 @@ class Alarm:
             self._changed.notify()  # who has waited goes
             wake()
 
-    def has_come(self) -> bool:
+    def take_due(self) -> bool:
         """Whether it is time, by the clock; then nothing is set any more."""
         if self.at > monotonic():
             return False
@@ -74,7 +68,7 @@ class Alarm:
             if self._wake is not None:
                 self._wake()
             elif self._thread is None:
-                self._thread = began(_log, self._run, self._name)
+                self._thread = start_daemon(_log, self._run, self._name)
                 if self._thread is None:
                     self.at = float("inf")
             else:
@@ -101,70 +95,22 @@ class Alarm:
 
     def _run(self) -> None:
         while self._wait():
-            ring = self._ring()
-            if ring is None:
+            callback = self._callback()
+            if callback is None:
                 return
             try:
-                ring()
+                callback()
             except Exception:
-                tell_fault(_log, "%s failed", self._name)
-            del ring  # the owner must not live on in this frame while we wait
+                log_exception(_log, "%s failed", self._name)
+            del callback  # the owner must not live on in this frame while we wait
 
     def _wait(self) -> bool:
         """True when it is time to ring, false when it is time to go."""
         with self._lock:
             while not self._stopped and self._wake is None:
-                left = self.at - monotonic()
-                if left <= 0:
+                remaining = self.at - monotonic()
+                if remaining <= 0:
                     self.at = float("inf")
                     return True
-                self._changed.wait(min(left, _LONGEST_WAIT))
+                self._changed.wait(min(remaining, _MAX_WAIT))
             return False
-
-
-class PassingTime:
-    """The part of a driver that knows what time it is."""
-
-    core: ClientCore
-    time: Callable[[], float]
-    """The moment by which deadlines are set and looked at."""
-    _shift = 0.0
-    _stepped: SteppedClock | None = None
-    _began = 0.0
-
-    def follow(self, clock: Any) -> None:
-        """Let time pass as this clock is moved, if it is one that stands still otherwise; from now on."""
-        if isinstance(clock, SteppedClock):
-            self._stepped = clock
-            self._began = clock()
-            self.time = self._moved
-            clock.subscribe(self)
-
-    def _moved(self) -> float:
-        return monotonic() + self._shift
-
-    def _unfollow(self) -> None:
-        if self._stepped is not None:
-            self._stepped.unsubscribe(self)
-
-    def _take_over(self) -> None:
-        """By how much the clock has been moved.  By the owner of the core."""
-        if self._stepped is not None:
-            self._shift = self.core.shift = self._stepped() - self._began
-
-    def _real(self, deadline: float | None) -> float | None:
-        """A deadline in monotonic seconds, for a wire."""
-        return deadline if deadline is None or type(deadline) is RealMoment else deadline - self._shift
-
-    def _by(self, deadline: float | None) -> float | None:
-        """A deadline by the time there is now, which may be moved on until then."""
-        return deadline + self._shift if type(deadline) is RealMoment else deadline
-
-    @property
-    def deadline(self) -> float | None:
-        """Nothing has to be done on the way: for the clock."""
-        return None
-
-    def time_passed(self) -> None:
-        """The clock was moved: for the clock."""
-        raise NotImplementedError

@@ -30,8 +30,8 @@ from jmsish.broker.router.roles import NORMAL
 from jmsish.broker.server.broker import Broker
 from jmsish.drivers.forks import brokers
 from jmsish.drivers.server import registry
-from jmsish.drivers.server.accept import Lobby
-from jmsish.drivers.server.connector import Dialler
+from jmsish.drivers.server.accept import PendingConnections
+from jmsish.drivers.server.connector import Dialer
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import Listener, SocketReactor
 from jmsish.drivers.transports.tls import ServerCertificates
@@ -121,7 +121,7 @@ class BrokerLife:
     def _prepare(self) -> None:
         self._core = self._make(BrokerConfig.from_mapping(self._config))
         self._driver = BrokerDriver(self._core, name=self._name, clock=self._clock)
-        self._driver.errands.dialler = Dialler(self._driver, self._sockets).dial
+        self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
         self._reactor: SocketReactor | None = None
         self._certificates: list[ServerCertificates] = []
         named = self._core.config.authentication.users_file
@@ -256,11 +256,11 @@ class BrokerLife:
                 self._reactor = SocketReactor(
                     self._driver,
                     self._users_file.refresh,
-                    lobby=Lobby(caps.max_opening, caps.max_opening_per_host),
+                    pending=PendingConnections(caps.max_opening, caps.max_opening_per_host),
                     handshake_timeout=caps.handshake_timeout,
                     stall_timeout=caps.stall_timeout,
                 )
-            self._reactor.begin()
+            self._reactor.start()
             return self._reactor
 
     def _listen_as(self, wanted: ListenerConfig) -> None:

@@ -28,7 +28,7 @@ from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
 from jmsish.drivers.client.threaded import Connect, ThreadedDriver
 from jmsish.drivers.server.registry import connect_vm
-from jmsish.drivers.transports.base import Nowhere, Transport
+from jmsish.drivers.transports.base import ClosedTransport, Transport
 from jmsish.drivers.transports.tcp import connect_tcp
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
@@ -306,7 +306,7 @@ def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, 
     core.now = monotonic()
     core.dial_first(opening)
     online = core.online
-    connection = Connection(core, Nowhere(target.url), partial(_reach_for_engine, core, ssl_context))
+    connection = Connection(core, ClosedTransport(target.url), partial(_reach_for_engine, core, ssl_context))
     with _stopped_on_failure(connection):
         connection._driver.wait(online, None)
     return connection

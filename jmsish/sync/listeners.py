@@ -14,7 +14,7 @@ from jmsish._api.session import NO_AUTOMATIC_ROLLBACK, PATIENCE, back_off
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.callbacks import reject_coroutine
-from jmsish.drivers.threads import tell_fault
+from jmsish.drivers.threads import log_exception
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.message import Message
@@ -109,12 +109,12 @@ class ListenerThread:
         try:
             reject_coroutine(listener(self._session._message(delivery)))
         except BaseException:
-            tell_fault(log, "a listener of %s failed", consumer.destination)
+            log_exception(log, "a listener of %s failed", consumer.destination)
             return self._handle_failure(consumer)
         finally:
             self.consumer = None
         driver.call(core.ledger.listener_returned)
-        driver.nudge()
+        driver.flush_soon()
         return 0
 
     def _handle_failure(self, consumer: ClientConsumer) -> int:

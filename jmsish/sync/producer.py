@@ -96,7 +96,7 @@ class MessageProducer(ProducerFace, Closing):
         """As `Session._follow_up`, within `send_timeout`: the peer may not take what is written."""
         driver = self._session._driver
         deadline = self._core.session.connection.send_deadline()
-        write = driver.nudge if self._session._core.controller is None else driver.linger
+        write = driver.flush_soon if self._session._core.controller is None else driver.linger
         try:
             write(deadline)
         except OperationTimeoutError as late:

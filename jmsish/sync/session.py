@@ -274,7 +274,7 @@ class Session(SessionFace, Closing):
     def _follow_up(self) -> None:
         """Something was said that nobody waits for; inside a transaction it can wait for the commit."""
         if self._core.controller is None:
-            self._driver.nudge()
+            self._driver.flush_soon()
         else:
             self._driver.linger()
 

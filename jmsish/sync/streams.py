@@ -45,7 +45,7 @@ class BodyFile(io.RawIOBase):
                     driver.run(self._body.wait())
                 else:
                     piece = taken
-                    driver.nudge()
+                    driver.flush_soon()
                     break
         view[: len(piece)] = piece
         return len(piece)
@@ -54,7 +54,7 @@ class BodyFile(io.RawIOBase):
         """Be done with it; what was not read is skipped.  Twice is silent."""
         if not self.closed:
             super().close()
-            self._session._driver.leave(self._body.leave)  # a finalizer of what reads this file may have called it
+            self._session._driver.defer(self._body.leave)  # a finalizer of what reads this file may have called it
 
 
 def open_body(session: Session, message: BytesMessage) -> io.RawIOBase | io.BytesIO:

@@ -202,11 +202,11 @@ def held(router: Any) -> int:
 
     def count() -> int:
         octets = 0
-        for connection, lane in driver._lanes.items():
+        for connection, lane in driver._entries.items():
             engine = connection.engine
             octets += engine.out_size + lane.outlet.delivered - lane.outlet.consumed
             octets += sum(session.unread for session in engine.remote_sessions.values())
-            octets += sum(len(part) for part in lane.share.rest) if lane.share is not None else 0
+            octets += sum(len(part) for part in lane.backlog.chunks) if lane.backlog is not None else 0
         return octets
 
     return int(driver.call(count))

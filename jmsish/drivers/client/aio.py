@@ -14,16 +14,15 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from time import monotonic
 from typing import Any, TypeVar
 
 from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.aio_callbacks import CallbackTask
-from jmsish.drivers.client.aio_transports import PipeWire, SocketWire, Wire, reach
-from jmsish.drivers.interfaces import COALESCE_OCTETS, COALESCE_SECONDS, ClientCore, Steps
-from jmsish.drivers.threads import tell_fault
-from jmsish.drivers.timers import PassingTime
-from jmsish.drivers.transports.base import PipeEnd
+from jmsish.drivers.client.aio_transports import AsyncPipe, AsyncSocket, AsyncTransport, await_connect
+from jmsish.drivers.client.base import COALESCE_BYTES, COALESCE_SECONDS, BaseDriver
+from jmsish.drivers.interfaces import ClientCore, Steps
+from jmsish.drivers.threads import log_exception
+from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
@@ -33,7 +32,7 @@ T = TypeVar("T")
 
 log = logging.getLogger("jmsish.client")
 
-LONGEST_NAP = 1.0
+TICK = 1.0
 """Seconds between two looks at the clock: the finest deadline a core sets by itself is a second away (D12)."""
 
 Wait = Callable[["Future[Any]", "float | None"], Awaitable[Any]]
@@ -45,23 +44,22 @@ Raises `ConnectionLostError` that says why not.
 """
 
 
-class LoopDriver(PassingTime):
+class LoopDriver(BaseDriver):
     """Drives one client connection in the running event loop."""
 
     def __init__(self, core: ClientCore, connect: Connect | None = None) -> None:
-        self.core = core
-        self.time = monotonic
+        super().__init__(core)
         self._connect = connect
         self._reconnecting: asyncio.Task[None] | None = None
         self.loop = asyncio.get_running_loop()
-        self.wire: Wire | None = None
+        self.transport: AsyncTransport | None = None
         self.callbacks = CallbackTask(self.loop)
         self._flushing = False
         self._last_read = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._writers: list[Future[None]] = []
-        self._timed: dict[Callable[[], None], float] = {}
+        self._timed_waiters: dict[Callable[[], None], float] = {}
         """Those who wait until a moment, where a clock may come to it by being moved."""
         self._stopped = False
         self._left_open = False  # the driver, not the application, closed the connection
@@ -72,22 +70,22 @@ class LoopDriver(PassingTime):
 
     # -- connecting ------------------------------------------------------------------------------------------------
 
-    def join_pipe(self, pipe: PipeEnd) -> None:
-        self.join_wire(PipeWire(pipe, self))
+    def attach_pipe(self, pipe: PipeEnd) -> None:
+        self.attach(AsyncPipe(pipe, self))
 
-    async def join_socket(self, host: str, port: int, *, timeout: float | None) -> None:
+    async def connect_socket(self, host: str, port: int, *, timeout: float | None) -> None:
         """Connect by TCP, with nothing around.  Raises `ConnectionLostError` naming host, port and cause."""
-        where = address_text(host, port)
-        connecting = self.loop.create_connection(lambda: SocketWire(self, where), host, port)
-        _, wire = await reach(connecting, where, timeout)
-        self.join_wire(wire)
+        address = address_text(host, port)
+        connecting = self.loop.create_connection(lambda: AsyncSocket(self, address), host, port)
+        _, transport = await await_connect(connecting, address, timeout)
+        self.attach(transport)
 
-    def join_wire(self, wire: Wire) -> None:
+    def attach(self, transport: AsyncTransport) -> None:
         """Go on over a wire that is ready for AMQP."""
-        self.wire = wire
+        self.transport = transport
         if self._reconnecting is None:  # else the core joins it first
-            wire.joined()
-            self.watch()
+            transport.on_attached()
+            self.tick()
 
     # -- running the core ------------------------------------------------------------------------------------------
 
@@ -107,21 +105,21 @@ class LoopDriver(PassingTime):
                 future, deadline = steps.throw(error) if error is not None else steps.send(future.result())
                 self.flush()
         except StopIteration as stop:
-            self.nudge()
+            self.flush_soon()
             return stop.value  # type: ignore[no-any-return]
         except BaseException:
-            self.nudge()
+            self.flush_soon()
             raise
-        rest = self._finish(steps, future, deadline, wait or self.wait)
+        remaining_steps = self._finish(steps, future, deadline, wait or self.wait)
         if cancellable:
-            return await rest
-        task = self.loop.create_task(rest)
+            return await remaining_steps
+        task = self.loop.create_task(remaining_steps)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError as cancelled:
-            await _ended(task)
+            await _wait_uncancellable(task)
             if not task.cancelled() and task.exception() is not None:
                 log.warning("an operation that was cancelled failed: %s", task.exception())
             raise cancelled
@@ -141,14 +139,14 @@ class LoopDriver(PassingTime):
         except StopIteration as stop:
             return stop.value  # type: ignore[no-any-return]
         finally:
-            self.nudge()
+            self.flush_soon()
 
     async def wait(self, future: Future[T], deadline: float | None) -> T:
         """The future's result.  Raises `OperationTimeoutError` when `deadline` passes first, and, of a connection that
         has ended for good, `ConnectionLostError`: no answer comes any more."""
         if not future.done():
             if self._stopped:
-                peer = self.wire.peer if self.wire is not None else "the broker"
+                peer = self.transport.peer if self.transport is not None else "the broker"
                 text = f"connection to {peer} has ended"
                 raise self.core.failure or ConnectionLostError(text, scope="connection")
             waiter = self.loop.create_future()
@@ -158,16 +156,16 @@ class LoopDriver(PassingTime):
                     waiter.set_result(None)
 
             future.add_done_callback(wake)
-            until = self._by(deadline)
+            until = self._to_driver_time(deadline)
             timer = None if until is None else self.loop.call_later(max(until - self.time(), 0), wake)
             if until is not None and until is deadline and self._stepped is not None:
-                self._timed[wake] = until
+                self._timed_waiters[wake] = until
             try:
                 await waiter
             finally:
                 if timer is not None:
                     timer.cancel()
-                    self._timed.pop(wake, None)
+                    self._timed_waiters.pop(wake, None)
             if not future.done():
                 raise OperationTimeoutError("no answer from the broker within the time allowed")
         return future.result()
@@ -178,14 +176,14 @@ class LoopDriver(PassingTime):
         self.core.now = self._last_read = self.time()
         try:
             self.core.receive(data)
-        except BaseException as fault:  # what is half taken in is followed by nothing, and nobody may wait for it
-            text = f"what the broker said could not be taken in: {fault!r}"
+        except BaseException as failure:  # what is half taken in is followed by nothing, and nobody may wait for it
+            text = f"what the broker said could not be taken in: {failure!r}"
             self.core.fail(ConnectionLostError(text, scope="connection"))
             raise
         finally:
-            self.nudge()
+            self.flush_soon()
             if self.core.offline:
-                self.see_to_loss()
+                self.start_reconnect()
 
     @property
     def is_stale(self) -> bool:
@@ -205,22 +203,22 @@ class LoopDriver(PassingTime):
     def receive_eof(self, error: Exception | None) -> None:
         self.core.now = self.time()
         if error is not None and self.core.failure is None:
-            peer = self.wire.peer if self.wire is not None else "the broker"
+            peer = self.transport.peer if self.transport is not None else "the broker"
             self.core.lose(ConnectionLostError(f"connection to {peer} lost: {error}", scope="connection"))
         self.core.receive_eof()
         if self.core.offline:
-            self.see_to_loss()
+            self.start_reconnect()
         if self.core.calls:
             self.callbacks.take(self.core.calls)
 
     def flush(self) -> None:
         """Write what the core has to say, as far as the wire takes it."""
-        while self.wire is not None and not self.wire.paused:
+        while self.transport is not None and not self.transport.paused:
             data = self.core.take_output()
             if not data:
                 break
             try:
-                self.wire.write(data)
+                self.transport.write(data)
             except (JMSError, OSError) as error:
                 if self.core.failure is None:
                     self.core.lose(error if isinstance(error, JMSError) else ConnectionLostError(str(error)))
@@ -228,9 +226,9 @@ class LoopDriver(PassingTime):
         if self.core.calls:
             self.callbacks.take(self.core.calls)
 
-    def nudge(self) -> None:
+    def flush_soon(self) -> None:
         """Write soon: once for all that is said in this turn of the loop."""
-        if self.core.output_size >= COALESCE_OCTETS:
+        if self.core.output_size >= COALESCE_BYTES:
             self.flush()
         elif not self._flushing and (self.core.output_size or self.core.calls):
             self._flushing = True
@@ -238,21 +236,21 @@ class LoopDriver(PassingTime):
 
     def linger(self) -> None:
         """Something was said that can wait for what follows: in a loop that is the end of this turn anyway."""
-        self.nudge()
+        self.flush_soon()
 
     @property
     def is_blocked(self) -> bool:
         """Whether the peer has to take octets before more are written."""
-        return self.wire is not None and self.wire.paused
+        return self.transport is not None and self.transport.paused
 
-    async def room(self, deadline: float | None) -> None:
+    async def drain(self, deadline: float | None) -> None:
         """Wait until the wire takes octets again.  Raises `OperationTimeoutError` when `deadline` passes first."""
         while self.is_blocked:
             writer: Future[None] = Future()
             self._writers.append(writer)
             await self.wait(writer, deadline)
 
-    def written(self) -> None:
+    def on_writable(self) -> None:
         """The wire takes octets again, or has ended."""
         writers, self._writers = self._writers, []
         for writer in writers:
@@ -264,7 +262,7 @@ class LoopDriver(PassingTime):
 
     # -- connecting again ------------------------------------------------------------------------------------------
 
-    def see_to_loss(self) -> None:
+    def start_reconnect(self) -> None:
         """Have a connection that was lost made again, by a task."""
         if self._reconnecting is None and not self._stopped:
             self._reconnecting = self.loop.create_task(self._reconnect(), name="jmsish reconnect")
@@ -293,40 +291,40 @@ class LoopDriver(PassingTime):
                     error = raised
         except StopIteration:
             pass
-        except Exception as fault:
-            tell_fault(log, "a fault inside the client ends the connection")
-            self.core.fail(ConnectionLostError(f"a fault inside the client: {fault!r}", scope="connection"))
+        except Exception as failure:
+            log_exception(log, "a fault inside the client ends the connection")
+            self.core.fail(ConnectionLostError(f"a fault inside the client: {failure!r}", scope="connection"))
         finally:
             self._reconnecting = None
             if self.core.failure is not None:
                 self._retire()
             self.flush()
-            self.watch()
+            self.tick()
 
     async def _dial(self) -> None:
-        place = self.core.dialling.place
+        target = self.core.dialling.place
         assert self._connect is not None
         self._retire()
-        make_engine = await self._connect(self, place)
+        make_engine = await self._connect(self, target)
         if self._stopped:  # a cancellation that came too late to prevent it (`asyncio.wait_for` up to Python 3.11)
             self._retire()
             raise asyncio.CancelledError
         self.core.now = self.time()
-        self.core.join(place, make_engine)
-        if self.wire is not None:
-            self.wire.joined()
+        self.core.join(target, make_engine)
+        if self.transport is not None:
+            self.transport.on_attached()
 
     def _retire(self) -> None:
         """The wire was lost."""
-        wire, self.wire = self.wire, None
-        if wire is not None:
-            wire.retired = True
-            wire.close()
-            self.written()
+        transport, self.transport = self.transport, None
+        if transport is not None:
+            transport.retired = True
+            transport.close()
+            self.on_writable()
 
     # -- time and callbacks ----------------------------------------------------------------------------------------
 
-    def watch(self) -> None:
+    def tick(self) -> None:
         """Let the core see the clock, and come again at its deadline; see to a connection that is to be made again."""
         if self._stopped:
             return
@@ -334,27 +332,27 @@ class LoopDriver(PassingTime):
             self._timer.cancel()
         now = self.time()
         deadline = self.core.tick(now)
-        self.nudge()
+        self.flush_soon()
         if self.core.offline:
-            self.see_to_loss()
-        nap = LONGEST_NAP if deadline is None else min(max(deadline - now, 0.001), LONGEST_NAP)
-        self._timer = self.loop.call_later(nap, self.watch)
+            self.start_reconnect()
+        delay = TICK if deadline is None else min(max(deadline - now, 0.001), TICK)
+        self._timer = self.loop.call_later(delay, self.tick)
 
     def time_passed(self) -> None:
         """Whoever waits looks at the time, and so does the core: in the loop, whichever thread moved the clock."""
         if self.loop is _running_loop():
-            self._look_at_the_time()
+            self._on_clock_advanced()
         else:
             with suppress(RuntimeError):  # the loop is closed
-                self.loop.call_soon_threadsafe(self._look_at_the_time)
+                self.loop.call_soon_threadsafe(self._on_clock_advanced)
 
-    def _look_at_the_time(self) -> None:
-        self._take_over()
+    def _on_clock_advanced(self) -> None:
+        self._update_shift()
         now = self.time()
-        for wake, deadline in list(self._timed.items()):
+        for wake, deadline in list(self._timed_waiters.items()):
             if deadline <= now:
                 wake()
-        self.watch()
+        self.tick()
 
     async def finish_callbacks(self) -> None:
         """Wait until the callbacks for what has happened so far have returned."""
@@ -364,24 +362,24 @@ class LoopDriver(PassingTime):
 
     def cut(self) -> None:
         """Break the wire without a word to the peer, as a failing network would."""
-        if self.wire is not None:
-            self.wire.cut()
+        if self.transport is not None:
+            self.transport.cut()
 
     def abandon(self) -> bool:
         """Nobody can use the connection any more: have the loop end it; whether it was still open.
 
         Called by a finalizer, in the middle of anything in any thread.
         """
-        wire = self.wire
-        if self._stopped or (wire is None and not self.core.offline) or self.core.failure is not None:
+        transport = self.transport
+        if self._stopped or (transport is None and not self.core.offline) or self.core.failure is not None:
             return self._left_open
         try:
             self.loop.call_soon_threadsafe(self._start_closing)
         except RuntimeError:  # the loop is closed
             shutdown.warn_unflushed(self.core.peer, "its event loop is closed")
             self._stopped = self._left_open = True
-            if wire is not None:
-                wire.abandon()
+            if transport is not None:
+                transport.abandon()
         return True
 
     def wait_abandoned(self, timeout: float) -> None:
@@ -443,13 +441,13 @@ class LoopDriver(PassingTime):
                 self._timer.cancel()
             if self._reconnecting is not None:
                 self._reconnecting.cancel()
-            if self.wire is not None:
-                self.wire.close()
+            if self.transport is not None:
+                self.transport.close()
 
     async def closed(self) -> None:
         """Wait until the loop has closed the wire: a broker of this program that is stopped next would wait for it."""
-        if self.wire is not None:
-            await self.wire.closed()
+        if self.transport is not None:
+            await self.transport.closed()
 
 
 def _advance(generator: AsyncGenerator[None, None]) -> None:
@@ -465,7 +463,7 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-async def _ended(task: asyncio.Task[Any]) -> None:
+async def _wait_uncancellable(task: asyncio.Task[Any]) -> None:
     """Wait for the task's end, however often we are cancelled meanwhile."""
     while not task.done():
         try:

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from jmsish.drivers.client.callbacks import Call, as_given
-from jmsish.drivers.threads import tell_fault
+from jmsish.drivers.client.callbacks import Call, user_callback
+from jmsish.drivers.threads import log_exception
 
 log = logging.getLogger("jmsish.client")
 
-_INSIDE: Final[ContextVar[object]] = ContextVar("jmsish_callback", default=None)
+_CURRENT_CALL: Final[ContextVar[object]] = ContextVar("jmsish_callback", default=None)
 """The call in which the running code was begun; tasks have it from the task that made them."""
 
 
@@ -38,15 +38,15 @@ class CallbackTask:
     @property
     def _is_inside(self) -> bool:
         """Whether the caller is one of the calls, or a task that it has begun and may be waiting for."""
-        return self._call is not None and _INSIDE.get() is self._call
+        return self._call is not None and _CURRENT_CALL.get() is self._call
 
     def take(self, calls: list[Call]) -> None:
         """Take over what is to be called."""
         self._calls.extend(calls)
         calls.clear()
-        self._begin()
+        self._ensure_task()
 
-    def _begin(self) -> asyncio.Task[None]:
+    def _ensure_task(self) -> asyncio.Task[None]:
         if self._task is None or self._task.done():
             self._task = self._loop.create_task(self._run(), name="jmsish callbacks")
         return self._task
@@ -54,13 +54,13 @@ class CallbackTask:
     async def finish(self) -> None:
         """Wait until all that was taken so far has returned; in one of the calls itself, do not wait."""
         while not self._is_inside and (self._calls or self._call is not None):
-            await asyncio.wait([self._begin()])
+            await asyncio.wait([self._ensure_task()])
 
     async def _run(self) -> None:
         while self._calls:
             self._calling, args = self._calls.popleft()
             self._call = object()
-            begun = _INSIDE.set(self._call)
+            token = _CURRENT_CALL.set(self._call)
             try:
                 result = self._calling(*args)
                 if inspect.isawaitable(result):
@@ -68,11 +68,13 @@ class CallbackTask:
             except asyncio.CancelledError:
                 if is_cancelled():
                     raise
-                tell_fault(log, "a callback of the application awaited what was cancelled: %r", as_given(self._calling))
+                log_exception(
+                    log, "a callback of the application awaited what was cancelled: %r", user_callback(self._calling)
+                )
             except Exception:
-                tell_fault(log, "a callback of the application failed: %r", as_given(self._calling))
+                log_exception(log, "a callback of the application failed: %r", user_callback(self._calling))
             finally:
-                _INSIDE.reset(begun)
+                _CURRENT_CALL.reset(token)
                 self._calling = self._call = None
 
 

@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar, cast
+from ssl import SSLContext
+from typing import Protocol, TypeVar, cast
 
-from jmsish.drivers.transports.base import PipeEnd
-from jmsish.drivers.transports.tcp import reason_of
+from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, combine_layers, describe_failure, handshake_stage
+from jmsish.drivers.transports.pipe import PipeEnd
+from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
+from jmsish.drivers.transports.tcp import address_text, create_client_tls, describe_connect_error
+from jmsish.drivers.transports.websocket import WebSocketCodec
 from jmsish.errors import ConnectionLostError
-
-if TYPE_CHECKING:
-    from jmsish.drivers.client.aio import LoopDriver
+from jmsish.options import Proxy
 
 T = TypeVar("T")
 
-FAREWELL = 0.1
+CLOSE_WAIT = 0.1
 """Seconds that a peer has to answer the end of TLS, and to take what we said last, before nobody waits for it."""
 
 
-class Wire(Protocol):
+class AsyncTransport(Protocol):
     """What the driver writes to."""
 
     peer: str
@@ -28,7 +30,7 @@ class Wire(Protocol):
     paused: bool
     """It has more to write than it should keep: nothing is given to it until it has written some."""
 
-    def joined(self) -> None:
+    def on_attached(self) -> None:
         """The driver goes on over this wire from now on: tell it what the peer has said before."""
 
     def write(self, data: bytes) -> None: ...
@@ -44,13 +46,30 @@ class Wire(Protocol):
     def cut(self) -> None: ...
 
 
-class PipeWire:
+class TransportOwner(Protocol):
+    """The driver, as its transports see it."""
+
+    loop: asyncio.AbstractEventLoop
+    transport: AsyncTransport | None
+
+    def attach(self, transport: AsyncTransport) -> None: ...
+
+    def receive(self, data: bytes) -> None: ...
+
+    def receive_eof(self, error: Exception | None) -> None: ...
+
+    def flush(self) -> None: ...
+
+    def on_writable(self) -> None: ...
+
+
+class AsyncPipe:
     """An in-memory pipe, read in the loop."""
 
     paused = False
     retired = False
 
-    def __init__(self, pipe: PipeEnd, driver: LoopDriver) -> None:
+    def __init__(self, pipe: PipeEnd, driver: TransportOwner) -> None:
         self.peer = pipe.peer
         self._pipe = pipe
         self._driver = driver
@@ -65,7 +84,7 @@ class PipeWire:
             except RuntimeError:
                 pass  # the loop is closed: nobody reads any more
 
-    def joined(self) -> None:
+    def on_attached(self) -> None:
         self.read()
 
     def write(self, data: bytes) -> None:
@@ -103,12 +122,12 @@ class PipeWire:
         self.read()
 
 
-class SocketWire(asyncio.Protocol):
+class AsyncSocket(asyncio.Protocol):
     """A TCP connection as asyncio gives it."""
 
     retired = False
 
-    def __init__(self, driver: LoopDriver, peer: str) -> None:
+    def __init__(self, driver: TransportOwner, peer: str) -> None:
         self.peer = peer
         self._early: list[bytes | Exception | None] = []  # octets, and behind them the end, for this reason
         self.paused = False
@@ -124,7 +143,7 @@ class SocketWire(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.retired:
             return
-        if self._driver.wire is not self:
+        if self._driver.transport is not self:
             self._early.append(data)
             return
         self._driver.receive(data)
@@ -132,18 +151,18 @@ class SocketWire(asyncio.Protocol):
 
     def _end(self, error: Exception | None) -> None:
         """Nothing more comes."""
-        if self._driver.wire is not self:
+        if self._driver.transport is not self:
             self._early.append(error)
         elif not self.retired:
             self._driver.receive_eof(error)
 
-    def joined(self) -> None:
+    def on_attached(self) -> None:
         early, self._early = self._early, []
-        for each in early:
-            if isinstance(each, bytes):
-                self._driver.receive(each)
+        for event in early:
+            if isinstance(event, bytes):
+                self._driver.receive(event)
             else:
-                self._driver.receive_eof(each)
+                self._driver.receive_eof(event)
 
     def pause_writing(self) -> None:
         self.paused = True
@@ -151,14 +170,14 @@ class SocketWire(asyncio.Protocol):
     def resume_writing(self) -> None:
         self.paused = False
         self._driver.flush()
-        self._driver.written()
+        self._driver.on_writable()
 
     def connection_lost(self, error: Exception | None) -> None:
         self.paused = False
         if self._lost is not None:
             self._lost.set_result(None)
         self._end(error)
-        self._driver.written()
+        self._driver.on_writable()
 
     def write(self, data: bytes) -> None:
         if self._transport is None:
@@ -172,7 +191,7 @@ class SocketWire(asyncio.Protocol):
 
     async def closed(self) -> None:
         if self._transport is not None and self._lost is not None:
-            await asyncio.wait([self._lost], timeout=FAREWELL)
+            await asyncio.wait([self._lost], timeout=CLOSE_WAIT)
 
     def abandon(self) -> None:
         """The transport closes its socket when it goes."""
@@ -183,12 +202,170 @@ class SocketWire(asyncio.Protocol):
             self._transport.abort()
 
 
-async def reach(connecting: Awaitable[T], where: str, timeout: float | None, step: Callable[[], str] = str) -> T:
+class LayeredSocket(AsyncSocket):
+    """A connection whose octets pass a proxy's answer first, and the layers after it."""
+
+    def __init__(self, driver: TransportOwner, peer: str) -> None:
+        super().__init__(driver, peer)
+        self._tunnel: ProxyTunnel | None = None
+        self._layer: Layer | None = None
+        self._handshake: asyncio.Future[None] | None = None
+
+    @property
+    def stage(self) -> str:
+        """The handshake that is under way; empty before the first."""
+        if self._layer is not None:
+            return handshake_stage(self._layer)
+        return "the proxy" if self._tunnel is not None else ""
+
+    # -- the handshakes, one after the other -----------------------------------------------------------------------
+
+    async def tunnel(self, tunnel: ProxyTunnel) -> None:
+        self._tunnel = tunnel
+        super().write(tunnel.request)
+        await self._await_handshake()
+        self._tunnel = None
+
+    async def upgrade(self, layer: Layer) -> None:
+        self._layer = layer
+        layer.start()
+        self._write_layer_output(layer)
+        await self._await_handshake()
+
+    async def _await_handshake(self) -> None:
+        if self._transport is None or self._transport.is_closing():
+            raise ConnectionResetError("the peer ended the connection")
+        self._handshake = asyncio.get_running_loop().create_future()
+        await self._handshake
+
+    def _end_handshake(self, failure: str | None, cause: Exception | None = None) -> None:
+        """The handshake under way has ended, well or with a failure."""
+        if self._handshake is None or self._handshake.done():
+            return
+        if failure is None:
+            self._handshake.set_result(None)
+        else:
+            error = ConnectionLostError(f"cannot connect to {self.peer}: {failure}", scope="connection")
+            error.__cause__ = cause
+            self._handshake.set_exception(error)
+
+    # -- octets ----------------------------------------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        if self._tunnel is not None:
+            try:
+                data = self._tunnel.receive(data)
+            except ProxyFailure as failure:
+                self._end_handshake(str(failure), failure)
+                return
+            if self._tunnel.established:
+                self._end_handshake(None)
+        elif self._layer is not None:
+            data = self._unwrap(self._layer, data)
+        if data:
+            super().data_received(data)
+
+    def _unwrap(self, layer: Layer, data: bytes) -> bytes:
+        was_established = layer.established
+        payload = b""
+        try:
+            payload = layer.receive(data)
+        except LAYER_FAILURES as failure:
+            text = describe_failure(failure)
+            if was_established:
+                self._end(ConnectionLostError(text, scope="connection"))
+            else:
+                self._end_handshake(text, failure)
+        if layer.established:
+            self._end_handshake(None)
+        self._write_layer_output(layer)
+        if layer.ended and self._transport is not None:
+            asyncio.get_running_loop().call_soon(self.close)
+        return payload
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._handshake is None or not self._handshake.done():
+            reason = "the peer ended the connection during the handshake"
+            if error is not None:
+                reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+            self._end_handshake(f"{self.stage}: {reason}", error)
+            return
+        super().connection_lost(error)
+
+    def _write_layer_output(self, layer: Layer) -> None:
+        """What a layer has to say, by itself or for the driver."""
+        if self._transport is not None and layer.has_output and not self._transport.is_closing():
+            self._transport.write(layer.take())
+
+    def write(self, data: bytes) -> None:
+        layer = self._layer
+        if layer is None:
+            super().write(data)
+            return
+        try:
+            layer.send(data)
+        except LAYER_FAILURES as failure:
+            text = f"the connection to {self.peer} failed: {describe_failure(failure)}"
+            raise ConnectionLostError(text, scope="connection") from failure
+        super().write(layer.take())
+
+    def close(self) -> None:
+        if self._layer is not None and self._transport is not None and not self._transport.is_closing():
+            self._layer.close()
+            self._write_layer_output(self._layer)
+        super().close()
+
+
+async def await_connect(
+    connecting: Awaitable[T], address: str, timeout: float | None, get_stage: Callable[[], str] = str
+) -> T:
     """The end of connecting. Raises `ConnectionLostError` naming the place, how far it got (`step`), and the cause."""
     try:
         return await asyncio.wait_for(connecting, timeout)
     except (OSError, asyncio.TimeoutError, UnicodeError) as error:  # on Python 3.10 a time-out is no OSError
         cause = TimeoutError() if isinstance(error, asyncio.TimeoutError) else error
-        doing = step()
-        why = f"{doing}: {reason_of(cause, timeout, stage='')}" if doing else reason_of(cause, timeout)
-        raise ConnectionLostError(f"cannot connect to {where}: {why}", scope="connection") from error
+        stage = get_stage()
+        reason = (
+            f"{stage}: {describe_connect_error(cause, timeout, stage='')}"
+            if stage
+            else describe_connect_error(cause, timeout)
+        )
+        raise ConnectionLostError(f"cannot connect to {address}: {reason}", scope="connection") from error
+
+
+async def connect_layered(
+    driver: TransportOwner,
+    host: str,
+    port: int,
+    *,
+    timeout: float | None,
+    ssl_context: SSLContext | None = None,
+    server_hostname: str | None = None,
+    websocket: WebSocketCodec | None = None,
+    proxy: Proxy | None = None,
+) -> None:
+    """Connect by proxy, TLS and WebSocket, as far as they are given, in that order, and go on over what there is then.
+
+    Raises `ConnectionLostError` naming host, port, what was being done and the cause.
+    """
+    address = address_text(host, port)
+    transport = LayeredSocket(driver, address)
+    try:
+        layer = combine_layers(create_client_tls(ssl_context, server_hostname or host, address), websocket)
+        route = address if proxy is None else f"{address} by the proxy {address_text(proxy.host, proxy.port)}"
+        await await_connect(_connect(transport, host, port, layer, proxy), route, timeout, lambda: transport.stage)
+    except BaseException:
+        transport.cut()
+        raise
+    driver.attach(transport)
+
+
+async def _connect(transport: LayeredSocket, host: str, port: int, layer: Layer | None, proxy: Proxy | None) -> None:
+    loop = asyncio.get_running_loop()
+    if proxy is None:
+        await loop.create_connection(lambda: transport, host, port)
+    else:
+        await loop.create_connection(lambda: transport, proxy.host, proxy.port)
+        await transport.tunnel(ProxyTunnel(proxy, address_text(host, port)))
+    if layer is not None:
+        await transport.upgrade(layer)

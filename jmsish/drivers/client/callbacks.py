@@ -7,14 +7,14 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from jmsish.drivers.threads import Mailbox, began, tell_fault
+from jmsish.drivers.threads import Mailbox, log_exception, start_daemon
 
 log = logging.getLogger("jmsish.client")
 
 Call = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
-def as_given(call: Any) -> Any:
+def user_callback(call: Any) -> Any:
     """The callable that the application gave, where ours stands around it: that is the one it knows."""
     return getattr(getattr(call, "__self__", None), "callback", call)
 
@@ -32,7 +32,7 @@ class CallbackThread:
     def __init__(self, name: str) -> None:
         self._name = name
         self._calls: Mailbox[Call | threading.Event | None] = Mailbox()
-        self._over = False
+        self._stopped = False
         self._thread: threading.Thread | None = None
         self._calling: Callable[..., Any] | None = None
 
@@ -44,7 +44,7 @@ class CallbackThread:
     def take(self, calls: list[Call]) -> None:
         """Take over what is to be called.  The owner of the connection calls this, one at a time."""
         if self._thread is None:
-            self._thread = began(log, self._run, self._name)
+            self._thread = start_daemon(log, self._run, self._name)
             if self._thread is None:
                 return  # they stay where they are until the next is taken
         for call in calls:
@@ -58,7 +58,7 @@ class CallbackThread:
             return  # also in a child made by fork, where it is not there
         returned = threading.Event()
         self._calls.put(returned)
-        if not self._over:  # else nobody may see it any more, and all calls have returned
+        if not self._stopped:  # else nobody may see it any more, and all calls have returned
             returned.wait(timeout)
 
     def end(self) -> None:
@@ -74,10 +74,10 @@ class CallbackThread:
             try:
                 reject_coroutine(self._calling(*args))
             except BaseException:  # a SystemExit too: it would end the callbacks of the whole connection
-                tell_fault(log, "a callback of the application failed: %r", as_given(self._calling))
+                log_exception(log, "a callback of the application failed: %r", user_callback(self._calling))
             finally:
                 self._calling = None
-        self._over = True
+        self._stopped = True
         while not self._calls.empty():  # who came to wait meanwhile
             late = self._calls.get()
             if isinstance(late, threading.Event):

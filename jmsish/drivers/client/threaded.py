@@ -30,21 +30,23 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from time import monotonic
 from typing import Any, TypeVar
 
 from jmsish.drivers.client import shutdown
+from jmsish.drivers.client.base import COALESCE_BYTES, COALESCE_SECONDS, LINGER_BYTES, BaseDriver
 from jmsish.drivers.client.callbacks import CallbackThread
-from jmsish.drivers.forks import living
-from jmsish.drivers.interfaces import COALESCE_OCTETS, COALESCE_SECONDS, LINGER_OCTETS, ClientCore, Steps
-from jmsish.drivers.threads import release, tell_fault
-from jmsish.drivers.timers import PassingTime
-from jmsish.drivers.transports.base import InputFirst, LayerLost, PipeEnd, SendBlocked, Transport
+from jmsish.drivers.forks import clients
+from jmsish.drivers.interfaces import ClientCore, Steps
+from jmsish.drivers.threads import log_exception, release
+from jmsish.drivers.transports.base import InputPending, LayerError, SendBlocked, Transport
+from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError, ResourceAllocationError
 from jmsish.options import ConnectionTarget
 
 log = logging.getLogger("jmsish.client")
+
+T = TypeVar("T")
 
 Connect = Callable[[ConnectionTarget], tuple[Transport, Callable[[str], Engine]]]
 """Connects to a broker, within its `connect_timeout`: the way there, and how the engine for it is made.
@@ -55,7 +57,7 @@ Raises `ConnectionLostError` that says why not.
 Wait = Callable[["Future[Any]", "float | None"], Any]
 """Waits for a future."""
 
-QUIET = 0.010
+STANDBY_DELAY = 0.010
 """Seconds without an application thread reading after which the standby reader reads."""
 
 
@@ -63,53 +65,51 @@ TICK = 0.5
 """Seconds between two looks of the core at the clock: half of the shortest deadline that it sets by itself (D12)."""
 
 
-def packet_of(transport: Transport) -> int:
+def _linger_limit(transport: Transport) -> int:
     """How much output is worth a write of its own.  In memory the writer itself runs the broker: all of it may wait."""
-    return COALESCE_OCTETS if isinstance(transport, PipeEnd) else LINGER_OCTETS
+    return COALESCE_BYTES if isinstance(transport, PipeEnd) else LINGER_BYTES
 
 
 class _Stopped(Exception):
     """The driver is stopped while it connects."""
 
 
-T = TypeVar("T")
-
-
-class ThreadedDriver(PassingTime):
+class ThreadedDriver(BaseDriver):
     """Drives one client connection for any number of application threads."""
 
     def __init__(self, core: ClientCore, transport: Transport, connect: Connect | None = None) -> None:
-        self.core = core
-        self.time = monotonic
+        super().__init__(core)
         self.transport = transport
         self._connect = connect
         self.lock = threading.Lock()
         self._sending = False
         self._blocked = False  # the transport keeps octets that the peer did not take in time
         self._reader = 0  # the thread that reads
-        self._read_for: Future[Any] | None = None
-        self._standing_by = False  # the standby reader is blocked in recv
-        self._napping = False  # the standby reader sleeps until an application thread has read
-        self._wired = True  # there is a wire, though it may have been cut: no pause before an attempt to connect again
+        self._reader_future: Future[Any] | None = None
+        self._standby_reading = False  # the standby reader is blocked in recv
+        self._standby_parked = False  # the standby reader sleeps until an application thread has read
+        self._has_transport = (
+            True  # there is a wire, though it may have been cut: no pause before an attempt to connect again
+        )
         self._waits = 0  # how many waits of application threads have ended
         self._last_read = self.time()
         self._last_flush = 0.0
-        self._packet = packet_of(transport)
+        self._linger_bytes = _linger_limit(transport)
         self._tick_at = 0.0
         self._waiters: dict[threading.Lock, Future[Any]] = {}
-        self._left: list[Callable[[], None]] = []  # what finalizers have left to be done
-        self._broken: JMSError | None = None  # a write failed, for this reason: nothing more is written
+        self._deferred: list[Callable[[], None]] = []  # what finalizers have left to be done
+        self._io_error: JMSError | None = None  # a write failed, for this reason: nothing more is written
         self._stopped = False
         self._abandoned = False  # the standby thread must close the connection
         self._unflushed_warning = threading.Lock()  # taken by the thread that logs it
-        self._pause = threading.Lock()
-        self._pause.acquire()
+        self._standby_signal = threading.Lock()
+        self._standby_signal.acquire()
         self.callbacks = CallbackThread(f"jmsish callbacks {transport.peer}")
-        self._standby = threading.Thread(target=self._stand_by, name=f"jmsish standby {transport.peer}", daemon=True)
+        self._standby = threading.Thread(target=self._run_standby, name=f"jmsish standby {transport.peer}", daemon=True)
 
     def start(self) -> None:
         """Begin to read in the background.  `ResourceAllocationError` where the system has no thread for that."""
-        living.add(self)
+        clients.add(self)
         shutdown.open_drivers.add(self)
         try:
             self._standby.start()
@@ -150,7 +150,7 @@ class ThreadedDriver(PassingTime):
                     self.core.now = self.time()
                     future, deadline = steps.throw(error) if error is not None else steps.send(result)
                 except StopIteration as stop:
-                    break_with = stop.value
+                    return_value = stop.value
                     break
                 except BaseException as raised:
                     if raised is not error and not isinstance(raised, Exception):
@@ -164,11 +164,11 @@ class ThreadedDriver(PassingTime):
             except BaseException as raised:
                 error = raised
         self.flush()
-        return break_with  # type: ignore[no-any-return]
+        return return_value  # type: ignore[no-any-return]
 
     def _after_failure(self) -> None:
         """What a failed procedure still had to say is left to the standby reader, which must not sleep over it."""
-        self._rouse()
+        self._wake_standby()
         self._last_read = 0.0
 
     def _interrupted(self) -> None:
@@ -182,28 +182,28 @@ class ThreadedDriver(PassingTime):
         try:
             while not future.done():
                 now = self.time()
-                until = deadline if self._stepped is None else self._by(deadline)
+                until = deadline if self._stepped is None else self._to_driver_time(deadline)
                 if until is not None and now >= until:
                     raise OperationTimeoutError("no answer from the broker within the time allowed")
-                if self._reader or (self.core.offline and self._is_away()):
+                if self._reader or (self.core.offline and self._reconnecting_elsewhere()):
                     self._wait_for_reader(future, until, now)
                 elif self._read(until, now, future) == b"" and not (
-                    future.done() or (self.core.offline and self._is_away())
+                    future.done() or (self.core.offline and self._reconnecting_elsewhere())
                 ):
                     # Nothing comes any more; the core, if it was interrupted amid its failure, may not have said so.
                     text = f"connection to {self.transport.peer} has ended"
                     raise self.core.failure or ConnectionLostError(text, scope="connection")
         finally:
             self._waits += 1
-            if not self._reader and (self._waiters or self._napping):
+            if not self._reader and (self._waiters or self._standby_parked):
                 try:
-                    self._pass_on()
+                    self._hand_off_reading()
                 except BaseException:
-                    self._pass_on()
+                    self._hand_off_reading()
                     raise
         return future.result()
 
-    def _pass_on(self) -> None:
+    def _hand_off_reading(self) -> None:
         """Wake one of those who wait, to read on; the standby reader where there is none.
 
         Called without the lock, after our own reading has ended: who found us reading is among the waiters by now.
@@ -211,8 +211,8 @@ class ThreadedDriver(PassingTime):
         for signal in list(self._waiters):
             release(signal)
             return
-        if self._napping:
-            self._rouse()
+        if self._standby_parked:
+            self._wake_standby()
 
     def _wait_for_reader(self, future: Future[Any], deadline: float | None, now: float) -> None:
         """Sleep until the reader woke us: our future is done, or it is our turn to read."""
@@ -220,7 +220,7 @@ class ThreadedDriver(PassingTime):
         signal.acquire()
         try:
             with self.lock:
-                if not (self._reader or (self.core.offline and self._is_away())) or future.done():
+                if not (self._reader or (self.core.offline and self._reconnecting_elsewhere())) or future.done():
                     return
                 self._waiters[signal] = future
             signal.acquire(timeout=-1 if deadline is None else max(deadline - now, 0))
@@ -232,49 +232,53 @@ class ThreadedDriver(PassingTime):
 
         What ends a read is spelled out here, because an interrupt may come at the entry of every function.
         """
-        me = threading.get_ident()
+        thread_id = threading.get_ident()
         data: bytes | None = None
         transport = self.transport
         try:
             with self.lock:
-                if self._reader or (future is not None and future.done()) or (self.core.offline and self._is_away()):
+                if (
+                    self._reader
+                    or (future is not None and future.done())
+                    or (self.core.offline and self._reconnecting_elsewhere())
+                ):
                     return None
-                self._reader = me
-                self._read_for = future
+                self._reader = thread_id
+                self._reader_future = future
                 transport = self.transport
-                left = self._time_left(deadline, now)
-            if left > 0:
+                remaining = self._time_left(deadline, now)
+            if remaining > 0:
                 try:
-                    self.flush(deadline, listening=True)
+                    self.flush(deadline, yield_to_input=True)
                 except OperationTimeoutError:
                     pass  # whoever waits looks at the time
-            data = self._recv(transport, 0 if self.core.offline and self._is_away() else left)
+            data = self._recv(transport, 0 if self.core.offline and self._reconnecting_elsewhere() else remaining)
         finally:
             try:
                 with self.lock:
-                    if self._reader == me:
-                        self._read_for = None
+                    if self._reader == thread_id:
+                        self._reader_future = None
                         if transport is self.transport:
                             self._feed(data)
                         self._reader = 0
             except BaseException as raised:
                 with self.lock:
-                    if self._reader == me:
+                    if self._reader == thread_id:
                         self._reader = 0
-                        if data is not None or self.transport.taken:
-                            self._spoiled(raised)
+                        if data is not None or self.transport.read_data:
+                            self._on_receive_error(raised)
                 raise
         return data
 
     def _time_left(self, deadline: float | None, now: float) -> float:
         """How long to read; lets the core look at the clock when it is time to.  Lock held."""
         if now >= self._tick_at:
-            self._do_what_was_left()
+            self._run_deferred()
             due = self.core.tick(now)
             self._tick_at = now + TICK if due is None else min(due, now + TICK)
         return max((self._tick_at if deadline is None else min(self._tick_at, deadline)) - now, 0)
 
-    def _spoiled(self, raised: BaseException) -> None:
+    def _on_receive_error(self, raised: BaseException) -> None:
         """A fault of ours, or an interrupt, came while the core took in what was read: nothing can follow it."""
         text = f"what the broker said could not be taken in: {raised!r}"
         self.core.fail(ConnectionLostError(text, scope="connection"))
@@ -283,20 +287,20 @@ class ThreadedDriver(PassingTime):
     def _recv(self, transport: Transport, timeout: float) -> bytes | None:
         """What was read; None when nothing came, empty at the end, which a failed write is too."""
         try:
-            if self._broken is None:
+            if self._io_error is None:
                 return transport.recv(timeout) if timeout > 0 else transport.recv_nowait()
         except TimeoutError:
-            if self._broken is None:
+            if self._io_error is None:
                 return None
-        except LayerLost as lost:
-            self._broken = ConnectionLostError(str(lost), scope="connection")
+        except LayerError as lost:
+            self._io_error = ConnectionLostError(str(lost), scope="connection")
             return b""
         except (ConnectionLostError, OSError):
             return b""
         try:
             return transport.recv_nowait() or b""
-        except LayerLost as lost:
-            self._broken = ConnectionLostError(str(lost), scope="connection")  # why no write could succeed
+        except LayerError as lost:
+            self._io_error = ConnectionLostError(str(lost), scope="connection")  # why no write could succeed
             return b""
         except (ConnectionLostError, OSError):
             return b""
@@ -310,14 +314,14 @@ class ThreadedDriver(PassingTime):
         if data:
             core.receive(data)
         elif data is None:
-            if self.transport.taken:
+            if self.transport.read_data:
                 self._interrupted()  # with octets in the hand, which are lost now
         else:
-            if self._broken is not None:
-                core.lose(self._broken)
+            if self._io_error is not None:
+                core.lose(self._io_error)
             core.receive_eof()
         if core.offline:
-            self._rouse()
+            self._wake_standby()
         self._wake()
         if core.calls:
             self.callbacks.take(core.calls)
@@ -328,12 +332,12 @@ class ThreadedDriver(PassingTime):
             for signal, future in list(self._waiters.items()):
                 if future.done():
                     release(signal)
-        if self._read_for is not None and self._read_for.done():
+        if self._reader_future is not None and self._reader_future.done():
             self.transport.interrupt()
 
     # -- writing ---------------------------------------------------------------------------------------------------
 
-    def flush(self, deadline: float | None = None, listening: bool = False) -> None:
+    def flush(self, deadline: float | None = None, yield_to_input: bool = False) -> None:
         """Write what the core has to say, unless another thread is writing: that one then writes ours too.
 
         ``listening`` is for a thread that is to read, and so does not wait to write while there is something to read:
@@ -342,25 +346,25 @@ class ThreadedDriver(PassingTime):
         Raises `OperationTimeoutError` when the peer has not taken all of it at the deadline; who writes next goes on.
         """
         lock, core, transport = self.lock, self.core, self.transport
-        mine = False
+        is_writer = False
         try:
             while True:
                 with lock:
-                    if self._sending and not mine:
+                    if self._sending and not is_writer:
                         if core.calls:
                             self.callbacks.take(core.calls)
                         return
-                    self._sending = mine = True
+                    self._sending = is_writer = True
                     transport = self.transport
                     data = core.take_output()
                     if core.calls:
                         self.callbacks.take(core.calls)
                     if not (data or self._blocked):
-                        self._sending = mine = False
+                        self._sending = is_writer = False
                         return
-                transport.send(data, self._real(deadline), listening)
+                transport.send(data, self._to_real_time(deadline), yield_to_input)
                 if transport is not self.transport:
-                    mine = False
+                    is_writer = False
                     continue
                 self._blocked = False
                 self._last_flush = self.time()
@@ -368,40 +372,40 @@ class ThreadedDriver(PassingTime):
             if transport is self.transport:
                 self._blocked = True
                 self._sending = False
-            if isinstance(blocked, InputFirst):
+            if isinstance(blocked, InputPending):
                 return
             raise OperationTimeoutError(f"{self.transport.peer} takes no more octets: not all is written") from None
         except BaseException as error:
-            if not mine:
+            if not is_writer:
                 raise
             if transport is self.transport:
-                self._lost(error)
+                self._on_write_error(error)
             if not isinstance(error, (JMSError, OSError)):
                 raise
 
-    def _lost(self, error: BaseException) -> None:
+    def _on_write_error(self, error: BaseException) -> None:
         """A write failed, or was interrupted: how much of it has left is not known, so nothing can follow it.
 
         The reason may still be there to read (a close frame), else it is this failure.
         """
         if isinstance(error, JMSError):
-            self._broken = error
+            self._io_error = error
         else:
             text = f"connection to {self.transport.peer} lost while writing: {str(error) or type(error).__name__}"
-            self._broken = ConnectionLostError(text, scope="connection")
+            self._io_error = ConnectionLostError(text, scope="connection")
         # `_sending` stays true: nobody writes any more.  Whoever reads, or else we, reads to the end.
         while self.core.failure is None and not self.core.offline and not self._reader:
             self.poll()
         if self._reader != threading.get_ident():
             self.transport.interrupt()
 
-    def nudge(self, deadline: float | None = None) -> None:
+    def flush_soon(self, deadline: float | None = None) -> None:
         """Something was said that nobody waits for: write it now, or soon if we write often anyway."""
-        if self.time() - self._last_flush > COALESCE_SECONDS or self.core.output_size >= COALESCE_OCTETS:
+        if self.time() - self._last_flush > COALESCE_SECONDS or self.core.output_size >= COALESCE_BYTES:
             self.flush(deadline)
             self.poll()
         else:
-            self._rouse()
+            self._wake_standby()
 
     def linger(self, deadline: float | None = None) -> None:
         """Something was said that can wait for what follows (a commit): write it when it fills a packet.
@@ -409,10 +413,10 @@ class ThreadedDriver(PassingTime):
         So the broker works on the first part of a transaction while the application makes the rest.  The standby reader
         writes what is left at the latest.
         """
-        if self.core.output_size >= self._packet:
+        if self.core.output_size >= self._linger_bytes:
             self.flush(deadline)
         else:
-            self._rouse()
+            self._wake_standby()
 
     def refresh(self) -> None:
         """Before a message is handed over: hear what the wire says, so that no loss goes unnoticed for long."""
@@ -427,15 +431,15 @@ class ThreadedDriver(PassingTime):
         try:
             data = self._read(now, now)
         finally:
-            if not self._reader and (self._waiters or self._napping):
-                self._pass_on()
+            if not self._reader and (self._waiters or self._standby_parked):
+                self._hand_off_reading()
         if data:
             self.flush()
 
     def time_passed(self) -> None:
         """Whoever waits looks at the time, and so does the core."""
         with self.lock:
-            self._take_over()
+            self._update_shift()
             self._tick_at = 0.0
             for signal in list(self._waiters):
                 release(signal)
@@ -447,7 +451,7 @@ class ThreadedDriver(PassingTime):
 
     # -- standing by -----------------------------------------------------------------------------------------------
 
-    def _stand_by(self) -> None:
+    def _run_standby(self) -> None:
         """The standby reader's life: to the close, or to the loss of the connection, which leaves nothing to read."""
         try:
             while not self._stopped and self.core.failure is None:
@@ -458,51 +462,51 @@ class ThreadedDriver(PassingTime):
                     self._reconnect()
                     continue
                 now = self.time()
-                if self._reader or now - self._last_read < QUIET:
-                    if now - self._last_flush >= QUIET:
-                        self.flush(listening=True)
-                    self._rest()
+                if self._reader or now - self._last_read < STANDBY_DELAY:
+                    if now - self._last_flush >= STANDBY_DELAY:
+                        self.flush(yield_to_input=True)
+                    self._sleep()
                     continue
-                self._standing_by = True
+                self._standby_reading = True
                 try:
                     self._read(None, now)
                 finally:
-                    self._standing_by = False
-                    self._step_back()
-                self.flush(listening=True)
+                    self._standby_reading = False
+                    self._yield_to_waiter()
+                self.flush(yield_to_input=True)
             self.flush()
             if self._abandoned and not self._stopped:
                 self._warn_unflushed(self.core.failure)
                 self.stop()
-        except Exception as fault:
-            tell_fault(log, "a fault inside the client ends the connection to %s", self.transport.peer)
+        except Exception as failure:
+            log_exception(log, "a fault inside the client ends the connection to %s", self.transport.peer)
             with self.lock:
-                self.core.fail(ConnectionLostError(f"a fault inside the client: {fault!r}", scope="connection"))
+                self.core.fail(ConnectionLostError(f"a fault inside the client: {failure!r}", scope="connection"))
                 self._wake()
         finally:
             self.transport.close()
 
-    def _rest(self) -> None:
+    def _sleep(self) -> None:
         """Sleep a moment; longer while one application thread sits in its read, which wakes us when it leaves."""
         waits = self._waits
-        if self._pause.acquire(timeout=QUIET) or waits != self._waits:
+        if self._standby_signal.acquire(timeout=STANDBY_DELAY) or waits != self._waits:
             return
-        self._napping = True
+        self._standby_parked = True
         # Said before looking: who stops reading, or says something, first does so and then looks at the flag.
         if self._reader and not self.core.output_size and not self._stopped:
-            self._pause.acquire(timeout=TICK)
-        self._napping = False
+            self._standby_signal.acquire(timeout=TICK)
+        self._standby_parked = False
 
-    def _rouse(self) -> None:
+    def _wake_standby(self) -> None:
         """Have the standby reader look after the output soon, if it sleeps longer than a moment."""
-        if self._standing_by:
+        if self._standby_reading:
             self._last_read = self.time()
             self.transport.interrupt()
-        elif self._napping:
-            self._napping = False
-            release(self._pause)
+        elif self._standby_parked:
+            self._standby_parked = False
+            release(self._standby_signal)
 
-    def _step_back(self) -> None:
+    def _yield_to_waiter(self) -> None:
         """Once the standby reader has woken somebody, that thread reads on."""
         waiting = [signal for signal, future in list(self._waiters.items()) if not future.done()]
         if waiting:
@@ -511,7 +515,7 @@ class ThreadedDriver(PassingTime):
 
     # -- connecting again ------------------------------------------------------------------------------------------
 
-    def _is_away(self) -> bool:
+    def _reconnecting_elsewhere(self) -> bool:
         """The connection is being made again, and it is not this thread that does it."""
         return self.core.offline and threading.get_ident() != self._standby.ident
 
@@ -519,60 +523,60 @@ class ThreadedDriver(PassingTime):
         """Until the connection stands again, or has failed.  What the old one had to say last is said, if it can be."""
         with suppress(JMSError):
             self.flush(self.time())
-        self._unwire()
+        self._close_transport()
         try:
             self.run(self.core.reconnect(), self._dial_or_wait)
         except _Stopped:
             return
         with self.lock:
             self._wake()
-        self._pass_on()
+        self._hand_off_reading()
 
     def _dial_or_wait(self, future: Future[Any], deadline: float | None) -> Any:
         if future is self.core.dialling:
             return self._dial()
-        if future is self.core.leaving and self._wired:
+        if future is self.core.leaving and self._has_transport:
             # A pause: an attempt has failed, and nobody listens on its wire. What it has to say last is said.
             with suppress(JMSError):
                 self.flush(self.time())
-            self._unwire()
-        if self._wired:
+            self._close_transport()
+        if self._has_transport:
             return self.wait(future, deadline)
         while not future.done():
             if self._stopped or self._abandoned:
                 raise _Stopped
-            left = None if deadline is None else deadline - self.time()
-            if left is not None and left <= 0:
+            remaining = None if deadline is None else deadline - self.time()
+            if remaining is not None and remaining <= 0:
                 raise OperationTimeoutError("the pause is over")
             if self.core.calls:
-                self._give_calls()
-            self._pause.acquire(timeout=TICK if left is None else min(left, TICK))
+                self._dispatch_callbacks()
+            self._standby_signal.acquire(timeout=TICK if remaining is None else min(remaining, TICK))
         return future.result()
 
     def _dial(self) -> None:
-        self._give_calls()
-        place = self.core.dialling.place
+        self._dispatch_callbacks()
+        target = self.core.dialling.place
         assert self._connect is not None
-        self._unwire()  # of an attempt before this one
-        transport, make_engine = self._connect(place)
+        self._close_transport()  # of an attempt before this one
+        transport, make_engine = self._connect(target)
         with self.lock:
             if self._stopped or self._abandoned:
                 transport.close()
                 raise _Stopped
             self.core.now = self.time()
-            self.core.join(place, make_engine)
+            self.core.join(target, make_engine)
             self.transport = transport
-            self._wired = True
-            self._packet = packet_of(transport)
+            self._has_transport = True
+            self._linger_bytes = _linger_limit(transport)
             self._sending = self._blocked = False
-            self._broken = None
+            self._io_error = None
             self._tick_at = 0.0
 
-    def _unwire(self) -> None:
-        self._wired = False
+    def _close_transport(self) -> None:
+        self._has_transport = False
         self.transport.close()
 
-    def _give_calls(self) -> None:
+    def _dispatch_callbacks(self) -> None:
         with self.lock:
             if self.core.calls:
                 self.callbacks.take(self.core.calls)
@@ -598,7 +602,7 @@ class ThreadedDriver(PassingTime):
         if self._stopped or self.core.failure is not None:
             return False
         self._abandoned = True
-        release(self._pause)
+        release(self._standby_signal)
         self.transport.interrupt()
         return True
 
@@ -640,24 +644,24 @@ class ThreadedDriver(PassingTime):
         self.core.calls.clear()
         self.transport.close()
 
-    def leave(self, function: Callable[[], None]) -> None:
+    def defer(self, function: Callable[[], None]) -> None:
         """Have `function`, which waits for nothing, called by an owner of the core: now, if nobody owns it.
 
         For what a finalizer has to say, which is called in the middle of anything, under our lock too.
         """
-        self._left.append(function)
+        self._deferred.append(function)
         self._tick_at = 0.0
         if self.lock.acquire(False):
             try:
-                self._do_what_was_left()
+                self._run_deferred()
             finally:
                 self.lock.release()
-        self._rouse()
+        self._wake_standby()
 
-    def _do_what_was_left(self) -> None:
-        while self._left:
+    def _run_deferred(self) -> None:
+        while self._deferred:
             self.core.now = self.time()
-            self._left.pop(0)()
+            self._deferred.pop(0)()
             self._wake()
 
     def stop(self) -> None:
@@ -668,7 +672,7 @@ class ThreadedDriver(PassingTime):
             self._stopped = True
         self._unfollow()
         self.transport.close()
-        release(self._pause)
+        release(self._standby_signal)
         self.callbacks.end()
         if self._standby.is_alive() and threading.current_thread() is not self._standby:
             self._standby.join(timeout=1.0)

@@ -30,15 +30,12 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Generic, Protocol, TypeVar
 
-__all__ = ["Door", "Guest", "Lobby", "Watched", "raise_limit"]
-
-
-ENOUGH = 1 << 16
+DESCRIPTOR_TARGET = 1 << 16
 """More than a broker lets in; some systems call their hard limit infinite and then give no more than a few ten
 thousand."""
 
 
-def raise_limit(wanted: int = ENOUGH) -> int:
+def raise_limit(requested: int = DESCRIPTOR_TARGET) -> int:
     """Have the system allow this process as many descriptors as it may; how many that are, 0 where nobody knows.
 
     For a program that is a broker. One that only has a broker inside keeps its limit: it may be in its interest, as
@@ -49,7 +46,7 @@ def raise_limit(wanted: int = ENOUGH) -> int:
         import resource
 
         limit, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        target = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+        target = requested if hard == resource.RLIM_INFINITY else min(hard, requested)
         if limit != resource.RLIM_INFINITY and limit < target:
             with suppress(ValueError, OSError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
@@ -57,12 +54,12 @@ def raise_limit(wanted: int = ENOUGH) -> int:
     return limit
 
 
-_LOOK = 64
+_POLL_INTERVAL = 64
 """After so many turns it is looked again who has something: that may be somebody of another host. (With two thousand
 at the door a look takes a millisecond.)"""
 
 
-class Watched(Protocol):
+class Selectable(Protocol):
     """A socket of the I/O thread."""
 
     def fileno(self) -> int: ...
@@ -77,133 +74,133 @@ class Watched(Protocol):
         """A fault has met it."""
 
 
-class Guest(Watched, Protocol):
+class PendingSocket(Selectable, Protocol):
     """One who may be at the door."""
 
     @property
-    def crowd(self) -> str:
+    def host(self) -> str:
         """Those who wait for their turn together: a host."""
 
 
-class Door:
+class PrioritySelector:
     """Which sockets are watched, inside and at the door. Used by the I/O thread alone."""
 
     def __init__(self) -> None:
-        self._inside = selectors.DefaultSelector()
-        self._outside = selectors.DefaultSelector()
-        self._waiting: dict[str, dict[Guest, int]] = {}  # whose turn is next comes first
-        self._turns = 0  # since it was looked who has something
-        if hasattr(self._outside, "fileno"):
-            self._inside.register(self._outside, selectors.EVENT_READ, self)
+        self._main = selectors.DefaultSelector()
+        self._pending = selectors.DefaultSelector()
+        self._ready: dict[str, dict[PendingSocket, int]] = {}  # whose turn is next comes first
+        self._served = 0  # since it was looked who has something
+        if hasattr(self._pending, "fileno"):
+            self._main.register(self._pending, selectors.EVENT_READ, self)
         else:
-            self._outside.close()
-            self._outside = self._inside
+            self._pending.close()
+            self._pending = self._main
 
     def select(self, timeout: float | None) -> list[tuple[selectors.SelectorKey, int]]:
         """Who is in and has something, for so many seconds at most; the door itself where somebody waits at it."""
-        return self._inside.select(timeout)
+        return self._main.select(timeout)
 
-    def waiting(self) -> Iterator[tuple[Watched, int]]:
+    def ready_pending(self) -> Iterator[tuple[Selectable, int]]:
         """Those at the door who have something, with what they have; who is taken from here has had its turn."""
-        waiting = self._waiting
-        if not waiting or self._turns >= _LOOK:
-            self._look()
-        while waiting:
-            crowd = next(iter(waiting))
-            guests = waiting.pop(crowd)
-            guest = next(iter(guests))
-            mask = guests.pop(guest)
-            if guests:
-                waiting[crowd] = guests
-            if self._home(guest) is self._outside:  # neither gone nor in since
-                self._turns += 1
-                yield guest, mask
+        ready = self._ready
+        if not ready or self._served >= _POLL_INTERVAL:
+            self._poll_pending()
+        while ready:
+            host = next(iter(ready))
+            connections = ready.pop(host)
+            connection = next(iter(connections))
+            mask = connections.pop(connection)
+            if connections:
+                ready[host] = connections
+            if self._selector_of(connection) is self._pending:  # neither gone nor in since
+                self._served += 1
+                yield connection, mask
 
-    def _look(self) -> None:
-        self._turns = 0
-        for key, mask in self._outside.select(0):
-            self._waiting.setdefault(key.data.crowd, {}).setdefault(key.data, mask)
+    def _poll_pending(self) -> None:
+        self._served = 0
+        for key, mask in self._pending.select(0):
+            self._ready.setdefault(key.data.host, {}).setdefault(key.data, mask)
 
-    def watch(self, watched: Watched, events: int, *, at_the_door: bool) -> None:
+    def watch(self, selectable: Selectable, events: int, *, pending: bool) -> None:
         """Watch for these events, 0 for none; where it is watched already it stays inside or at the door."""
-        home = self._home(watched)
-        if home is None:
+        selector = self._selector_of(selectable)
+        if selector is None:
             if events:
-                (self._outside if at_the_door else self._inside).register(watched, events, watched)
+                (self._pending if pending else self._main).register(selectable, events, selectable)
         elif not events:
-            home.unregister(watched)
-        elif home.get_key(watched).events != events:
-            home.modify(watched, events, watched)
+            selector.unregister(selectable)
+        elif selector.get_key(selectable).events != events:
+            selector.modify(selectable, events, selectable)
 
-    def let_in(self, watched: Watched) -> None:
+    def promote(self, selectable: Selectable) -> None:
         """It counts as one of those inside from now on."""
-        if self._home(watched) is self._outside and self._outside is not self._inside:
-            events = self._outside.unregister(watched).events
-            self._inside.register(watched, events, watched)
+        if self._selector_of(selectable) is self._pending and self._pending is not self._main:
+            events = self._pending.unregister(selectable).events
+            self._main.register(selectable, events, selectable)
 
-    def _home(self, watched: Watched) -> selectors.BaseSelector | None:
+    def _selector_of(self, selectable: Selectable) -> selectors.BaseSelector | None:
         """The selector that watches it."""
-        if watched.fileno() >= 0:
-            for selector in (self._inside, self._outside):
-                if watched in selector.get_map():
+        if selectable.fileno() >= 0:
+            for selector in (self._main, self._pending):
+                if selectable in selector.get_map():
                     return selector
         return None
 
     def close(self) -> None:
-        self._outside.close()
-        self._inside.close()
+        self._pending.close()
+        self._main.close()
 
 
 G = TypeVar("G")
 
-MOST = 4096
-MOST_OF_A_HOST = 2048
+MAX_PENDING = 4096
+MAX_PENDING_PER_HOST = 2048
 
 
-class Lobby(Generic[G]):
+class PendingConnections(Generic[G]):
     """Guests by their hosts; 0 for either number is no limit."""
 
-    def __init__(self, most: int = MOST, most_of_a_host: int = MOST_OF_A_HOST) -> None:
-        self._most = most
-        self._most_of_a_host = most_of_a_host
-        self._guests: dict[G, tuple[str, float]] = {}
+    def __init__(self, limit: int = MAX_PENDING, limit_per_host: int = MAX_PENDING_PER_HOST) -> None:
+        self._limit = limit
+        self._limit_per_host = limit_per_host
+        self._connections: dict[G, tuple[str, float]] = {}
         self._hosts: dict[str, dict[G, None]] = {}
 
     def __len__(self) -> int:
-        return len(self._guests)
+        return len(self._connections)
 
-    def __contains__(self, guest: object) -> bool:
-        return guest in self._guests
+    def __contains__(self, connection: object) -> bool:
+        return connection in self._connections
 
-    def of_host(self, host: str) -> int:
+    def count_for(self, host: str) -> int:
         """How many of its connections wait here."""
         return len(self._hosts.get(host, ()))
 
-    def turned_away(self, host: str) -> G | None | bool:
+    def choose_eviction(self, host: str) -> G | None | bool:
         """Who has to go if a guest of ``host`` is to come in: somebody, ``None`` if nobody, ``False``: the newcomer."""
-        if self._most_of_a_host and self.of_host(host) >= self._most_of_a_host:
+        if self._limit_per_host and self.count_for(host) >= self._limit_per_host:
             return False
-        if not self._most or len(self._guests) < self._most:
+        if not self._limit or len(self._connections) < self._limit:
             return None
-        fullest = max(self._hosts.values(), key=len)
-        return next(iter(fullest))
+        busiest = max(self._hosts.values(), key=len)
+        return next(iter(busiest))
 
-    def enter(self, guest: G, host: str, now: float) -> None:
-        self._guests[guest] = host, now
-        self._hosts.setdefault(host, {})[guest] = None
+    def add(self, connection: G, host: str, now: float) -> None:
+        self._connections[connection] = host, now
+        self._hosts.setdefault(host, {})[connection] = None
 
-    def leave(self, guest: G) -> None:
+    def discard(self, connection: G) -> None:
         """It has opened, or is gone; twice is silent."""
-        found = self._guests.pop(guest, None)
-        if found is not None:
-            of_host = self._hosts[found[0]]
-            del of_host[guest]
-            if not of_host:
-                del self._hosts[found[0]]
+        record = self._connections.pop(connection, None)
+        if record is not None:
+            same_host = self._hosts[record[0]]
+            del same_host[connection]
+            if not same_host:
+                del self._hosts[record[0]]
 
-    def came_before(self, moment: float) -> Iterator[G]:
+    def accepted_before(self, cutoff: float) -> Iterator[G]:
         """Those who have been here since ``moment`` or longer, the first first."""
-        for guest, (_, entered) in list(self._guests.items()):
-            if entered > moment:
+        for connection, (_, accepted_at) in list(self._connections.items()):
+            if accepted_at > cutoff:
                 return
-            yield guest
+            yield connection

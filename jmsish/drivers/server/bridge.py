@@ -12,39 +12,39 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from jmsish.drivers.server.driver import BrokerDriver, Lane, ServerConnection
+from jmsish.drivers.interfaces import ServerConnection
+from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.drivers.server.scheduler import ConnectionEntry
 from jmsish.drivers.transports.base import LOW_WATER
 
-__all__ = ["connect_drivers"]
-
 #: Ends are moved so often by one thread before it goes back to what it came from.
-_TURNS = 256
+_MAX_INLINE_TRANSFERS = 256
 
 
-class _Line(threading.local):
+class _Trampoline(threading.local):
     """The ends that wait for this thread to move them."""
 
     def __init__(self) -> None:
-        self.waiting: deque[SpanEnd] = deque()
-        self.is_moving = False
+        self.waiting: deque[BridgeEnd] = deque()
+        self.running = False
 
 
-_line = _Line()
+_trampoline = _Trampoline()
 
 
-class SpanEnd:
+class BridgeEnd:
     """What one driver writes to, an :class:`~jmsish.drivers.transports.base.Outlet`, and the other is fed from."""
 
     __slots__ = (
         "_chunks",
         "_driver",
         "_ended",
-        "_lane",
-        "_moving",
+        "_target",
+        "_transfer_lock",
         "_source",
         "consumed",
         "delivered",
-        "held",
+        "paused",
         "peer",
     )
 
@@ -52,17 +52,17 @@ class SpanEnd:
         self.peer = peer
         self.delivered = 0
         self.consumed = 0
-        self.held = False
+        self.paused = False
         self._driver = driver
-        self._lane: Lane | None = None
-        self._source: tuple[BrokerDriver, Lane] | None = None
+        self._target: ConnectionEntry | None = None
+        self._source: tuple[BrokerDriver, ConnectionEntry] | None = None
         self._chunks: deque[bytes] = deque()
         self._ended = False
-        self._moving = threading.Lock()  # held while octets are handed over, so that they stay in order
+        self._transfer_lock = threading.Lock()  # held while octets are handed over, so that they stay in order
 
-    def join(self, source: tuple[BrokerDriver, Lane], lane: Lane) -> None:
+    def join(self, source: tuple[BrokerDriver, ConnectionEntry], entry: ConnectionEntry) -> None:
         """Whose outlet it is, and the lane that it leads to: both are there."""
-        self._source, self._lane = source, lane
+        self._source, self._target = source, entry
         self.wake()
 
     # The outlet.
@@ -75,65 +75,67 @@ class SpanEnd:
         self._ended = True
 
     def wake(self) -> None:
-        line = _line
-        line.waiting.append(self)
-        if line.is_moving:
+        trampoline = _trampoline
+        trampoline.waiting.append(self)
+        if trampoline.running:
             return
-        line.is_moving = True
-        turns = 0
+        trampoline.running = True
+        transfers = 0
         try:
-            while line.waiting:
-                turns += 1
-                line.waiting.popleft()._move(BrokerDriver.pump if turns <= _TURNS else BrokerDriver.pump_later)
+            while trampoline.waiting:
+                transfers += 1
+                trampoline.waiting.popleft()._transfer(
+                    BrokerDriver.pump if transfers <= _MAX_INLINE_TRANSFERS else BrokerDriver.pump_later
+                )
         finally:
-            line.is_moving = False
+            trampoline.running = False
 
-    def _move(self, pump: Callable[[BrokerDriver], None]) -> None:
+    def _transfer(self, pump: Callable[[BrokerDriver], None]) -> None:
         """Hand over what there is, unless another thread is at it, which then looks again."""
         moved = False
-        while (self._chunks or self._ended) and self._lane is not None and self._moving.acquire(False):
+        while (self._chunks or self._ended) and self._target is not None and self._transfer_lock.acquire(False):
             try:
-                moved = self._bring() or moved
+                moved = self._enqueue_chunks() or moved
             finally:
-                self._moving.release()
+                self._transfer_lock.release()
         if moved:
             pump(self._driver)
             if self._source is not None:
                 pump(self._source[0])
 
-    def _bring(self) -> bool:
-        lane = self._lane
-        if lane is None:
+    def _enqueue_chunks(self) -> bool:
+        entry = self._target
+        if entry is None:
             return False
         ended = self._ended  # looked at first: nothing is delivered after it
         data = b"".join([self._chunks.popleft() for _ in range(len(self._chunks))])
         if data:
             self.consumed += len(data)
             # Looked at after consumed is written, as the driver looks at consumed after it has written held.
-            if self.held and self._source is not None and self.delivered - self.consumed <= LOW_WATER:
+            if self.paused and self._source is not None and self.delivered - self.consumed <= LOW_WATER:
                 driver, source = self._source
-                driver.bring(source, None)
-            self._driver.bring(lane, data)
+                driver.enqueue(source, None)
+            self._driver.enqueue(entry, data)
         if ended:
-            self._lane = self._source = None
-            self._driver.bring(lane, b"")
+            self._target = self._source = None
+            self._driver.enqueue(entry, b"")
         return True
 
     def __repr__(self) -> str:
         return f"<SpanEnd to {self.peer}>"
 
 
-def connect_drivers(near: BrokerDriver, make: Callable[[], ServerConnection | None], far: BrokerDriver) -> None:
+def connect_drivers(local: BrokerDriver, factory: Callable[[], ServerConnection | None], remote: BrokerDriver) -> None:
     """Join a connection that ``near`` has dialled, and now makes, with one that ``far`` accepts.
 
     Raises :class:`~jmsish.errors.ConnectionLostError` where ``far`` is stopped.
     """
-    there, here = SpanEnd(f"vm://{near.name}", near), SpanEnd(f"vm://{far.name}", far)
-    far_lane = far.open(there, trusted=True, peer=here.peer if far is near else f"vm://{near.name}")
-    near_lane = near.adopt(here, make)
-    if near_lane is None:
-        far.bring(far_lane, b"")
-        far.pump()
+    to_local, to_remote = BridgeEnd(f"vm://{local.name}", local), BridgeEnd(f"vm://{remote.name}", remote)
+    remote_entry = remote.open(to_local, trusted=True, peer=to_remote.peer if remote is local else f"vm://{local.name}")
+    local_entry = local.adopt(to_remote, factory)
+    if local_entry is None:
+        remote.enqueue(remote_entry, b"")
+        remote.pump()
         return
-    there.join((far, far_lane), near_lane)
-    here.join((near, near_lane), far_lane)
+    to_local.join((remote, remote_entry), local_entry)
+    to_remote.join((local, local_entry), remote_entry)

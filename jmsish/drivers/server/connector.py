@@ -9,25 +9,24 @@ from functools import partial
 from typing import Protocol
 from urllib.parse import unquote, urlsplit
 
+from jmsish.drivers.interfaces import ServerConnection
 from jmsish.drivers.server import registry
 from jmsish.drivers.server.bridge import connect_drivers
 from jmsish.drivers.server.connection import HANDSHAKE_TIMEOUT, SocketOutlet
-from jmsish.drivers.server.driver import BrokerDriver, ServerConnection
+from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import SocketReactor
-from jmsish.drivers.transports.layers import Layer, layer_of, sentence_of
+from jmsish.drivers.transports.layers import Layer, combine_layers, describe_failure
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.errors import ConnectionLostError, IllegalStateError
 
-__all__ = ["Dialler"]
-
 PORTS = {"amqp": 5672, "amqps": 5671}
 
 #: A connection that is not there after so many seconds is tried again.
-DIAL_TIMEOUT = 5.0
+CONNECT_TIMEOUT = 5.0
 
 
-class Wanted(Protocol):
+class ConnectListener(Protocol):
     """Who wants a connection."""
 
     def dialled(self, peer: str) -> ServerConnection | None:
@@ -37,11 +36,11 @@ class Wanted(Protocol):
         """It could not be dialled."""
 
 
-class Dial(Protocol):
+class ConnectRequest(Protocol):
     """What is to be dialled."""
 
     @property
-    def connector(self) -> Wanted:
+    def connector(self) -> ConnectListener:
         """Who wants it."""
 
     @property
@@ -49,16 +48,21 @@ class Dial(Protocol):
         """What to dial: amqp, amqps or vm."""
 
 
-class DialledOutlet(SocketOutlet):
+class OutboundOutlet(SocketOutlet):
     """A socket that was connected from here."""
 
-    __slots__ = ("_reason", "_wanted")
+    __slots__ = ("_reason", "_listener")
 
     def __init__(
-        self, reactor: SocketReactor, connected: socket.socket, peer: str, layer: Layer | None, wanted: Wanted
+        self,
+        reactor: SocketReactor,
+        connected: socket.socket,
+        peer: str,
+        layer: Layer | None,
+        listener: ConnectListener,
     ) -> None:
         super().__init__(reactor, connected, peer, layer)
-        self._wanted = wanted
+        self._listener = listener
         self._reason = " ended the connection before it began"
 
     def start(self) -> None:
@@ -68,30 +72,30 @@ class DialledOutlet(SocketOutlet):
         else:
             self._layer.start()
             self.flush()
-            self._reactor.after(HANDSHAKE_TIMEOUT, self._give_up)
+            self._reactor.call_later(HANDSHAKE_TIMEOUT, self._on_handshake_timeout)
 
-    def _give_up(self) -> None:
-        if self._lane is None:
+    def _on_handshake_timeout(self) -> None:
+        if self._entry is None:
             self._reason = f" did not finish the TLS handshake within {HANDSHAKE_TIMEOUT:g} s"
             self.close()
 
     def _layer_failed(self, failure: Exception) -> None:
         super()._layer_failed(failure)
-        self._reason = f": {sentence_of(failure)}"
+        self._reason = f": {describe_failure(failure)}"
 
     def _open(self) -> None:
-        self._lane = self._reactor.driver.adopt(self, lambda: self._wanted.dialled(self.peer), self.resume)
-        if self._lane is None:
+        self._entry = self._reactor.driver.adopt(self, lambda: self._listener.dialled(self.peer), self.resume)
+        if self._entry is None:
             self.close()
 
     def close(self) -> None:
         was_closed = self._closed
         super().close()
-        if not was_closed and self._lane is None:
-            self._reactor.driver.call(lambda: self._wanted.failed(f"{self.peer}{self._reason}"))
+        if not was_closed and self._entry is None:
+            self._reactor.driver.call(lambda: self._listener.failed(f"{self.peer}{self._reason}"))
 
 
-class Dialler:
+class Dialer:
     """Dials for one driver, by threads that hold nothing (:class:`~jmsish.drivers.server.auth_pool.Asking`)."""
 
     def __init__(
@@ -101,42 +105,42 @@ class Dialler:
         self._reactor = reactor
         self._ssl_context = ssl_context
 
-    def dial(self, dial: Dial) -> None:
+    def dial(self, request: ConnectRequest) -> None:
         """Dial one; what came of it is told the core."""
         try:
-            self._connect(dial)
+            self._connect(request)
         except Exception as error:
             reason = str(error) or type(error).__name__
-            self._driver.call(lambda: dial.connector.failed(reason))
+            self._driver.call(lambda: request.connector.failed(reason))
 
-    def _connect(self, dial: Dial) -> None:
-        url = urlsplit(dial.url)
+    def _connect(self, request: ConnectRequest) -> None:
+        url = urlsplit(request.url)
         if url.scheme == "vm":
             name = unquote(url.netloc.rpartition("@")[2])  # neither an error nor a view shows who we say we are
-            connect_drivers(self._driver, lambda: dial.connector.dialled(f"vm://{name}"), registry.find(name))
+            connect_drivers(self._driver, lambda: request.connector.dialled(f"vm://{name}"), registry.find(name))
             return
         host, port = url.hostname or "localhost", url.port or PORTS[url.scheme]
         peer = address_text(host, port)
         try:
-            connected = socket.create_connection((host, port), DIAL_TIMEOUT)
+            connected = socket.create_connection((host, port), CONNECT_TIMEOUT)
         except (OSError, UnicodeError) as error:
             reason = getattr(error, "strerror", None) or str(error)
             raise ConnectionLostError(f"cannot connect to {peer}: {reason}") from error
         try:
-            self._admit(dial, connected, peer, host if url.scheme == "amqps" else None)
+            self._register(request, connected, peer, host if url.scheme == "amqps" else None)
         except BaseException:
             connected.close()
             raise
 
-    def _admit(self, dial: Dial, connected: socket.socket, peer: str, secured: str | None) -> None:
+    def _register(self, request: ConnectRequest, connected: socket.socket, peer: str, tls_hostname: str | None) -> None:
         connected.setblocking(False)
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         layer = None
-        if secured is not None:
+        if tls_hostname is not None:
             context = self._ssl_context or ssl.create_default_context()
-            layer = layer_of(TlsCodec(context, server_hostname=secured), None)
+            layer = combine_layers(TlsCodec(context, server_hostname=tls_hostname), None)
         reactor = self._reactor()
         if reactor.driver is not self._driver:
             raise IllegalStateError(f"the broker {self._driver.name!r} was stopped, and started anew")
-        outlet = DialledOutlet(reactor, connected, peer, layer, dial.connector)
+        outlet = OutboundOutlet(reactor, connected, peer, layer, request.connector)
         reactor.post(partial(reactor.serve, outlet))

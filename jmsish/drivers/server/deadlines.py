@@ -9,48 +9,46 @@ from __future__ import annotations
 import heapq
 from itertools import count
 
-from jmsish.drivers.server.scheduler import NEVER, Lane
-
-__all__ = ["Dues"]
+from jmsish.drivers.server.scheduler import NEVER, ConnectionEntry
 
 
-class Dues:
+class DeadlineHeap:
     """Of lanes, by time.monotonic; each has at most one that counts, in ``lane.due``."""
 
-    __slots__ = ("_gone", "_heap", "_numbers")
+    __slots__ = ("_stale", "_heap", "_sequence")
 
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int, Lane]] = []
-        self._gone = 0
-        self._numbers = count()
+        self._heap: list[tuple[float, int, ConnectionEntry]] = []
+        self._stale = 0
+        self._sequence = count()
 
     @property
-    def at(self) -> float:
+    def earliest(self) -> float:
         """When the next is due."""
         return self._heap[0][0] if self._heap else NEVER
 
-    def note(self, lane: Lane, due: float) -> None:
+    def schedule(self, entry: ConnectionEntry, due: float) -> None:
         """It wants to be called then, unless it is called earlier anyway."""
-        if due < lane.due:
-            lane.due = due
-            heapq.heappush(self._heap, (due, next(self._numbers), lane))
+        if due < entry.due:
+            entry.due = due
+            heapq.heappush(self._heap, (due, next(self._sequence), entry))
 
-    def take(self, now: float) -> Lane | None:
+    def pop_due(self, now: float) -> ConnectionEntry | None:
         """One that is due; it is to be asked for its next time."""
         while self._heap and self._heap[0][0] <= now:
-            due, _, lane = heapq.heappop(self._heap)
-            if not lane.gone and lane.due == due:
-                lane.due = NEVER
-                return lane
+            due, _, entry = heapq.heappop(self._heap)
+            if not entry.removed and entry.due == due:
+                entry.due = NEVER
+                return entry
         return None
 
-    def forget(self, lane: Lane) -> None:
+    def forget(self, entry: ConnectionEntry) -> None:
         """It is gone."""
-        self._gone += lane.due != NEVER
+        self._stale += entry.due != NEVER
 
-    def sweep(self, lanes: int) -> None:
+    def compact(self, entry_count: int) -> None:
         """Those that have gone are not kept until they would have been due: not beyond an eighth of so many."""
-        if self._gone > lanes // 8 + 64:
-            self._gone = 0
-            self._heap = [entry for entry in self._heap if not entry[2].gone and entry[2].due == entry[0]]
+        if self._stale > entry_count // 8 + 64:
+            self._stale = 0
+            self._heap = [item for item in self._heap if not item[2].removed and item[2].due == item[0]]
             heapq.heapify(self._heap)

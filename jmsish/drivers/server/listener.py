@@ -22,35 +22,33 @@ from itertools import count
 from time import monotonic
 
 from jmsish.drivers.forks import brokers
-from jmsish.drivers.server.accept import Door, Lobby, Watched
-from jmsish.drivers.server.connection import CHUNK, HANDSHAKE_TIMEOUT, STALL_TIMEOUT, SocketOutlet
+from jmsish.drivers.server.accept import PendingConnections, PrioritySelector, Selectable
+from jmsish.drivers.server.connection import CHUNK_SIZE, HANDSHAKE_TIMEOUT, STALL_TIMEOUT, SocketOutlet
 from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.scheduler import NEVER, SLICE, Portions
-from jmsish.drivers.threads import Alertness, Wakeup, began, tell_fault
-from jmsish.drivers.transports.layers import layer_of
+from jmsish.drivers.server.scheduler import NEVER, SLICE, RoundRobin
+from jmsish.drivers.threads import SpinWait, Wakeup, log_exception, start_daemon
+from jmsish.drivers.transports.layers import combine_layers
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.drivers.transports.websocket import WebSocketCodec
 from jmsish.errors import IllegalStateError, ResourceAllocationError
 
-__all__ = ["Listener", "SocketReactor"]
-
 _log = logging.getLogger("jmsish.broker")
 
 #: When so many sockets have something at once, the first are answered before the last are read: half a millisecond.
-_LOT = 32
+_READ_BATCH = 32
 
 #: No descriptors left: nothing is accepted for so long, instead of being told so again at once.
-_PAUSE = 0.2
+_ERROR_PAUSE = 0.2
 
 #: After a line in the log about who comes, for so many seconds there is no other.
-_QUIET = 10.0
+_WARNING_INTERVAL = 10.0
 
 #: A day: longer than this no selector waits at once.
-_LONGEST_WAIT = 86400.0
+_MAX_WAIT = 86400.0
 
 #: At a stop the peers have so long to take our last words and to close.
-_GRACE = 0.5
+_STOP_GRACE = 0.5
 
 #: On Windows, ``select`` fails with more than 512 sockets, which would stall every connection. 0 means no limit.
 MAX_SOCKETS = 500 if sys.platform == "win32" else 0
@@ -112,25 +110,25 @@ class Listener:
             return
         except OSError as error:
             if not self._closed:
-                self._refuse(error)
+                self._on_accept_error(error)
             return
         peer = address_text(address[0], address[1])
         try:
-            if self._reactor.has_place(address[0]):
+            if self._reactor.make_room(address[0]):
                 self._admit(accepted, address[0], peer)
             else:
                 accepted.close()
         except Exception:  # it is that of one who comes, and others come
-            tell_fault(_log, "%s cannot serve the connection from %s", self.url, peer)
+            log_exception(_log, "%s cannot serve the connection from %s", self.url, peer)
             accepted.close()
 
     def writable(self) -> None:
         """Never waited for."""
 
-    def _refuse(self, error: OSError) -> None:
-        self._reactor.complain("%s cannot accept connections: %s", self.url, error.strerror)
+    def _on_accept_error(self, error: OSError) -> None:
+        self._reactor.warn("%s cannot accept connections: %s", self.url, error.strerror)
         if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
-            self._reactor.pause(self, _PAUSE)
+            self._reactor.pause(self, _ERROR_PAUSE)
 
     def _admit(self, accepted: socket.socket, host: str, peer: str) -> None:
         try:
@@ -138,9 +136,9 @@ class Listener:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             context = self._tls() if callable(self._tls) else self._tls
             tls = None if context is None else TlsCodec(context, server_side=True)
-            layer = layer_of(tls, None if self._websocket is None else self._websocket())
+            layer = combine_layers(tls, None if self._websocket is None else self._websocket())
         except (OSError, ssl.SSLError) as error:
-            self._reactor.complain("%s cannot serve the connection from %s: %s", self.url, peer, error)
+            self._reactor.warn("%s cannot serve the connection from %s: %s", self.url, peer, error)
             accepted.close()
             return
         self._reactor.admit(SocketOutlet(self._reactor, accepted, peer, layer, self._role), host)
@@ -160,7 +158,7 @@ class SocketReactor:
         driver: BrokerDriver,
         refresh: Callable[[], None] | None = None,
         *,
-        lobby: Lobby[SocketOutlet] | None = None,
+        pending: PendingConnections[SocketOutlet] | None = None,
         handshake_timeout: float | None = None,
         stall_timeout: float | None = None,
     ) -> None:
@@ -170,26 +168,26 @@ class SocketReactor:
         self._refresh = refresh
         self.handshake_timeout = HANDSHAKE_TIMEOUT if handshake_timeout is None else handshake_timeout
         self.stall_timeout = STALL_TIMEOUT if stall_timeout is None else stall_timeout
-        self._lobby: Lobby[SocketOutlet] = Lobby() if lobby is None else lobby
-        self._sweeping = False
+        self._pending: PendingConnections[SocketOutlet] = PendingConnections() if pending is None else pending
+        self._handshake_timer_set = False
         self._quiet_until = 0.0
-        self.buffer = memoryview(bytearray(CHUNK))  # of the I/O thread, for every read
-        self.portions = Portions(self.post)
-        self._alertness = Alertness()
-        self._door = Door()
+        self.buffer = memoryview(bytearray(CHUNK_SIZE))  # of the I/O thread, for every read
+        self.layer_reads = RoundRobin(self.post)
+        self._spin = SpinWait()
+        self._selector = PrioritySelector()
         self._wakeup = Wakeup()
         self._woken = False
         self._posted: deque[Callable[[], None]] = deque()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
-        self._numbers = count()
+        self._sequence = count()
         self._listeners: set[Listener] = set()
         self._outlets: set[SocketOutlet] = set()
         self._thread: threading.Thread | None = None
         self._ident = 0
         self._stop_at: float | None = None
-        self._left_for: float | None = None  # when the driver wants to work off what was left
-        driver.on_left = self._look_again
-        driver.pressing = self._is_pressed
+        self._backlog_delay: float | None = None  # when the driver wants to work off what was left
+        driver.on_backlog = self._wake
+        driver.io_pending = self._io_pending
         brokers.add(self)
 
     # For any thread.
@@ -206,33 +204,33 @@ class SocketReactor:
 
         ``tls`` is a context, or gives one for each connection; ``websocket`` makes one for a client.
         """
-        self._check()
+        self._check_running()
         listener = Listener(self, _bind(host, port), host, tls, websocket, role)
         try:
-            self.begin()
+            self.start()
         except ResourceAllocationError:
             listener.close_socket()
             raise
         self.post(partial(self._add, listener))
         try:
-            self._check()
+            self._check_running()
         except IllegalStateError:
             listener.close()  # a stop came between: it may have closed what it knew, and not this
             raise
         return listener
 
-    def _check(self) -> None:
+    def _check_running(self) -> None:
         if self._stop_at is not None:
             raise IllegalStateError(f"the broker {self.driver.name!r} is stopped")
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Serve sockets, if that has not begun."""
         if self._thread is None:
             name = f"jmsish-broker-{self.driver.name}-io"
-            self._thread = began(_log, self._run, name)
+            self._thread = start_daemon(_log, self._run, name)
             if self._thread is None:
                 raise ResourceAllocationError(f"the thread {name!r} cannot begin")
-            self.driver.keep_time_by(self._look_again)
+            self.driver.delegate_timers(self._wake)
 
     def post(self, action: Callable[[], None]) -> None:
         try:
@@ -245,13 +243,13 @@ class SocketReactor:
             self._wakeup.set()  # the program was interrupted: those who come after it see that it was woken
             raise
 
-    def _look_again(self) -> None:
+    def _wake(self) -> None:
         if not self.is_current():
-            self.post(_nothing)
+            self.post(_noop)
 
-    def _is_pressed(self) -> bool:
+    def _io_pending(self) -> bool:
         """Whether a socket has something, or an action waits; asked by the I/O thread between two slices of work."""
-        return bool(self._posted) or bool(self._door.select(0))
+        return bool(self._posted) or bool(self._selector.select(0))
 
     def is_current(self) -> bool:
         return threading.get_ident() == self._ident
@@ -261,7 +259,7 @@ class SocketReactor:
         done = threading.Event()
 
         def drop() -> None:
-            self._door.watch(listener, 0, at_the_door=False)
+            self._selector.watch(listener, 0, pending=False)
             listener.close_socket()
             self._listeners.discard(listener)
             done.set()
@@ -281,7 +279,7 @@ class SocketReactor:
     def stop(self) -> None:
         """Let the peers take what was said to them, for a moment; then close everything."""
         self.close_listeners()
-        self._stop_at = monotonic() + _GRACE
+        self._stop_at = monotonic() + _STOP_GRACE
         thread = self._thread
         if thread is None:
             self._close_all()
@@ -295,14 +293,14 @@ class SocketReactor:
         What a selector watches is a thing of both, so the child has its selectors forget nothing: it closes them.
         """
         self._thread, self._ident, self._stop_at = None, 0, 0.0
-        self._door.close()
+        self._selector.close()
         self._wakeup.close()
         for listener in self._listeners:
             listener.close_socket()
         for outlet in self._outlets:
             outlet.disown()
-        for kept in (self._listeners, self._outlets, self._posted, self._timers):
-            kept.clear()
+        for collection in (self._listeners, self._outlets, self._posted, self._timers):
+            collection.clear()
 
     # For the I/O thread.
 
@@ -312,37 +310,37 @@ class SocketReactor:
             try:
                 self._refresh()
             except Exception:
-                tell_fault(_log, "what may have changed could not be looked at")
+                log_exception(_log, "what may have changed could not be looked at")
 
     def _add(self, listener: Listener) -> None:
         self._listeners.add(listener)
-        self._door.watch(listener, selectors.EVENT_READ, at_the_door=False)
+        self._selector.watch(listener, selectors.EVENT_READ, pending=False)
 
-    def has_place(self, host: str) -> bool:
+    def make_room(self, host: str) -> bool:
         """Whether one more of ``host`` may come in; for its sake somebody else may have to go."""
         if MAX_SOCKETS and len(self._outlets) + len(self._listeners) >= MAX_SOCKETS:
-            self.complain("rejected a connection from %s: this platform is limited to %d sockets", host, MAX_SOCKETS)
+            self.warn("rejected a connection from %s: this platform is limited to %d sockets", host, MAX_SOCKETS)
             return False
-        goes = self._lobby.turned_away(host)
-        if isinstance(goes, SocketOutlet):
-            self.complain("too many connections have not opened: that from %s makes room", goes.peer)
-            goes.close()
-        elif goes is False:
-            self.complain("too many connections from %s have not opened: another one is closed", host)
-        return goes is not False
+        evicted = self._pending.choose_eviction(host)
+        if isinstance(evicted, SocketOutlet):
+            self.warn("too many connections have not opened: that from %s makes room", evicted.peer)
+            evicted.close()
+        elif evicted is False:
+            self.warn("too many connections from %s have not opened: another one is closed", host)
+        return evicted is not False
 
-    def complain(self, text: str, *arguments: object) -> None:
+    def warn(self, text: str, *args: object) -> None:
         """A line in the log about who comes, and for a while no other: whoever is to be kept out does not write it."""
         now = monotonic()
         if now >= self._quiet_until:
-            self._quiet_until = now + _QUIET
-            _log.warning(text, *arguments)
+            self._quiet_until = now + _WARNING_INTERVAL
+            _log.warning(text, *args)
 
     def admit(self, outlet: SocketOutlet, host: str) -> None:
         """A connection was accepted."""
-        self._lobby.enter(outlet, host, monotonic())
-        if not self._sweeping:
-            self._sweep()
+        self._pending.add(outlet, host, monotonic())
+        if not self._handshake_timer_set:
+            self._expire_handshakes()
         self.serve(outlet)
 
     def serve(self, outlet: SocketOutlet) -> None:
@@ -356,132 +354,132 @@ class SocketReactor:
 
     def watch(self, outlet: SocketOutlet, *, reading: bool, writing: bool) -> None:
         events = (selectors.EVENT_READ if reading else 0) | (selectors.EVENT_WRITE if writing else 0)
-        self._door.watch(outlet, events, at_the_door=outlet in self._lobby)
+        self._selector.watch(outlet, events, pending=outlet in self._pending)
 
-    def _sweep(self) -> None:
+    def _expire_handshakes(self) -> None:
         """Close those whose handshakes of TLS or WebSocket take too long; one timer for all of them."""
-        self._sweeping = bool(self._lobby) and self.handshake_timeout > 0
-        if not self._sweeping:
+        self._handshake_timer_set = bool(self._pending) and self.handshake_timeout > 0
+        if not self._handshake_timer_set:
             return
-        for guest in self._lobby.came_before(monotonic() - self.handshake_timeout):
-            if guest.is_shaking_hands:
-                guest.close()
-        self.after(min(self.handshake_timeout / 4, 1.0), self._sweep)
+        for connection in self._pending.accepted_before(monotonic() - self.handshake_timeout):
+            if connection.in_handshake:
+                connection.close()
+        self.call_later(min(self.handshake_timeout / 4, 1.0), self._expire_handshakes)
 
     def opened(self, outlet: SocketOutlet) -> None:
         """Its peer has opened."""
-        self._lobby.leave(outlet)
-        self._door.let_in(outlet)
+        self._pending.discard(outlet)
+        self._selector.promote(outlet)
 
     def forget(self, outlet: SocketOutlet) -> None:
         """It is closed."""
         self._outlets.discard(outlet)
-        self._lobby.leave(outlet)
+        self._pending.discard(outlet)
 
     def pause(self, listener: Listener, seconds: float) -> None:
         """Accept nothing for a while."""
-        self._door.watch(listener, 0, at_the_door=False)
+        self._selector.watch(listener, 0, pending=False)
 
         def resume() -> None:
             if listener in self._listeners:
-                self._door.watch(listener, selectors.EVENT_READ, at_the_door=False)
+                self._selector.watch(listener, selectors.EVENT_READ, pending=False)
 
-        self.after(seconds, resume)
+        self.call_later(seconds, resume)
 
-    def after(self, seconds: float, action: Callable[[], None]) -> None:
-        heapq.heappush(self._timers, (monotonic() + seconds, next(self._numbers), action))
+    def call_later(self, seconds: float, action: Callable[[], None]) -> None:
+        heapq.heappush(self._timers, (monotonic() + seconds, next(self._sequence), action))
 
     def _run(self) -> None:
         self._ident = threading.get_ident()
-        self._door.watch(self._wakeup, selectors.EVENT_READ, at_the_door=False)
+        self._selector.watch(self._wakeup, selectors.EVENT_READ, pending=False)
         while self._stop_at is None or (self._outlets and monotonic() < self._stop_at):
             try:
-                self._turn()
+                self._run_once()
             except Exception:
                 # Of a clock, or a handler of the log. What was not heard is heard again, and not at once for ever.
-                self._left_for = _PAUSE
-                tell_fault(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
+                self._backlog_delay = _ERROR_PAUSE
+                log_exception(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
         self._close_all()
 
-    def _turn(self) -> None:
-        patience = self._patience()
-        ready = self._alertness.look(self._door.select) if patience != 0 else []
-        ready = ready or self._door.select(patience)
-        somebody_comes = False
+    def _run_once(self) -> None:
+        timeout = self._timeout()
+        ready = self._spin.poll(self._selector.select) if timeout != 0 else []
+        ready = ready or self._selector.select(timeout)
+        has_pending = False
         for number, (key, mask) in enumerate(ready, 1):
-            if key.data is self._door:
-                somebody_comes = True
+            if key.data is self._selector:
+                has_pending = True
             else:
-                self._hear(key.data, mask)
-            if number % _LOT == 0:
-                self.driver.pump_between()
-        if somebody_comes:
-            self._let_in()
+                self._handle(key.data, mask)
+            if number % _READ_BATCH == 0:
+                self.driver.pump_briefly()
+        if has_pending:
+            self._serve_pending()
         self._woken = False  # first: who posts after this wakes us again
         self._run_due()
-        self._left_for = self.driver.work_off()
+        self._backlog_delay = self.driver.process_backlog()
 
-    def _hear(self, watched: Watched, mask: int) -> None:
+    def _handle(self, selectable: Selectable, mask: int) -> None:
         try:
             if mask & selectors.EVENT_READ:
-                watched.readable()
+                selectable.readable()
             if mask & selectors.EVENT_WRITE:
-                watched.writable()
+                selectable.writable()
         except Exception:
-            tell_fault(_log, "a fault met %s", watched)
-            watched.close()
+            log_exception(_log, "a fault met %s", selectable)
+            selectable.close()
 
-    def _let_in(self) -> None:
+    def _serve_pending(self) -> None:
         """Those at the door have a slice of time, one of them at least, after all who are in."""
-        self.driver.pump_between()
+        self.driver.pump_briefly()
         end = monotonic() + SLICE
-        for watched, mask in self._door.waiting():
-            self._hear(watched, mask)
-            self.driver.pump_between()
+        for selectable, mask in self._selector.ready_pending():
+            self._handle(selectable, mask)
+            self.driver.pump_briefly()
             if monotonic() >= end:
                 break
 
     def _run_due(self) -> None:
         for _ in range(len(self._posted)):
-            self._act(self._posted.popleft())
+            self._run_action(self._posted.popleft())
         now = monotonic()
         while self._timers and self._timers[0][0] <= now:
-            self._act(heapq.heappop(self._timers)[2])
+            self._run_action(heapq.heappop(self._timers)[2])
 
-    def _act(self, action: Callable[[], None]) -> None:
+    def _run_action(self, action: Callable[[], None]) -> None:
         try:
             action()
         except Exception:
-            tell_fault(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
+            log_exception(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
 
-    def _patience(self) -> float:
+    def _timeout(self) -> float:
         if self._posted:
             return 0.0
-        if self._left_for is not None:
-            return self._left_for
-        ends = [self.driver.due, self._timers[0][0] if self._timers else NEVER]
+        if self._backlog_delay is not None:
+            return self._backlog_delay
+        deadlines = [self.driver.due, self._timers[0][0] if self._timers else NEVER]
         if self._stop_at is not None:
-            ends.append(self._stop_at)
-        return min(max(min(ends) - monotonic(), 0.0), _LONGEST_WAIT)
+            deadlines.append(self._stop_at)
+        return min(max(min(deadlines) - monotonic(), 0.0), _MAX_WAIT)
 
     def _close_all(self) -> None:
         while self._posted:
-            self._act(self._posted.popleft())
+            self._run_action(self._posted.popleft())
         for listener in list(self._listeners):
             listener.close_socket()
         for outlet in list(self._outlets):
             outlet.close()
-        self._door.close()
+        self._selector.close()
         self._wakeup.close()
 
 
 def _bind(host: str, port: int) -> socket.socket:
-    where = address_text(host, port)
+    endpoint = address_text(host, port)
     failure: Exception | None = None
     try:
         addresses = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except (OSError, UnicodeError) as error:
-        raise ResourceAllocationError(f"cannot listen on {where}: {error}") from error
+        raise ResourceAllocationError(f"cannot listen on {endpoint}: {error}") from error
     for family, kind, protocol, _, address in addresses:
         listening = socket.socket(family, kind, protocol)
         try:
@@ -495,8 +493,8 @@ def _bind(host: str, port: int) -> socket.socket:
         except OSError as error:
             listening.close()
             failure = error
-    raise ResourceAllocationError(f"cannot listen on {where}: {getattr(failure, 'strerror', failure)}") from failure
+    raise ResourceAllocationError(f"cannot listen on {endpoint}: {getattr(failure, 'strerror', failure)}") from failure
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass

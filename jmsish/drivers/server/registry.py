@@ -7,10 +7,8 @@ import weakref
 
 from jmsish.drivers.forks import in_child
 from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.transports.base import PipeEnd
+from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError, IllegalStateError
-
-__all__ = ["connect_vm", "find", "register", "running", "unregister"]
 
 # Weak: a broker that was dropped without a stop, and to which nobody is connected, is gone.
 _running: weakref.WeakValueDictionary[str, BrokerDriver] = weakref.WeakValueDictionary()
@@ -44,8 +42,8 @@ def find(name: str) -> BrokerDriver:
         driver = _running.get(name)
     if driver is None:
         others = running()
-        there = "running here: " + ", ".join(map(repr, others)) if others else "none is running"
-        raise ConnectionLostError(f"cannot connect to vm://{name}: no broker of that name in this process ({there})")
+        hint = "running here: " + ", ".join(map(repr, others)) if others else "none is running"
+        raise ConnectionLostError(f"cannot connect to vm://{name}: no broker of that name in this process ({hint})")
     return driver
 
 

@@ -26,23 +26,8 @@ from collections.abc import Callable
 from jmsish.drivers.interfaces import ServerConnection
 from jmsish.drivers.transports.base import LOW_WATER, Outlet
 
-__all__ = [
-    "ALONE",
-    "AT_ONCE",
-    "Behind",
-    "CHOKED",
-    "COMPANY",
-    "Lane",
-    "NEVER",
-    "Portions",
-    "ROUND",
-    "SLICE",
-    "SMALL",
-    "Share",
-]
 
-
-class Portions:
+class RoundRobin:
     """Of one I/O thread, used by it alone; ``post`` has something called in its next turn."""
 
     __slots__ = ("_post", "_waiting")
@@ -51,7 +36,7 @@ class Portions:
         self._post = post
         self._waiting: deque[Callable[[], None]] = deque()
 
-    def ask(self, action: Callable[[], None]) -> None:
+    def schedule(self, action: Callable[[], None]) -> None:
         """Have it called when its turn comes."""
         self._waiting.append(action)
         if len(self._waiting) == 1:
@@ -72,99 +57,99 @@ thread_time = time.perf_counter if sys.platform == "win32" else time.thread_time
 
 NEVER = float("inf")
 
-AT_ONCE = (False,)
+NON_BLOCKING = (False,)
 """For a lock that is to be taken without waiting, and noted in the same step."""
 
 SLICE = 0.0001
 """Seconds of work on one connection without a look at the others, while others bring something: less than it takes to
 serve one of them, so that beside a flood one waits twice to three times as long as beside nobody."""
 
-ALONE = 0.0003
+UNCONTENDED_SLICE = 0.0003
 """The same while nobody else has brought anything lately. (To look after each 0.1 ms costs a stream of small messages
 five in a hundred of its processor time, after each 0.3 nothing that can be measured.)"""
 
 ROUND = 0.004
 """Seconds of work on what was left, while nobody else brings anything: a batch for the dispatch behind it."""
 
-COMPANY = 0.1
+CONTENTION_WINDOW = 0.1
 """Seconds for which somebody counts as there who has brought something while there was a rest of others."""
 
-SMALL = 512
+SMALL_INPUT = 512
 """So few octets are worked off at once and not measured: most that is said to be answered, and of attaches eight."""
 
-CHOKED = 1 << 18
+MAX_UNSENT = 1 << 18
 """With so many octets of output that its peer does not take, a connection's input is not worked off."""
 
-_LEAST = 128
+_MIN_SLICE_BYTES = 128
 """A slice has at least so many octets."""
 
-_UNKNOWN = 2e-7
+_INITIAL_COST = 2e-7
 """Seconds an octet, until something was measured: between a small message and an attach."""
 
-_FASTEST = 1e-10
+_MIN_COST = 1e-10
 """Seconds an octet: so a slice has a megabyte at most."""
 
 
-class Share:
+class InputBacklog:
     """What one connection has brought that is not worked off, and its pace."""
 
-    __slots__ = ("_at", "pace", "rest", "resume")
+    __slots__ = ("_offset", "cost_per_byte", "chunks", "resume")
 
     def __init__(self, resume: Callable[[], None]) -> None:
-        self.rest: deque[bytes] = deque()
+        self.chunks: deque[bytes] = deque()
         """In order; ``b""`` is the end."""
-        self.pace = _UNKNOWN
+        self.cost_per_byte = _INITIAL_COST
         self.resume = resume
         """Called when there is no rest any more: it may bring more."""
-        self._at = 0
+        self._offset = 0
 
     def put(self, data: bytes) -> None:
-        self.rest.append(data)
+        self.chunks.append(data)
 
-    def work(self, receive: Callable[[bytes], None], seconds: float = SLICE) -> None:
+    def process_slice(self, receive: Callable[[bytes], None], seconds: float = SLICE) -> None:
         """Have one slice of the rest worked off, of about so many seconds."""
-        data = self.rest[0]
-        end = self._at + max(int(seconds / self.pace), _LEAST)
+        data = self.chunks[0]
+        end = self._offset + max(int(seconds / self.cost_per_byte), _MIN_SLICE_BYTES)
         if end >= len(data):
-            self.rest.popleft()
-            part, self._at = data[self._at :] if self._at else data, 0
+            self.chunks.popleft()
+            part, self._offset = data[self._offset :] if self._offset else data, 0
         else:
-            part, self._at = data[self._at : end], end
+            part, self._offset = data[self._offset : end], end
         before = thread_time()
         receive(part)
-        if len(part) >= _LEAST:
-            self.learn(len(part), thread_time() - before)
+        if len(part) >= _MIN_SLICE_BYTES:
+            self.record_cost(len(part), thread_time() - before)
 
-    def learn(self, octets: int, seconds: float) -> None:
+    def record_cost(self, size: int, seconds: float) -> None:
         """So many octets took so long: half of the pace is what it was before."""
-        self.pace = max((self.pace + seconds / octets) / 2, _FASTEST)
+        self.cost_per_byte = max((self.cost_per_byte + seconds / size) / 2, _MIN_COST)
 
 
-class Lane:
+class ConnectionEntry:
     """One connection as the driver sees it: the broker's end of it, and where its output goes."""
 
-    __slots__ = ("connection", "due", "ending", "gone", "outlet", "over", "share")
+    __slots__ = ("connection", "due", "eof_queued", "removed", "outlet", "eof_delivered", "backlog")
 
-    def __init__(self, connection: ServerConnection, outlet: Outlet, share: Share | None) -> None:
+    def __init__(self, connection: ServerConnection, outlet: Outlet, backlog: InputBacklog | None) -> None:
         self.connection = connection
         self.outlet = outlet
-        self.share = share  # None inside the process: what it brings is worked off at once
+        self.backlog = backlog  # None inside the process: what it brings is worked off at once
         self.due = NEVER  # of its own timers, by time.monotonic
-        self.ending = False  # the peer has ended it, maybe behind a rest
-        self.over = False  # and the broker knows
-        self.gone = False  # nothing more is done for it
+        self.eof_queued = False  # the peer has ended it, maybe behind a rest
+        self.eof_delivered = False  # and the broker knows
+        self.removed = False  # nothing more is done for it
 
     @property
-    def is_choked(self) -> bool:
+    def is_congested(self) -> bool:
         """Its peer takes no output, and there are many answers for it: it is asked nothing more until it does."""
-        return self.outlet.held and self.connection.unsent > CHOKED and not self.ending
+        return self.outlet.paused and self.connection.unsent > MAX_UNSENT and not self.eof_queued
 
     @property
-    def has_to_wait(self) -> bool:
+    def is_blocked(self) -> bool:
         """What it brings is not worked off now."""
-        return self.connection.is_busy or (self.outlet.held and self.is_choked)
+        return self.connection.is_busy or (self.outlet.paused and self.is_congested)
 
-    def holds(self) -> bool:
+    def pause_output(self) -> bool:
         """Whether to leave the output in the connection, whose backlog is high, until its reader resumes.
 
         The broker in turn dispatches no more to a connection that holds much output, so a slow reader costs a bounded
@@ -174,32 +159,32 @@ class Lane:
             return False
         outlet = self.outlet
         # Said before looking again: the reader first reads and then looks at the flag, so one of the two sees.
-        outlet.held = True
+        outlet.paused = True
         if outlet.delivered - outlet.consumed > LOW_WATER:
             return True
-        outlet.held = False
+        outlet.paused = False
         return False
 
 
-class Behind:
+class BlockedConnections:
     """Lanes whose rest stands behind something that the broker works off in portions, or waits for its peer to read."""
 
-    __slots__ = ("lanes",)
+    __slots__ = ("entries",)
 
     def __init__(self) -> None:
-        self.lanes: dict[Lane, None] = {}
+        self.entries: dict[ConnectionEntry, None] = {}
 
-    def keeps(self, lane: Lane) -> bool:
+    def defer(self, entry: ConnectionEntry) -> bool:
         """Whether its rest has to wait. A choked one comes again when its output was taken, and is not kept here."""
-        if not lane.has_to_wait:
+        if not entry.is_blocked:
             return False
-        if not lane.is_choked:
-            self.lanes[lane] = None
+        if not entry.is_congested:
+            self.entries[entry] = None
         return True
 
-    def over(self) -> list[Lane]:
+    def take_unblocked(self) -> list[ConnectionEntry]:
         """Those that do not wait any more."""
-        over = [lane for lane in self.lanes if lane.gone or not lane.connection.is_busy]
-        for lane in over:
-            del self.lanes[lane]
-        return [lane for lane in over if not lane.gone]
+        unblocked = [entry for entry in self.entries if entry.removed or not entry.connection.is_busy]
+        for entry in unblocked:
+            del self.entries[entry]
+        return [entry for entry in unblocked if not entry.removed]

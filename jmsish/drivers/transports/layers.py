@@ -12,12 +12,10 @@ from typing import Any, Protocol
 from jmsish.drivers.transports.tls import TlsCodec, TlsFailure
 from jmsish.drivers.transports.websocket import WebSocketCodec, WebSocketFailure
 
-__all__ = ["LAYER_FAILURES", "Layer", "Stack", "kind_of", "layer_of", "name_of", "sentence_of", "step_of"]
-
 LAYER_FAILURES = (TlsFailure, WebSocketFailure)
 
 
-def sentence_of(failure: Exception) -> str:
+def describe_failure(failure: Exception) -> str:
     """What went wrong, and in which layer."""
     return f"{'TLS' if isinstance(failure, TlsFailure) else 'WebSocket'}: {failure}"
 
@@ -60,18 +58,18 @@ class Layer(Protocol):
         """What was verified of the peer's certificate, if it showed one."""
 
 
-class Stack:
+class SecureWebSocket:
     """WebSocket inside of TLS."""
 
     def __init__(self, lower: TlsCodec, upper: WebSocketCodec) -> None:
         self._lower = lower
         self._upper = upper
-        self._joined = False
+        self._tls_established = False
 
     @property
-    def is_joined(self) -> bool:
+    def tls_established(self) -> bool:
         """TLS is done, and what is spoken now is WebSocket."""
-        return self._joined
+        return self._tls_established
 
     @property
     def established(self) -> bool:
@@ -94,8 +92,8 @@ class Stack:
 
     def receive(self, data: bytes) -> bytes:
         plain = self._lower.receive(data) if data else b""
-        if not self._joined and self._lower.established:
-            self._joined = True
+        if not self._tls_established and self._lower.established:
+            self._tls_established = True
             self._upper.start()
         return self._upper.receive(plain) if plain or self.unread else b""
 
@@ -103,18 +101,18 @@ class Stack:
         self._upper.send(data)
 
     def take(self) -> bytes:
-        if self._joined:
+        if self._tls_established:
             data = self._upper.take()
             if data:
                 self._lower.send(data)
         return self._lower.take()
 
     def close(self) -> None:
-        if self._joined:
+        if self._tls_established:
             self._upper.close()
-            said = self._upper.take()
-            if said:
-                self._lower.send(said)
+            close_frame = self._upper.take()
+            if close_frame:
+                self._lower.send(close_frame)
         self._lower.close()
 
     @property
@@ -125,27 +123,27 @@ class Stack:
         return self._lower.peer_certificate()
 
 
-def layer_of(tls: TlsCodec | None, websocket: WebSocketCodec | None) -> Layer | None:
+def combine_layers(tls: TlsCodec | None, websocket: WebSocketCodec | None) -> Layer | None:
     """What there is of both, as one."""
     if tls is not None and websocket is not None:
-        return Stack(tls, websocket)
+        return SecureWebSocket(tls, websocket)
     return websocket if tls is None else tls
 
 
-def kind_of(layer: Layer) -> type[TlsFailure] | type[WebSocketFailure]:
+def handshake_error_type(layer: Layer) -> type[TlsFailure] | type[WebSocketFailure]:
     """The failure of a layer's handshake, as far as it has come, that is nobody's word."""
-    if isinstance(layer, Stack):
-        return WebSocketFailure if layer.is_joined else TlsFailure
+    if isinstance(layer, SecureWebSocket):
+        return WebSocketFailure if layer.tls_established else TlsFailure
     return TlsFailure if isinstance(layer, TlsCodec) else WebSocketFailure
 
 
-def step_of(layer: Layer) -> str:
+def handshake_stage(layer: Layer) -> str:
     """The handshake that is under way."""
-    return "TLS" if kind_of(layer) is TlsFailure else "WebSocket"
+    return "TLS" if handshake_error_type(layer) is TlsFailure else "WebSocket"
 
 
-def name_of(layer: Layer) -> str:
+def layer_name(layer: Layer) -> str:
     """The layer as it stands in a repr."""
-    if isinstance(layer, Stack):
+    if isinstance(layer, SecureWebSocket):
         return "WebSocket over TLS"
     return "TLS" if isinstance(layer, TlsCodec) else "WebSocket"

@@ -10,9 +10,7 @@ from ipaddress import ip_address
 from jmsish.drivers.transports.websocket import printable
 from jmsish.options import Proxy, read_proxy
 
-__all__ = ["ProxyFailure", "ProxyTunnel", "proxy_of_environment"]
-
-_ANSWER_LIMIT = 16 * 1024
+_MAX_RESPONSE_BYTES = 16 * 1024
 """A proxy's answer has at most so many octets before what is behind it."""
 
 
@@ -30,27 +28,27 @@ class ProxyTunnel:
             lines.append(f"Proxy-Authorization: Basic {secret}")
         self.request = ("\r\n".join(lines) + "\r\n\r\n").encode()
         self.established = False
-        self._answer = b""
+        self._response = b""
 
     def receive(self, data: bytes) -> bytes:
         """Take what came from the proxy and give what came behind its answer. Raises :class:`ProxyFailure`."""
-        self._answer += data
-        head, mark, rest = self._answer.partition(b"\r\n\r\n")
-        if not mark:
-            if len(self._answer) > _ANSWER_LIMIT or not b"HTTP/1.".startswith(self._answer[:7]):
+        self._response += data
+        head, separator, rest = self._response.partition(b"\r\n\r\n")
+        if not separator:
+            if len(self._response) > _MAX_RESPONSE_BYTES or not b"HTTP/1.".startswith(self._response[:7]):
                 raise ProxyFailure("the proxy's answer is no HTTP")
             return b""
-        version, _, said = head.partition(b"\r\n")[0].decode("latin-1").partition(" ")
-        if not version.startswith("HTTP/1.") or not said[:3].isdigit():
+        version, _, status = head.partition(b"\r\n")[0].decode("latin-1").partition(" ")
+        if not version.startswith("HTTP/1.") or not status[:3].isdigit():
             raise ProxyFailure("the proxy's answer is no HTTP")
         # RFC 9110, 9.3.6: "Any 2xx (Successful) response indicates" that the tunnel stands.
-        if said[0] != "2":
-            raise ProxyFailure(f"the proxy answered HTTP {printable(said[:100])}")
+        if status[0] != "2":
+            raise ProxyFailure(f"the proxy answered HTTP {printable(status[:100])}")
         self.established = True
         return rest
 
 
-def proxy_of_environment(
+def proxy_from_environment(
     host: str, secure: bool, environment: Mapping[str, str] | None = None, *, port: int = 0
 ) -> Proxy | None:
     """The proxy that ``HTTPS_PROXY`` (or ``HTTP_PROXY``, without TLS) names for a host, ``NO_PROXY`` respected.

@@ -23,17 +23,23 @@ from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from time import monotonic
 
-from jmsish.drivers.threads import Alertness, Wakeup
-from jmsish.drivers.transports.base import InputFirst, LayerLost, SendBlocked
-from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, kind_of, layer_of, name_of, sentence_of, step_of
+from jmsish.drivers.threads import SpinWait, Wakeup
+from jmsish.drivers.transports.base import InputPending, LayerError, SendBlocked
+from jmsish.drivers.transports.layers import (
+    LAYER_FAILURES,
+    Layer,
+    combine_layers,
+    describe_failure,
+    handshake_error_type,
+    handshake_stage,
+    layer_name,
+)
 from jmsish.drivers.transports.polling import ReadPoller, wait_writable
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
 from jmsish.drivers.transports.tls import TlsCodec, TlsFailure
 from jmsish.drivers.transports.websocket import WebSocketCodec
 from jmsish.errors import ConnectionLostError
 from jmsish.options import Proxy
-
-__all__ = ["SocketTransport", "address_text", "connect_tcp", "is_loopback", "reason_of", "tls_of"]
 
 
 def is_loopback(host: str) -> bool:
@@ -82,18 +88,18 @@ def connect_tcp(
     """
     deadline = None if timeout is None else monotonic() + timeout
     peer = address_text(host, port)
-    reached = address_text(proxy.host, proxy.port) if proxy is not None else peer
+    first_hop = address_text(proxy.host, proxy.port) if proxy is not None else peer
     try:
         connected = _connect(host, port, deadline) if proxy is None else _connect(proxy.host, proxy.port, deadline)
         transport = SocketTransport(connected, peer)
     except (OSError, UnicodeError) as error:
-        where = peer if proxy is None else f"{peer} by the proxy {reached}"
-        raise ConnectionLostError(f"cannot connect to {where}: {reason_of(error, timeout)}") from error
+        route = peer if proxy is None else f"{peer} by the proxy {first_hop}"
+        raise ConnectionLostError(f"cannot connect to {route}: {describe_connect_error(error, timeout)}") from error
     layer: Layer | None = None
     try:
         if proxy is not None:
             transport.start_tunnel(ProxyTunnel(proxy, peer), deadline)
-        layer = layer_of(tls_of(ssl_context, server_hostname or host, peer), websocket)
+        layer = combine_layers(create_client_tls(ssl_context, server_hostname or host, peer), websocket)
         if layer is not None:
             transport.start_layer(layer, deadline)
     except (OSError, ConnectionLostError) as error:
@@ -101,15 +107,15 @@ def connect_tcp(
         cause = error if isinstance(error, OSError) else error.__cause__
         if not isinstance(cause, OSError):
             raise
-        step = f"the proxy {reached}" if layer is None else step_of(layer)
-        raise ConnectionLostError(f"cannot connect to {peer}: {step}: {_reason(cause, timeout)}") from cause
+        stage = f"the proxy {first_hop}" if layer is None else handshake_stage(layer)
+        raise ConnectionLostError(f"cannot connect to {peer}: {stage}: {_describe_error(cause, timeout)}") from cause
     except BaseException:
         transport.close()
         raise
     return transport
 
 
-def tls_of(context: ssl.SSLContext | None, server_hostname: str, peer: str) -> TlsCodec | None:
+def create_client_tls(context: ssl.SSLContext | None, server_hostname: str, peer: str) -> TlsCodec | None:
     """The TLS of a client, where there is any. Raises :class:`~jmsish.errors.ConnectionLostError` for no host name."""
     try:
         return None if context is None else TlsCodec(context, server_hostname=server_hostname)
@@ -123,23 +129,23 @@ def _connect(host: str, port: int, deadline: float | None) -> socket.socket:
     failure: OSError | None = None
     for index, (family, kind, protocol, _, address) in enumerate(addresses):
         # What is left of the time is shared, so that one address that swallows packets does not use it all up.
-        left = None if deadline is None else (deadline - monotonic()) / (len(addresses) - index)
-        if left is not None and left <= 0:
+        remaining = None if deadline is None else (deadline - monotonic()) / (len(addresses) - index)
+        if remaining is not None and remaining <= 0:
             break
-        found = socket.socket(family, kind, protocol)
+        sock = socket.socket(family, kind, protocol)
         try:
-            found.settimeout(left)
-            found.connect(address)
-            found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.settimeout(remaining)
+            sock.connect(address)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
-            found.close()
+            sock.close()
             failure = error
         else:
-            return found
+            return sock
     raise failure or TimeoutError
 
 
-def reason_of(error: BaseException, timeout: float | None = None, stage: str = " (stage: connect)") -> str:
+def describe_connect_error(error: BaseException, timeout: float | None = None, stage: str = " (stage: connect)") -> str:
     """Why connecting failed, in words, and at which stage."""
     if isinstance(error, socket.gaierror):
         return f"the name of the host cannot be resolved ({error.strerror}; stage: resolve)"
@@ -148,10 +154,10 @@ def reason_of(error: BaseException, timeout: float | None = None, stage: str = "
     # asyncio replaces strerror with its own text. On Windows, os.strerror does not know socket error numbers.
     if os.name == "posix" and isinstance(error, OSError) and error.errno and not isinstance(error, TimeoutError):
         return f"{os.strerror(error.errno)}{stage}"
-    return f"{_reason(error, timeout)}{stage}"
+    return f"{_describe_error(error, timeout)}{stage}"
 
 
-def _reason(error: BaseException, timeout: float | None = None) -> str:
+def _describe_error(error: BaseException, timeout: float | None = None) -> str:
     if isinstance(error, TimeoutError) and timeout is not None:
         return f"no answer within {timeout:g} s"
     if isinstance(error, OSError) and error.strerror:
@@ -164,47 +170,47 @@ class SocketTransport:
 
     __slots__ = (
         "_buffer",
-        "_alertness",
+        "_spin",
         "_closed",
         "_descriptor",
-        "_early",
+        "_early_data",
         "_ended",
         "_interrupted",
         "_layer",
-        "_order",
+        "_write_lock",
         "_pid",
         "_poll",
         "_reading",
         "_socket",
-        "_stalled",
+        "_stalled_since",
         "_unsent",
         "_view",
         "_wakeup",
         "_writing",
         "peer",
         "stall_timeout",
-        "taken",
+        "read_data",
     )
 
     def __init__(self, connected: socket.socket, peer: str, *, stall_timeout: float = STALL_TIMEOUT) -> None:
         self.peer = peer
-        self.taken = False
+        self.read_data = False
         self.stall_timeout = stall_timeout
         connected.setblocking(False)
         self._socket = connected
         self._descriptor = connected.fileno()
         self._pid = os.getpid()
         self._wakeup = Wakeup()
-        self._alertness = Alertness()
+        self._spin = SpinWait()
         self._poll = ReadPoller(self._descriptor, self._wakeup.fileno())
         # One buffer for all reads: its pages are touched as far as there is something to read, no further.
         self._buffer = bytearray(_READ_SIZE)
         self._view = memoryview(self._buffer)
         self._layer: Layer | None = None
-        self._order = threading.Lock()  # a leaf, with a layer only: who takes octets from it writes them
-        self._early = b""  # came with the last octets of the handshake
+        self._write_lock = threading.Lock()  # a leaf, with a layer only: who takes octets from it writes them
+        self._early_data = b""  # came with the last octets of the handshake
         self._unsent: bytes | memoryview = b""  # what was left when a deadline passed
-        self._stalled = 0.0  # since when the peer takes nothing, if it does not
+        self._stalled_since = 0.0  # since when the peer takes nothing, if it does not
         self._ended = False
         self._closed = False
         self._interrupted = False
@@ -221,83 +227,83 @@ class SocketTransport:
 
     # Sending.
 
-    def send(self, data: bytes, deadline: float | None = None, listening: bool = False) -> None:
+    def send(self, data: bytes, deadline: float | None = None, yield_to_input: bool = False) -> None:
         self._writing = True
         try:
             if self._closed:
                 raise ConnectionLostError(f"the connection to {self.peer} is closed")
             if self._layer is not None:
-                self._send_through(self._layer, data, deadline, listening)
+                self._send_through(self._layer, data, deadline, yield_to_input)
                 return
-            self._write(self._behind_unsent(data), deadline, listening)
+            self._write(self._prepend_unsent(data), deadline, yield_to_input)
         except LAYER_FAILURES as failure:
-            text = f"the connection to {self.peer} failed: {sentence_of(failure)}"
+            text = f"the connection to {self.peer} failed: {describe_failure(failure)}"
             raise ConnectionLostError(text) from failure
         finally:
             self._writing = False
             if self._closed:
                 self._release()
 
-    def _behind_unsent(self, data: bytes) -> bytes | memoryview:
+    def _prepend_unsent(self, data: bytes) -> bytes | memoryview:
         """With what was left before in front of it."""
-        left, self._unsent = self._unsent, b""
-        if not left:
+        remaining, self._unsent = self._unsent, b""
+        if not remaining:
             return data
-        return b"".join((left, data)) if data else left
+        return b"".join((remaining, data)) if data else remaining
 
-    def _send_through(self, layer: Layer, data: bytes, deadline: float | None, listening: bool) -> None:
+    def _send_through(self, layer: Layer, data: bytes, deadline: float | None, yield_to_input: bool) -> None:
         if data:
             layer.send(data)
         while layer.has_output or self._unsent:
-            with self._order:
-                self._write(self._behind_unsent(layer.take()), deadline, listening)
+            with self._write_lock:
+                self._write(self._prepend_unsent(layer.take()), deadline, yield_to_input)
 
-    def _answer(self, layer: Layer) -> None:
+    def _write_layer_output(self, layer: Layer) -> None:
         """What the layer itself has to say to what came, by the thread that reads, as far as the socket takes it."""
-        while layer.has_output and self._order.acquire(False):
+        while layer.has_output and self._write_lock.acquire(False):
             try:
-                self._unsent = self._behind_unsent(layer.take())
+                self._unsent = self._prepend_unsent(layer.take())
                 with suppress(BlockingIOError):
                     self._unsent = self._unsent[self._socket.send(self._unsent) :]
             except OSError:
                 return  # reading will say so
             finally:
-                self._order.release()
+                self._write_lock.release()
 
-    def _write(self, data: bytes | memoryview, deadline: float | None = None, listening: bool = False) -> None:
+    def _write(self, data: bytes | memoryview, deadline: float | None = None, yield_to_input: bool = False) -> None:
         try:
             try:
                 sent = self._socket.send(data)
             except BlockingIOError:
                 sent = 0
             if sent:
-                self._stalled = 0.0
+                self._stalled_since = 0.0
             if sent < len(data):
-                self._write_slowly(memoryview(data)[sent:], deadline, listening)
+                self._write_remaining(memoryview(data)[sent:], deadline, yield_to_input)
         except OSError as error:
             if self._closed:
                 raise ConnectionLostError(f"the connection to {self.peer} was closed while sending") from error
-            raise ConnectionLostError(f"the connection to {self.peer} failed: {_reason(error)}") from error
+            raise ConnectionLostError(f"the connection to {self.peer} failed: {_describe_error(error)}") from error
 
-    def _write_slowly(self, data: memoryview, deadline: float | None, listening: bool) -> None:
+    def _write_remaining(self, data: memoryview, deadline: float | None, yield_to_input: bool) -> None:
         """The peer, or the network, does not take it all at once: wait as long as it goes forward, to the deadline."""
-        self._stalled = self._stalled or monotonic()
+        self._stalled_since = self._stalled_since or monotonic()
         while data:
             now = monotonic()
-            stall = self._stalled + self.stall_timeout - now
-            left = stall if deadline is None else min(stall, deadline - now)
-            ready = wait_writable(self._socket, max(left, 0.0), listening)
-            if not ready and left == stall:
+            stall = self._stalled_since + self.stall_timeout - now
+            remaining = stall if deadline is None else min(stall, deadline - now)
+            ready = wait_writable(self._socket, max(remaining, 0.0), yield_to_input)
+            if not ready and remaining == stall:
                 raise TimeoutError(f"the peer has taken nothing for {self.stall_timeout:g} s")
             if ready != selectors.EVENT_WRITE:
                 self._unsent = data
-                raise InputFirst if ready else SendBlocked
+                raise InputPending if ready else SendBlocked
             try:
                 data = data[self._socket.send(data) :]
-                self._stalled = monotonic()
+                self._stalled_since = monotonic()
             except BlockingIOError:
                 pass
-        self._stalled = 0.0
+        self._stalled_since = 0.0
 
     # Receiving.
 
@@ -306,11 +312,11 @@ class SocketTransport:
 
     def _recv(self, deadline: float | None) -> bytes:
         self._reading = True
-        self.taken = False
+        self.read_data = False
         try:
             while True:
-                if self._early or self._ended or self._closed:
-                    return self._rest()
+                if self._early_data or self._ended or self._closed:
+                    return self._take_early_data()
                 self._wait(deadline)
                 data = self._read()
                 if data is not None:
@@ -322,24 +328,24 @@ class SocketTransport:
 
     def recv_nowait(self) -> bytes | None:
         self._reading = True
-        self.taken = False
+        self.read_data = False
         try:
-            if self._early or self._ended or self._closed:
-                return self._rest()
+            if self._early_data or self._ended or self._closed:
+                return self._take_early_data()
             return self._read()
         finally:
             self._reading = False
             if self._closed:
                 self._release()
 
-    def _rest(self) -> bytes:
-        data, self._early = self._early, b""
+    def _take_early_data(self) -> bytes:
+        data, self._early_data = self._early_data, b""
         return b"" if self._closed else data
 
     def _wait(self, deadline: float | None) -> None:
         """Until the socket has something, or somebody calls; waiting first and reading then is what a waiter needs:
         it has just asked for something that cannot be there yet."""
-        ready = self._alertness.look(self._poll.poll)
+        ready = self._spin.poll(self._poll.poll)
         if not ready:
             ready = self._poll.poll(None if deadline is None else max(deadline - monotonic(), 0.0) * 1000)
         if not ready:
@@ -352,16 +358,16 @@ class SocketTransport:
 
     def _read(self) -> bytes | None:
         try:
-            self.taken = True
+            self.read_data = True
             size = self._socket.recv_into(self._view, _READ_SIZE)
         except BlockingIOError:
-            self.taken = False
+            self.read_data = False
             return None
         except OSError as error:
             self._ended = True
             if self._closed:
                 return b""
-            raise ConnectionLostError(f"the connection to {self.peer} failed: {_reason(error)}") from error
+            raise ConnectionLostError(f"the connection to {self.peer} failed: {_describe_error(error)}") from error
         if not size:
             self._ended = True
             return b""
@@ -373,12 +379,12 @@ class SocketTransport:
             plain = layer.receive(data) or None
         except LAYER_FAILURES as failure:
             self._ended = True
-            self._answer(layer)
-            text = f"the connection to {self.peer} failed: {sentence_of(failure)}"
-            raise LayerLost(text) from failure
-        self.taken = plain is not None
+            self._write_layer_output(layer)
+            text = f"the connection to {self.peer} failed: {describe_failure(failure)}"
+            raise LayerError(text) from failure
+        self.read_data = plain is not None
         if layer.has_output:
-            self._answer(layer)
+            self._write_layer_output(layer)
         if layer.ended:
             self._ended = True
             return plain or b""
@@ -394,7 +400,7 @@ class SocketTransport:
                 data = self._recv(deadline)
                 if not data:
                     raise ProxyFailure("the proxy ended the connection during the handshake")
-                self._early = tunnel.receive(data)
+                self._early_data = tunnel.receive(data)
         except ProxyFailure as failure:
             raise ConnectionLostError(f"cannot connect to {self.peer}: {failure}") from failure
 
@@ -406,13 +412,13 @@ class SocketTransport:
                 self._write(layer.take())
                 data = self._recv(deadline)
                 if not data:
-                    raise kind_of(layer)("the peer ended the connection during the handshake")
-                self._early = layer.receive(data)
+                    raise handshake_error_type(layer)("the peer ended the connection during the handshake")
+                self._early_data = layer.receive(data)
             self._write(layer.take())
         except LAYER_FAILURES as failure:
             with suppress(ConnectionLostError, *LAYER_FAILURES):
                 self._write(layer.take())  # what the peer is to hear of it
-            raise ConnectionLostError(f"cannot connect to {self.peer}: {sentence_of(failure)}") from failure
+            raise ConnectionLostError(f"cannot connect to {self.peer}: {describe_failure(failure)}") from failure
         self._layer = layer
 
     # The end.
@@ -425,10 +431,10 @@ class SocketTransport:
         if self._closed:
             return
         if os.getpid() != self._pid:
-            self._let_go()
+            self._close_in_child()
             return
         if self._layer is not None and not self._writing:
-            self._say_close(self._layer)
+            self._close_layer(self._layer)
         self._closed = True
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -437,7 +443,7 @@ class SocketTransport:
         self._wakeup.set()
         self._release()
 
-    def _let_go(self) -> None:
+    def _close_in_child(self) -> None:
         """In a child made by fork the connection is still the parent's: the child closes its copies, and says nothing.
 
         A thread that was in a system call is not here, and may have left the layer locked.
@@ -446,7 +452,7 @@ class SocketTransport:
         self._socket.close()
         self._wakeup.close()
 
-    def _say_close(self, layer: Layer) -> None:
+    def _close_layer(self, layer: Layer) -> None:
         try:
             layer.close()
             self._socket.send(layer.take())
@@ -461,4 +467,4 @@ class SocketTransport:
 
     def __repr__(self) -> str:
         state = "closed" if self._closed else "ended" if self._ended else "open"
-        return f"<SocketTransport to {self.peer}, {state}{', ' + name_of(self._layer) if self._layer else ''}>"
+        return f"<SocketTransport to {self.peer}, {state}{', ' + layer_name(self._layer) if self._layer else ''}>"

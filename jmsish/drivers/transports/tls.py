@@ -21,9 +21,6 @@ from typing import Any, Final
 
 from jmsish.drivers.files import Watched
 
-__all__ = ["ALPN", "ServerCertificates", "TlsCodec", "TlsFailure", "client_context", "server_context"]
-
-
 ALPN: Final = "amqp"
 """What both ends say is spoken inside (RFC 7301), so that one port may serve several protocols."""
 
@@ -39,7 +36,7 @@ def client_context(
     alpn: bool = True,
 ) -> ssl.SSLContext:
     """For a client. ``ValueError`` says which file is not what it should be."""
-    with _told("tls_ca", ca):
+    with _file_errors("tls_ca", ca):
         context = ssl.create_default_context(cafile=ca)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if alpn:
@@ -49,7 +46,12 @@ def client_context(
     if not verify:
         context.verify_mode = ssl.CERT_NONE
     if certificate is not None:
-        _load(context, ("tls_certificate", certificate), ("tls_key", key), _Opener("tls_key_password", key_password))
+        _load_certificate(
+            context,
+            ("tls_certificate", certificate),
+            ("tls_key", key),
+            _PasswordCallback("tls_key_password", key_password),
+        )
     elif key is not None:
         raise ValueError("tls_key is the key of tls_certificate, which is not given")
     elif key_password is not None:
@@ -75,36 +77,40 @@ def server_context(
     context.options |= ssl.OP_NO_RENEGOTIATION
     if alpn:
         context.set_alpn_protocols([ALPN])
-    _load(context, ("certificate", certificate), ("key", key), _Opener("key_password", key_password))
+    _load_certificate(
+        context, ("certificate", certificate), ("key", key), _PasswordCallback("key_password", key_password)
+    )
     if client_ca is not None:
-        with _told("client_ca", client_ca):
+        with _file_errors("client_ca", client_ca):
             context.load_verify_locations(cafile=client_ca)
         context.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
     return context
 
 
-class _Opener:
+class _PasswordCallback:
     """What OpenSSL asks for the password of a key: without it would ask the terminal, and wait there for ever."""
 
     def __init__(self, name: str, password: str | None) -> None:
         self.name = name
-        self.was_asked = False
+        self.was_called = False
         self._password = password
 
     def __call__(self) -> str:
-        self.was_asked = True
+        self.was_called = True
         if self._password is None:
             raise ValueError(f"the key is encrypted, and there is no {self.name}")
         return self._password
 
 
-def _load(context: ssl.SSLContext, certificate: tuple[str, str], key: tuple[str, str | None], opener: _Opener) -> None:
+def _load_certificate(
+    context: ssl.SSLContext, certificate: tuple[str, str], key: tuple[str, str | None], password: _PasswordCallback
+) -> None:
     """A certificate and its key, each as the name of what says where it is, and the file."""
-    with _told(*certificate, key[1], key[0], opener):
-        context.load_cert_chain(certificate[1], key[1], opener)
+    with _file_errors(*certificate, key[1], key[0], password):
+        context.load_cert_chain(certificate[1], key[1], password)
 
 
-_SAID: Final = {
+_OPENSSL_REASONS: Final = {
     "no start line": "there is no certificate in it (PEM)",
     "no certificate or crl found": "there is no certificate in it (PEM)",
     "key values mismatch": "the key is not that of the certificate",
@@ -113,25 +119,25 @@ _SAID: Final = {
 
 
 @contextmanager
-def _told(
-    name: str, path: str | None, key: str | None = None, key_name: str = "", opener: _Opener | None = None
+def _file_errors(
+    name: str, path: str | None, key: str | None = None, key_name: str = "", password: _PasswordCallback | None = None
 ) -> Iterator[None]:
     """What goes wrong with a file is told with its name."""
-    where = f"{name}={path!r}" + (f", {key_name}={key!r}" if key is not None else "")
+    setting = f"{name}={path!r}" + (f", {key_name}={key!r}" if key is not None else "")
     try:
         yield
     except ssl.SSLError as error:
         reason = (error.reason or "").replace("_", " ").lower()
-        said = _SAID.get(reason, reason)
+        detail = _OPENSSL_REASONS.get(reason, reason)
         if not reason or reason == "pem lib":  # OpenSSL says no more of what it cannot read
-            said = f"there is no certificate {'with its key ' if key_name else ''}in it (PEM)"
-            if opener is not None and opener.was_asked:
-                said = "the password does not open the key"
-        raise ValueError(f"{where}: {said}") from error
+            detail = f"there is no certificate {'with its key ' if key_name else ''}in it (PEM)"
+            if password is not None and password.was_called:
+                detail = "the password does not open the key"
+        raise ValueError(f"{setting}: {detail}") from error
     except OSError as error:
-        raise ValueError(f"{where}: {error.strerror or error}") from error
+        raise ValueError(f"{setting}: {error.strerror or error}") from error
     except ValueError as error:
-        raise ValueError(f"{where}: {error}") from None
+        raise ValueError(f"{setting}: {error}") from None
 
 
 class TlsFailure(Exception):
@@ -158,9 +164,9 @@ class TlsCodec:
         self._outgoing = ssl.MemoryBIO()
         # The dot of a name that is whole is in no certificate, and SNI is without it (RFC 6066, 3).
         name = server_hostname.removesuffix(".") if server_hostname is not None else None
-        self._object = context.wrap_bio(self._incoming, self._outgoing, server_side, name)
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side, name)
         self._lock = threading.Lock()
-        self._first = True
+        self._first_read = True
         self.established = False
 
     def start(self) -> None:
@@ -173,15 +179,15 @@ class TlsCodec:
             with self._lock:
                 if data:
                     self._incoming.write(data)
-                return self._read() if self.established or self._shake() else b""
+                return self._read() if self.established or self._handshake() else b""
         except ssl.SSLError as error:
-            raise TlsFailure(sentence(error, data if self._first else b"")) from error
+            raise TlsFailure(sentence(error, data if self._first_read else b"")) from error
         finally:
-            self._first = self._first and not data
+            self._first_read = self._first_read and not data
 
-    def _shake(self) -> bool:
+    def _handshake(self) -> bool:
         try:
-            self._object.do_handshake()
+            self._ssl.do_handshake()
         except ssl.SSLWantReadError:
             return False
         self.established = True
@@ -191,7 +197,7 @@ class TlsCodec:
         parts = []
         while True:
             try:
-                part = self._object.read(1 << 16)
+                part = self._ssl.read(1 << 16)
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLZeroReturnError:
@@ -206,9 +212,9 @@ class TlsCodec:
         """Encrypt; the ciphertext is in :meth:`take`."""
         try:
             with self._lock:
-                sent = self._object.write(data)
+                sent = self._ssl.write(data)
                 while sent < len(data):
-                    sent += self._object.write(memoryview(data)[sent:])
+                    sent += self._ssl.write(memoryview(data)[sent:])
         except ssl.SSLError as error:
             raise TlsFailure(sentence(error, b"")) from error
 
@@ -216,7 +222,7 @@ class TlsCodec:
         """Say ``close_notify``; the peer's answer is not waited for."""
         with self._lock:
             try:
-                self._object.unwrap()
+                self._ssl.unwrap()
             except (ssl.SSLError, ValueError):
                 pass  # it wants the peer's answer, or the handshake was never done
 
@@ -231,7 +237,7 @@ class TlsCodec:
 
     def peer_certificate(self) -> Mapping[str, Any] | None:
         """What the context has verified of the peer's certificate, if it showed one."""
-        return self._object.getpeercert() or None
+        return self._ssl.getpeercert() or None
 
 
 def sentence(error: ssl.SSLError, first: bytes) -> str:
@@ -244,14 +250,14 @@ def sentence(error: ssl.SSLError, first: bytes) -> str:
         return "the peer does not speak TLS"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate was not accepted: {error.verify_message}"
-    _, alert, said = (error.reason or "").partition("_ALERT_")
+    _, alert, detail = (error.reason or "").partition("_ALERT_")
     if alert:
-        text = said.replace("_", " ").lower()
-        return f"the peer {'did not accept the certificate' if said in _ABOUT_CERTIFICATES else 'ended it'}: {text}"
+        text = detail.replace("_", " ").lower()
+        return f"the peer {'did not accept the certificate' if detail in _CERTIFICATE_ALERTS else 'ended it'}: {text}"
     return (error.reason or str(error)).replace("_", " ").lower()
 
 
-_ABOUT_CERTIFICATES: Final = frozenset({
+_CERTIFICATE_ALERTS: Final = frozenset({
     "BAD_CERTIFICATE", "UNSUPPORTED_CERTIFICATE", "CERTIFICATE_REVOKED", "CERTIFICATE_EXPIRED", "CERTIFICATE_UNKNOWN",
     "UNKNOWN_CA", "CERTIFICATE_REQUIRED",
 })  # fmt: skip
@@ -280,10 +286,10 @@ class ServerCertificates:
         self._key_password = key_password
         self._client_ca = client_ca
         self._alpn = alpn
-        self._watched = Watched(certificate, key, client_ca)
-        self._context = self._make()
+        self._watcher = Watched(certificate, key, client_ca)
+        self._context = self._load()
 
-    def _make(self) -> ssl.SSLContext:
+    def _load(self) -> ssl.SSLContext:
         return server_context(
             self.certificate,
             self._key,
@@ -299,9 +305,9 @@ class ServerCertificates:
         They are looked at for each connection: a certificate and its key are two files, so a pair that does not fit may
         be half of a change, whose other half comes.
         """
-        if self._watched.changed():
+        if self._watcher.changed():
             try:
-                self._context = self._make()
+                self._context = self._load()
             except ValueError as error:
                 _log.warning("the certificate before is shown on, for the new one is no good: %s", error)
             else:
@@ -310,5 +316,5 @@ class ServerCertificates:
 
     def reload(self) -> None:
         """Read the files now, changed or not. ``ValueError`` says what is wrong with them; then the old ones stay."""
-        self._watched.changed()
-        self._context = self._make()
+        self._watcher.changed()
+        self._context = self._load()

@@ -22,4 +22,4 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """DUPS_OK acknowledges what nothing follows at once, not after a second (D12)."""
     monkeypatch.setattr("jmsish.client.delivery_tracker.LAZY_SECONDS", 0.0)
     monkeypatch.setattr("jmsish.drivers.client.threaded.TICK", 0.01)
-    monkeypatch.setattr("jmsish.drivers.client.aio.LONGEST_NAP", 0.01)
+    monkeypatch.setattr("jmsish.drivers.client.aio.TICK", 0.01)

@@ -96,7 +96,7 @@ def test_a_child_waits_for_no_lock_of_a_connection(wire: str) -> None:
         layer = getattr(driver.transport, "_layer", None)
         parts = (layer, getattr(layer, "_lower", None), getattr(layer, "_upper", None))
         leaves = [part._lock for part in parts if hasattr(part, "_lock")]
-        leaves += [driver.transport._order] if hasattr(driver.transport, "_order") else []
+        leaves += [driver.transport._write_lock] if hasattr(driver.transport, "_write_lock") else []
         with held_by_another(driver.lock, *leaves):
             in_child(connection.close)
 
@@ -146,7 +146,7 @@ def test_a_child_waits_for_no_lock_of_a_broker() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         broker.listen()
         driver = broker._driver
-        locks = [broker._life, driver._lock, driver._alarm._changed, driver.errands._asking._changed]
+        locks = [broker._life, driver._lock, driver._alarm._changed, driver.tasks._pool._changed]
 
         def action() -> None:
             connection.close()

@@ -118,7 +118,7 @@ def test_close_from_a_signal_handler_ends_receive(transport):
     program = """
         import itertools, signal
         from jmsish.client.connection import ClientConnection
-        from jmsish.drivers.transports.base import PipeEnd
+        from jmsish.drivers.transports.pipe import PipeEnd
         from jmsish.drivers.transports.tcp import SocketTransport
 
         def signal_once_in(owner, name):

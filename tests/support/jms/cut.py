@@ -8,8 +8,7 @@ from typing import Any
 def cut_in_memory(connection: Any) -> None:
     """Breaks the pipe under a connection of `vm://`: what arrived can still be read, then both ends see the end."""
     driver = connection._driver
-    wire = getattr(driver, "wire", None)
-    pipe = wire._pipe if wire is not None else driver.transport
+    pipe = getattr(driver.transport, "_pipe", driver.transport)
     pipe = getattr(pipe, "transport", pipe)  # where somebody reads along
     pipe._feed(b"")
     pipe.end()

@@ -94,14 +94,14 @@ def test_entrusted_to_one_who_waits_anyway() -> None:
     woken: list[float] = []
     owner.alarm.set(monotonic() + 1000)
     waiting = alarm_threads()
-    owner.alarm.entrust(lambda: woken.append(owner.alarm.at))
+    owner.alarm.delegate(lambda: woken.append(owner.alarm.at))
     for thread in waiting:
         thread.join(PATIENCE)
     assert len(waiting) == 1 and not alarm_threads() and len(woken) == 1
-    assert not owner.alarm.has_come()
+    assert not owner.alarm.take_due()
     owner.alarm.set(owner.alarm.at + 1)
     assert len(woken) == 1
     owner.alarm.set(0.0)
-    assert woken[1:] == [0.0] and owner.alarm.has_come()
-    assert owner.alarm.at == float("inf") and not owner.alarm.has_come()
+    assert woken[1:] == [0.0] and owner.alarm.take_due()
+    assert owner.alarm.at == float("inf") and not owner.alarm.take_due()
     assert not owner.rung.acquire(blocking=False)

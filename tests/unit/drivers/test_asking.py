@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 import jmsish
-from jmsish.drivers.server.auth_pool import _OF_ONE, Asking
+from jmsish.drivers.server.auth_pool import _MAX_PER_HOST, WorkerPool
 from tests.unit.drivers.conftest import PATIENCE, Wire
 
 
@@ -55,12 +55,12 @@ def test_who_has_gone_meanwhile_hurts_nobody(tcp: Wire) -> None:
 
 def test_nothing_is_asked_for_who_has_gone(tcp: Wire) -> None:
     """A flood that hangs up at once leaves questions behind, and no work."""
-    from jmsish.drivers.server.driver import Errands
+    from jmsish.drivers.server.driver import BlockingTasks
 
     class Gone:
         closed = True
 
-    Errands._answer(tcp.driver.errands, Gone(), lambda: pytest.fail("asked"))  # type: ignore[arg-type]
+    BlockingTasks._authenticate(tcp.driver.tasks, Gone(), lambda: pytest.fail("asked"))  # type: ignore[arg-type]
 
 
 def test_what_raises_is_a_system_error_and_its_text_is_kept(tcp: Wire, caplog: pytest.LogCaptureFixture) -> None:
@@ -78,57 +78,57 @@ def test_what_raises_is_a_system_error_and_its_text_is_kept(tcp: Wire, caplog: p
 
 
 def test_many_questions_have_few_threads_and_all_are_asked() -> None:
-    asking, done, threads = Asking("test"), threading.Semaphore(0), set()
+    asking, done, threads = WorkerPool("test"), threading.Semaphore(0), set()
 
     def question() -> None:
         threads.add(threading.current_thread().name)
         done.release()
 
     for _ in range(100):
-        asking.ask(question)
+        asking.submit(question)
     for _ in range(100):
         assert done.acquire(timeout=PATIENCE)
     assert asking._threads <= 8 and threads == {"jmsish-broker-test-asks"}
     asking.stop()
-    asking.ask(question)
+    asking.submit(question)
     assert not asking._waiting
 
 
 def test_who_asks_much_has_nobody_else_wait() -> None:
     """A host that began a thousand logins at once had those of all others wait behind them."""
-    asking, begun, go, other = Asking("test"), threading.Semaphore(0), threading.Event(), threading.Event()
+    asking, begun, go, other = WorkerPool("test"), threading.Semaphore(0), threading.Event(), threading.Event()
 
     def slow() -> None:
         begun.release()
         assert go.wait(PATIENCE)
 
     for _ in range(100):
-        asking.ask(slow, "a crowd")
-    for _ in range(_OF_ONE):
+        asking.submit(slow, "a crowd")
+    for _ in range(_MAX_PER_HOST):
         assert begun.acquire(timeout=PATIENCE)
-    asking.ask(other.set, "somebody else")
+    asking.submit(other.set, "somebody else")
     assert other.wait(PATIENCE)
     assert not begun.acquire(blocking=False)
     go.set()
-    for _ in range(100 - _OF_ONE):
+    for _ in range(100 - _MAX_PER_HOST):
         assert begun.acquire(timeout=PATIENCE)
     asking.stop()
 
 
 def test_all_who_ask_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.auth_pool._THREADS", 1)
-    asking, asked = Asking("test"), list[str]()
+    monkeypatch.setattr("jmsish.drivers.server.auth_pool._MAX_THREADS", 1)
+    asking, asked = WorkerPool("test"), list[str]()
     begun, go, done = threading.Event(), threading.Event(), threading.Event()
 
     def slow() -> None:
         begun.set()
         assert go.wait(PATIENCE)
 
-    asking.ask(slow, "a")
+    asking.submit(slow, "a")
     assert begun.wait(PATIENCE)
     for name in ("a1", "a2", "a3", "b1", "c1", "b2"):
-        asking.ask(partial(asked.append, name), name[0])
-    asking.ask(done.set, "a")
+        asking.submit(partial(asked.append, name), name[0])
+    asking.submit(done.set, "a")
     go.set()
     assert done.wait(PATIENCE)
     assert asked == ["a1", "b1", "c1", "a2", "b2", "a3"]
@@ -136,20 +136,20 @@ def test_all_who_ask_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_question_that_raises_ends_no_thread(caplog: pytest.LogCaptureFixture) -> None:
-    asking, done = Asking("test"), threading.Event()
+    asking, done = WorkerPool("test"), threading.Event()
 
     def wrong() -> None:
         raise RuntimeError("of ours")
 
-    asking.ask(wrong)
-    asking.ask(done.set)
+    asking.submit(wrong)
+    asking.submit(done.set)
     assert done.wait(PATIENCE)
     asking.stop()
 
 
 def test_threads_go_when_there_is_nothing_to_ask(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.auth_pool._PATIENCE", 0.001)
-    asking, ran = Asking("test"), threading.Event()
+    monkeypatch.setattr("jmsish.drivers.server.auth_pool._IDLE_TIMEOUT", 0.001)
+    asking, ran = WorkerPool("test"), threading.Event()
     workers: list[threading.Thread] = []
 
     def question() -> None:
@@ -158,7 +158,7 @@ def test_threads_go_when_there_is_nothing_to_ask(monkeypatch: pytest.MonkeyPatch
 
     for _ in range(2):
         ran.clear()
-        asking.ask(question)
+        asking.submit(question)
         assert ran.wait(PATIENCE)
         workers[-1].join(PATIENCE)
         assert not workers[-1].is_alive()
@@ -178,13 +178,13 @@ class Told(logging.Handler):
 
 def test_what_would_end_a_program_ends_no_thread() -> None:
     """There are few threads, and after as many of these nobody could log in any more."""
-    asking, asked, told = Asking("b"), threading.Event(), Told()
+    asking, asked, told = WorkerPool("b"), threading.Event(), Told()
     log = logging.getLogger("jmsish.broker")
     log.addHandler(told)
     try:
         for _ in range(20):
-            asking.ask(sys.exit)
-        asking.ask(asked.set)
+            asking.submit(sys.exit)
+        asking.submit(asked.set)
         assert asked.wait(PATIENCE)
         assert all(told.records.acquire(timeout=PATIENCE) for _ in range(20))
     finally:

@@ -15,7 +15,7 @@ import pytest
 
 import jmsish
 from jmsish import DeliveryMode, aio
-from jmsish.drivers.transports.base import InputFirst, SendBlocked
+from jmsish.drivers.transports.base import InputPending, SendBlocked
 from jmsish.drivers.transports.tcp import SocketTransport, connect_tcp
 from tests.support.drivers.calls import PATIENCE, begin, prompt, queue_of
 from tests.support.drivers.mute import MutableProxy
@@ -76,7 +76,7 @@ def test_who_is_to_read_does_not_wait_to_write_while_there_is_something_to_read(
         with pytest.raises(SendBlocked):
             transport.send(said, monotonic())
         begin(lambda: peer.sendall(b"hello"))
-    with pytest.raises(InputFirst):
+    with pytest.raises(InputPending):
         transport.send(said if is_first else b"", None, True)
     assert transport.recv(PATIENCE) == b"hello"
     with pytest.raises(SendBlocked):
@@ -107,7 +107,7 @@ def test_who_is_to_read_loses_nothing_of_what_it_writes_and_reads_in_turns(kind:
                 if is_blocked:
                     transport.send(said, monotonic() + PATIENCE, True)
                 is_blocked = False
-            except InputFirst:
+            except InputPending:
                 pass
             said = b""
             read += transport.recv(PATIENCE)
@@ -289,7 +289,7 @@ def test_a_blocked_write_in_the_loop(proxy: MutableProxy, broker: jmsish.Embedde
                 await producer.send(stream=[PIECE] * MANY)
             proxy.go_on()
             patient(connection)
-            await connection._driver.room(monotonic() + PATIENCE)
+            await connection._driver.drain(monotonic() + PATIENCE)
             await producer.send(PIECE)
             whole(broker, sent + 1)
 

@@ -12,7 +12,7 @@ import pytest
 
 from jmsish.drivers.server import accept as door
 from jmsish.drivers.server import listener
-from jmsish.drivers.server.accept import Door
+from jmsish.drivers.server.accept import PrioritySelector
 from jmsish.drivers.server.connection import SocketOutlet
 from tests.support.drivers.calls import Threads
 from tests.support.drivers.toy import ToyConnection
@@ -27,7 +27,7 @@ class Somebody:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.crowd = "another host" if name.isupper() else "one host"
+        self.host = "another host" if name.isupper() else "one host"
         self.near, self.far = socket.socketpair()
         self.speak()
 
@@ -62,35 +62,37 @@ def people() -> Iterator[Callable[[str], list[Somebody]]]:
 
 
 @pytest.fixture
-def entrance() -> Iterator[Door]:
-    entrance = Door()
+def entrance() -> Iterator[PrioritySelector]:
+    entrance = PrioritySelector()
     yield entrance
     entrance.close()
 
 
-def inside(entrance: Door) -> list[object]:
+def inside(entrance: PrioritySelector) -> list[object]:
     return [key.data for key, _ in entrance.select(0)]
 
 
-def test_who_is_at_the_door_is_seen_as_the_door(entrance: Door, people: Callable[[str], list[Somebody]]) -> None:
+def test_who_is_at_the_door_is_seen_as_the_door(
+    entrance: PrioritySelector, people: Callable[[str], list[Somebody]]
+) -> None:
     one, guest = people("ab")
-    entrance.watch(one, READ, at_the_door=False)
-    entrance.watch(guest, READ, at_the_door=True)
+    entrance.watch(one, READ, pending=False)
+    entrance.watch(guest, READ, pending=True)
     assert set(inside(entrance)) == {one, entrance}
-    assert [(each, mask) for each, mask in entrance.waiting()] == [(guest, READ)]
+    assert [(each, mask) for each, mask in entrance.ready_pending()] == [(guest, READ)]
     guest.readable()
     assert inside(entrance) == [one]
 
 
 def test_each_has_its_turn_before_the_first_has_another(
-    entrance: Door, people: Callable[[str], list[Somebody]]
+    entrance: PrioritySelector, people: Callable[[str], list[Somebody]]
 ) -> None:
     guests = people("abc")
     for each in guests:
-        entrance.watch(each, READ, at_the_door=True)
+        entrance.watch(each, READ, pending=True)
     called = []
     for _ in range(7):
-        who, _ = next(entrance.waiting())
+        who, _ = next(entrance.ready_pending())
         assert isinstance(who, Somebody)
         called.append(who.name)
         who.readable()
@@ -100,63 +102,63 @@ def test_each_has_its_turn_before_the_first_has_another(
 
 
 def test_who_comes_from_another_host_does_not_wait_for_all_of_the_first(
-    entrance: Door, people: Callable[[str], list[Somebody]]
+    entrance: PrioritySelector, people: Callable[[str], list[Somebody]]
 ) -> None:
     """Though it has something only when their turns have begun, and they have something whenever somebody looks."""
     for each in people("a" * 300):
-        entrance.watch(each, READ, at_the_door=True)
-    next(entrance.waiting())
+        entrance.watch(each, READ, pending=True)
+    next(entrance.ready_pending())
     (other,) = people("B")
-    entrance.watch(other, READ, at_the_door=True)
+    entrance.watch(other, READ, pending=True)
     turns = 0
     while True:
         turns += 1
-        who, _ = next(entrance.waiting())
+        who, _ = next(entrance.ready_pending())
         if who is other:
             break
         who.readable()
         who.speak()  # type: ignore[attr-defined]
-    assert turns <= door._LOOK + 2, "of three hundred"
+    assert turns <= door._POLL_INTERVAL + 2, "of three hundred"
     other.readable()
     other.speak()
-    following = [next(entrance.waiting())[0] for _ in range(door._LOOK + 2)]
+    following = [next(entrance.ready_pending())[0] for _ in range(door._POLL_INTERVAL + 2)]
     assert other in following
 
 
-def test_who_was_let_in_is_inside(entrance: Door, people: Callable[[str], list[Somebody]]) -> None:
+def test_who_was_let_in_is_inside(entrance: PrioritySelector, people: Callable[[str], list[Somebody]]) -> None:
     (guest,) = people("a")
-    entrance.watch(guest, READ, at_the_door=True)
-    entrance.let_in(guest)
-    entrance.let_in(guest)
-    assert inside(entrance) == [guest] and not list(entrance.waiting())
-    entrance.watch(guest, READ | WRITE, at_the_door=True)  # it stays where it is
+    entrance.watch(guest, READ, pending=True)
+    entrance.promote(guest)
+    entrance.promote(guest)
+    assert inside(entrance) == [guest] and not list(entrance.ready_pending())
+    entrance.watch(guest, READ | WRITE, pending=True)  # it stays where it is
     assert [(key.data, mask) for key, mask in entrance.select(0)] == [(guest, READ | WRITE)]
-    entrance.watch(guest, 0, at_the_door=True)
+    entrance.watch(guest, 0, pending=True)
     assert not inside(entrance)
 
 
 def test_who_was_to_be_written_to_only_is_let_in_as_that(
-    entrance: Door, people: Callable[[str], list[Somebody]]
+    entrance: PrioritySelector, people: Callable[[str], list[Somebody]]
 ) -> None:
     guest, unwatched = people("ab")
-    entrance.watch(guest, WRITE, at_the_door=True)
-    entrance.let_in(guest)
-    entrance.let_in(unwatched)
+    entrance.watch(guest, WRITE, pending=True)
+    entrance.promote(guest)
+    entrance.promote(unwatched)
     assert [(key.data, mask) for key, mask in entrance.select(0)] == [(guest, WRITE)]
 
 
 def test_who_has_gone_or_come_in_meanwhile_is_not_called(
-    entrance: Door, people: Callable[[str], list[Somebody]]
+    entrance: PrioritySelector, people: Callable[[str], list[Somebody]]
 ) -> None:
     guests = people("abcd")
     for each in guests:
-        entrance.watch(each, READ, at_the_door=True)
-    first, _ = next(entrance.waiting())
+        entrance.watch(each, READ, pending=True)
+    first, _ = next(entrance.ready_pending())
     gone, entered, left = (each for each in guests if each is not first)
-    entrance.watch(gone, 0, at_the_door=True)
+    entrance.watch(gone, 0, pending=True)
     gone.close()
-    entrance.let_in(entered)
-    assert [each for each, _ in entrance.waiting()] == [left]
+    entrance.promote(entered)
+    assert [each for each, _ in entrance.ready_pending()] == [left]
 
 
 @pytest.fixture
@@ -166,12 +168,12 @@ def without_nesting(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_selector_that_cannot_be_watched(without_nesting: None, people: Callable[[str], list[Somebody]]) -> None:
-    entrance = Door()
+    entrance = PrioritySelector()
     one, guest = people("ab")
-    entrance.watch(one, READ, at_the_door=False)
-    entrance.watch(guest, READ, at_the_door=True)
+    entrance.watch(one, READ, pending=False)
+    entrance.watch(guest, READ, pending=True)
     assert set(inside(entrance)) == {one, guest}
-    entrance.let_in(guest)
+    entrance.promote(guest)
     assert set(inside(entrance)) == {one, guest}
     entrance.close()
 
@@ -198,14 +200,14 @@ class Pause:
         self._wire = wire
         self._go = threading.Event()
         self._stands = threading.Event()
-        hear = listener.SocketReactor._hear
+        hear = listener.SocketReactor._handle
 
-        def note(reactor: listener.SocketReactor, watched: door.Watched, mask: int) -> None:
+        def note(reactor: listener.SocketReactor, watched: door.Selectable, mask: int) -> None:
             if isinstance(watched, (SocketOutlet, listener.Listener)):
                 self.heard.append(watched.peer if isinstance(watched, SocketOutlet) else "accept")
             hear(reactor, watched, mask)
 
-        monkeypatch.setattr(listener.SocketReactor, "_hear", note)
+        monkeypatch.setattr(listener.SocketReactor, "_handle", note)
 
     def __enter__(self) -> Pause:
         def stand() -> None:
@@ -248,18 +250,18 @@ def test_a_turn_takes_one_of_those_who_come_and_those_who_are_in_first(
 ) -> None:
     monkeypatch.setattr(listener, "SLICE", 0.0)
     turns = [""]
-    turn, hear = listener.SocketReactor._turn, listener.SocketReactor._hear
+    turn, hear = listener.SocketReactor._run_once, listener.SocketReactor._handle
 
     def note_turn(reactor: listener.SocketReactor) -> None:
         turns.append("")
         turn(reactor)
 
-    def note(reactor: listener.SocketReactor, watched: door.Watched, mask: int) -> None:
-        turns[-1] += "a" if isinstance(watched, listener.Listener) else "d" if watched in reactor._lobby else "i"
+    def note(reactor: listener.SocketReactor, watched: door.Selectable, mask: int) -> None:
+        turns[-1] += "a" if isinstance(watched, listener.Listener) else "d" if watched in reactor._pending else "i"
         hear(reactor, watched, mask)
 
-    monkeypatch.setattr(listener.SocketReactor, "_turn", note_turn)
-    monkeypatch.setattr(listener.SocketReactor, "_hear", note)
+    monkeypatch.setattr(listener.SocketReactor, "_run_once", note_turn)
+    monkeypatch.setattr(listener.SocketReactor, "_handle", note)
     one = tcp.connect("one")
     monkeypatch.setattr(ToyConnection, "is_open", property(lambda self: False, lambda self, value: None), raising=False)
     for _ in range(5):
@@ -277,7 +279,7 @@ def test_a_turn_takes_one_of_those_who_come_and_those_who_are_in_first(
 
 
 def test_the_first_of_many_are_answered_before_the_last_are_read(tcp: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
-    crowd = [tcp.connect(f"c{number}") for number in range(100)]
+    host = [tcp.connect(f"c{number}") for number in range(100)]
     read_before_an_answer: list[int] = []
     with Pause(tcp, monkeypatch) as pause:
         deliver = SocketOutlet.deliver
@@ -287,10 +289,10 @@ def test_the_first_of_many_are_answered_before_the_last_are_read(tcp: Wire, monk
             deliver(outlet, data)
 
         monkeypatch.setattr(SocketOutlet, "deliver", note)
-        for each in crowd:
+        for each in host:
             each.send(b"echo here\n")
         pause.await_octets()
-    for each in crowd:
+    for each in host:
         assert each.recv(PATIENCE) == b"here\n"
     assert 16 < read_before_an_answer[0] <= 32 and len(read_before_an_answer) == 100
 

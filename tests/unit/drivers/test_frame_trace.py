@@ -127,10 +127,10 @@ def test_a_fork_waits_for_what_is_being_told(monkeypatch: pytest.MonkeyPatch) ->
         writing.set()
         go_on.wait(PATIENCE)
 
-    monkeypatch.setattr(frame_trace, "tell", slowly)
-    monkeypatch.setattr(frame_trace, "BEFORE_FORK", PATIENCE)
+    monkeypatch.setattr(frame_trace, "log_frame", slowly)
+    monkeypatch.setattr(frame_trace, "FORK_TIMEOUT", PATIENCE)
     trace = frame_trace._Trace(False)
-    trace.follow("one")("->", b"AMQP\x00\x01\x00\x00")
+    trace.create_observer("one")("->", b"AMQP\x00\x01\x00\x00")
     assert writing.wait(PATIENCE)
 
     def fork() -> None:
@@ -144,13 +144,13 @@ def test_a_fork_waits_for_what_is_being_told(monkeypatch: pytest.MonkeyPatch) ->
     assert not forking.is_set()
     go_on.set()
     assert forking.wait(PATIENCE)
-    assert not trace._telling.acquire(blocking=False)
+    assert not trace._log_lock.acquire(blocking=False)
     trace.after_fork()
-    assert not trace._telling.acquire(blocking=False), "another thread than the one that forks gave it back"
+    assert not trace._log_lock.acquire(blocking=False), "another thread than the one that forks gave it back"
     forked.set()
     thread.join(PATIENCE)
-    assert trace._telling.acquire(blocking=False)
-    trace._telling.release()
+    assert trace._log_lock.acquire(blocking=False)
+    trace._log_lock.release()
     trace.stop(PATIENCE)
 
 
@@ -158,17 +158,17 @@ def test_a_fork_waits_for_what_is_being_told(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_child_traces_whoever_held_or_read_what_when_it_was_forked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another thread was just beginning the trace, and a terminal took nothing."""
-    monkeypatch.setattr(frame_trace, "BEFORE_FORK", 0.0)
+    monkeypatch.setattr(frame_trace, "FORK_TIMEOUT", 0.0)
     trace = frame_trace._Trace(False)
-    with trace._starting, trace._telling:
+    with trace._start_lock, trace._log_lock:
         trace.before_fork()
         child = os.fork()
         if not child:
             code = 1
             try:
                 told = threading.Event()
-                monkeypatch.setattr(frame_trace, "tell", lambda *_: told.set())
-                trace.follow("one")("->", b"AMQP\x00\x01\x00\x00")
+                monkeypatch.setattr(frame_trace, "log_frame", lambda *_: told.set())
+                trace.create_observer("one")("->", b"AMQP\x00\x01\x00\x00")
                 code = 0 if told.wait(PATIENCE) else 2
             finally:
                 os._exit(code)
@@ -179,9 +179,9 @@ def test_a_child_traces_whoever_held_or_read_what_when_it_was_forked(monkeypatch
 def test_a_trace_that_was_begun_before_another_is_held_over_a_fork_too() -> None:
     first, second = frame_trace._Trace(False), frame_trace._Trace(True)
     frame_trace._before_fork()
-    assert not first._telling.acquire(blocking=False) and not second._telling.acquire(blocking=False)
+    assert not first._log_lock.acquire(blocking=False) and not second._log_lock.acquire(blocking=False)
     frame_trace._after_fork()
-    assert first._telling.acquire(blocking=False) and second._telling.acquire(blocking=False)
+    assert first._log_lock.acquire(blocking=False) and second._log_lock.acquire(blocking=False)
 
 
 def test_a_handler_that_forks_waits_for_no_line_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -193,9 +193,9 @@ def test_a_handler_that_forks_waits_for_no_line_of_its_own(monkeypatch: pytest.M
         trace.after_fork()
         told.set()
 
-    monkeypatch.setattr(frame_trace, "BEFORE_FORK", 3600.0)
-    monkeypatch.setattr(frame_trace, "tell", fork)
-    trace.follow("one")("->", b"AMQP\x00\x01\x00\x00")
+    monkeypatch.setattr(frame_trace, "FORK_TIMEOUT", 3600.0)
+    monkeypatch.setattr(frame_trace, "log_frame", fork)
+    trace.create_observer("one")("->", b"AMQP\x00\x01\x00\x00")
     assert told.wait(PATIENCE)
     trace.stop(PATIENCE)
 
@@ -210,14 +210,14 @@ def test_what_is_seen_while_a_trace_ends_is_told_by_the_next_thread(monkeypatch:
             go_on.wait(PATIENCE)
         told.release()
 
-    monkeypatch.setattr(frame_trace, "tell", tell)
+    monkeypatch.setattr(frame_trace, "log_frame", tell)
     trace = frame_trace._Trace(False)
-    trace.follow("first")("->", b"AMQP\x00\x01\x00\x00")
+    trace.create_observer("first")("->", b"AMQP\x00\x01\x00\x00")
     assert telling.wait(PATIENCE)
     before = trace._thread
     assert before is not None
     trace.stop(0)
-    trace.follow("second")("->", b"AMQP\x00\x01\x00\x00")
+    trace.create_observer("second")("->", b"AMQP\x00\x01\x00\x00")
     assert trace._thread is not before
     go_on.set()
     before.join(PATIENCE)
@@ -229,14 +229,14 @@ def test_what_is_seen_while_a_trace_ends_is_told_by_the_next_thread(monkeypatch:
 def test_at_the_end_of_the_program_nothing_is_being_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread that is stopped for good with the terminal's lock ends the program by a fatal error."""
     told = threading.Semaphore(0)
-    monkeypatch.setattr(frame_trace, "tell", lambda *_: told.release())
+    monkeypatch.setattr(frame_trace, "log_frame", lambda *_: told.release())
     trace = frame_trace._Trace(False)
-    saw = trace.follow("one")
+    saw = trace.create_observer("one")
     saw("->", b"AMQP\x00\x01\x00\x00")
-    trace.fall_silent(10)
+    trace.shut_down(10)
     assert told.acquire(blocking=False)
     saw("->", b"AMQP\x00\x01\x00\x00")
     trace.flush(0.0)
-    assert trace._telling.locked() and not told.acquire(blocking=False)
-    trace._telling.release()
+    assert trace._log_lock.locked() and not told.acquire(blocking=False)
+    trace._log_lock.release()
     trace.stop(PATIENCE)

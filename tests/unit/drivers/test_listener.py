@@ -154,7 +154,7 @@ def test_a_reset_in_the_middle_of_output(tcp: Wire) -> None:
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     client.close()
     until(tcp, lambda: tcp.broker.connections[0].eof and len(tcp.reactor._outlets) == 1)
-    flooded = tcp.driver.call(lambda: [each for each in tcp.driver._lanes if each.flood])  # type: ignore[attr-defined]
+    flooded = tcp.driver.call(lambda: [each for each in tcp.driver._entries if each.flood])  # type: ignore[attr-defined]
     assert not flooded
 
 
@@ -169,7 +169,7 @@ def test_a_fault_in_the_broker_does_not_end_the_io_thread(tcp: Wire, caplog: pyt
 
 def test_no_descriptors_left_is_a_pause(tcp: Wire, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     assert tcp.listener is not None
-    monkeypatch.setattr("jmsish.drivers.server.listener._PAUSE", 0.01)
+    monkeypatch.setattr("jmsish.drivers.server.listener._ERROR_PAUSE", 0.01)
     real, failures = tcp.listener._socket, [OSError(errno.EMFILE, "Too many open files")] * 2
 
     class Scarce:
@@ -296,7 +296,7 @@ def test_stop_says_goodbye_to_everybody(net: Wire) -> None:
 
 
 def test_stop_does_not_wait_for_peers_that_do_not_care(tcp: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.listener._GRACE", 0.02)
+    monkeypatch.setattr("jmsish.drivers.server.listener._STOP_GRACE", 0.02)
     deaf = raw(tcp)
     deaf.sendall(b"flood 30000 1000\n")
     until(tcp, lambda: tcp.broker.connections[0].flood != [])

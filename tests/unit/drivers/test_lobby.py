@@ -10,62 +10,62 @@ from contextlib import ExitStack
 import pytest
 
 from jmsish import EmbeddedBroker, connect
-from jmsish.drivers.server.accept import Lobby, raise_limit
+from jmsish.drivers.server.accept import PendingConnections, raise_limit
 from tests.unit.drivers.conftest import PATIENCE
 
 
-def filled(lobby: Lobby[str], *guests: str) -> None:
+def filled(lobby: PendingConnections[str], *guests: str) -> None:
     for now, guest in enumerate(guests):
-        lobby.enter(guest, guest[0], float(now))
+        lobby.add(guest, guest[0], float(now))
 
 
 def test_there_is_room() -> None:
-    lobby: Lobby[str] = Lobby(3, 2)
-    assert lobby.turned_away("a") is None
+    lobby: PendingConnections[str] = PendingConnections(3, 2)
+    assert lobby.choose_eviction("a") is None
     filled(lobby, "a1", "b1")
-    assert lobby.turned_away("a") is None and lobby.turned_away("c") is None and len(lobby) == 2
+    assert lobby.choose_eviction("a") is None and lobby.choose_eviction("c") is None and len(lobby) == 2
 
 
 def test_one_too_many_of_a_host_is_the_newcomer() -> None:
-    lobby: Lobby[str] = Lobby(10, 2)
+    lobby: PendingConnections[str] = PendingConnections(10, 2)
     filled(lobby, "a1", "a2", "b1")
-    assert lobby.turned_away("a") is False and lobby.turned_away("b") is None
-    lobby.leave("a1")
-    assert lobby.turned_away("a") is None and lobby.of_host("a") == 1
+    assert lobby.choose_eviction("a") is False and lobby.choose_eviction("b") is None
+    lobby.discard("a1")
+    assert lobby.choose_eviction("a") is None and lobby.count_for("a") == 1
 
 
 def test_when_all_places_are_taken_the_one_who_waits_longest_at_the_fullest_host_goes() -> None:
-    lobby: Lobby[str] = Lobby(4, 3)
+    lobby: PendingConnections[str] = PendingConnections(4, 3)
     filled(lobby, "c1", "a1", "a2", "b1")
-    assert lobby.turned_away("d") == "a1"
-    lobby.leave("a1")
-    lobby.enter("d1", "d", 9.0)
-    lobby.enter("b2", "b", 10.0)
-    assert lobby.turned_away("e") == "b1"
+    assert lobby.choose_eviction("d") == "a1"
+    lobby.discard("a1")
+    lobby.add("d1", "d", 9.0)
+    lobby.add("b2", "b", 10.0)
+    assert lobby.choose_eviction("e") == "b1"
 
 
 @pytest.mark.parametrize(("most", "of_a_host"), [(0, 0), (0, 5), (5, 0)])
 def test_zero_is_no_limit(most: int, of_a_host: int) -> None:
-    lobby: Lobby[str] = Lobby(most, of_a_host)
+    lobby: PendingConnections[str] = PendingConnections(most, of_a_host)
     filled(lobby, *(f"a{number}" for number in range(5)))
-    answer = lobby.turned_away("a")
+    answer = lobby.choose_eviction("a")
     assert answer is (False if of_a_host else None) or answer == "a0"
 
 
 def test_who_has_left_is_not_there() -> None:
-    lobby: Lobby[str] = Lobby()
+    lobby: PendingConnections[str] = PendingConnections()
     filled(lobby, "a1")
-    lobby.leave("a1")
-    lobby.leave("a1")
-    lobby.leave("nobody")
+    lobby.discard("a1")
+    lobby.discard("a1")
+    lobby.discard("nobody")
     assert len(lobby) == 0 and not lobby._hosts
 
 
 def test_who_came_before_a_moment() -> None:
-    lobby: Lobby[str] = Lobby()
+    lobby: PendingConnections[str] = PendingConnections()
     filled(lobby, "a0", "b1", "a2", "c3")
-    assert list(lobby.came_before(2.0)) == ["a0", "b1", "a2"]
-    assert list(lobby.came_before(-1.0)) == []
+    assert list(lobby.accepted_before(2.0)) == ["a0", "b1", "a2"]
+    assert list(lobby.accepted_before(-1.0)) == []
 
 
 # Over sockets.
@@ -169,7 +169,7 @@ def test_who_resets_in_a_row_leaves_nothing_behind() -> None:
         with connect(listener.url):
             reactor = broker._reactor
             assert reactor is not None
-        while reactor._outlets or len(reactor._lobby) or broker._driver._lanes:
+        while reactor._outlets or len(reactor._pending) or broker._driver._entries:
             pass
 
 

@@ -54,7 +54,7 @@ def broker() -> Broker:
 @pytest.fixture
 def driver(broker: Broker) -> Iterator[BrokerDriver]:
     driver = BrokerDriver(broker, name="long", clock=lambda: 1000.0)
-    driver.keep_time_by(lambda: None)  # nobody's thread works off what the test does not
+    driver.delegate_timers(lambda: None)  # nobody's thread works off what the test does not
     yield driver
     driver.stop()
 
@@ -80,7 +80,7 @@ def say(peer: Peer, state: DeliveryState) -> None:
 
 
 def work_off(driver: BrokerDriver) -> None:
-    while driver.work_off() is not None or driver.due == 0.0:
+    while driver.process_backlog() is not None or driver.due == 0.0:
         pass
 
 
@@ -103,7 +103,7 @@ def test_who_says_something_and_leaves_is_heard_to_the_end(broker: Broker, drive
     assert not peer.connection.ended and broker.queue("q").acquired
     work_off(driver)
     assert peer.connection.ended and broker.queue("q").depth == 0 and not broker.connections()
-    assert peer.lane.gone and peer.sink.ended
+    assert peer.lane.removed and peer.sink.ended
 
 
 @pytest.mark.parametrize("inside", [True, False])
@@ -111,7 +111,7 @@ def test_the_broker_stops_in_the_middle(broker: Broker, driver: BrokerDriver, in
     peer = holding(driver, inside)
     say(peer, ACCEPTED)
     driver.stop()
-    assert broker.queue("q").depth == 0 and peer.lane.gone and not broker.portions
+    assert broker.queue("q").depth == 0 and peer.lane.removed and not broker.portions
 
 
 def test_others_are_served_meanwhile(broker: Broker, driver: BrokerDriver) -> None:

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 import jmsish
 from jmsish import aio
-from jmsish.drivers.client.aio_transports import SocketWire
+from jmsish.drivers.client.aio_transports import AsyncSocket
 from tests.support.drivers.mute import MutableProxy
 from tests.support.hurry import give_up_after
 
@@ -168,7 +168,7 @@ def test_a_close_returns_when_the_socket_is_closed(proxy: MutableProxy) -> None:
 
     async def scene() -> None:
         connection = await aio.connect(proxy.url)  # it passes on what the broker says, but not that it has closed
-        wire: Any = connection._driver.wire
+        wire: Any = connection._driver.transport
         held = wire._transport.get_extra_info("socket")
         assert held.fileno() >= 0
         await connection.close()
@@ -560,7 +560,7 @@ def test_what_a_peer_says_before_the_wire_is_joined_is_not_lost() -> None:
     """It may greet first, and may go at once: between the connect and the driver there are turns of the loop."""
 
     class Driver:
-        wire: Any = None
+        transport: Any = None
         heard: list[Any] = []
 
         def receive(self, data: bytes) -> None:
@@ -575,14 +575,14 @@ def test_what_a_peer_says_before_the_wire_is_joined_is_not_lost() -> None:
         written = flush
 
     driver: Any = Driver()
-    wire = SocketWire(driver, "peer")
+    wire = AsyncSocket(driver, "peer")
     wire.data_received(b"AMQP")
     wire.data_received(b"\x03\x01\x00\x00")
     wire.connection_lost(None)
     assert driver.heard == []
-    driver.wire = wire
-    wire.joined()
+    driver.transport = wire
+    wire.on_attached()
     assert driver.heard == [b"AMQP", b"\x03\x01\x00\x00", None]
-    wire.joined()
+    wire.on_attached()
     wire.data_received(b"more")
     assert driver.heard == [b"AMQP", b"\x03\x01\x00\x00", None, b"more"]

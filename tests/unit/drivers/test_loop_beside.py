@@ -103,6 +103,6 @@ def test_a_connection_that_is_made_while_its_driver_stops_is_closed_again(url: s
         assert reconnecting is not None
         await connection.close()
         await asyncio.wait([reconnecting])
-        assert reconnecting.cancelled() and driver.wire is None
+        assert reconnecting.cancelled() and driver.transport is None
 
     play(scene())

@@ -24,8 +24,8 @@ class NoReactor:
 class Overtaken(SocketOutlet):
     """While a thread writes and finds nothing more, another says its last words."""
 
-    def _next(self) -> bool:
-        found = super()._next()
+    def _prepare_chunk(self) -> bool:
+        found = super()._prepare_chunk()
         if not found and not self._ended:
             self.deliver(b" and goodbye")
             self.end()

@@ -11,7 +11,7 @@ import pytest
 
 from jmsish.drivers.server import registry
 from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.transports.base import PipeEnd
+from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError, IllegalStateError
 from tests.support.drivers.toy import ToyBroker
 from tests.unit.drivers.conftest import PATIENCE
@@ -107,7 +107,7 @@ def named() -> Iterator[BrokerDriver]:
 def test_connect_by_name(named: BrokerDriver) -> None:
     end = registry.connect_vm("registry-test", identity="alice")
     assert end.recv(0) == b"hello\n" and end.peer == "vm://registry-test"
-    (connection,) = named._lanes
+    (connection,) = named._entries
     assert (connection.trusted, connection.identity, connection.peer) == (True, "alice", "vm://registry-test")
 
 

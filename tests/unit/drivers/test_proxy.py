@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel, proxy_of_environment
+from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel, proxy_from_environment
 from jmsish.options import Proxy, parse_url, read_proxy
 
 
@@ -63,18 +63,18 @@ ENVIRONMENT = {"https": "http://sec:8443", "http": "http://plain", "no": "inside
     ],
 )
 def test_the_proxy_that_the_environment_names(host: str, secure: bool, proxy: Proxy | None) -> None:
-    assert proxy_of_environment(host, secure, ENVIRONMENT) == proxy
+    assert proxy_from_environment(host, secure, ENVIRONMENT) == proxy
 
 
 def test_a_host_may_be_excepted_by_its_port() -> None:
     environment = {"https": "http://sec:8443", "no": "bus.example:8443,[fd00::1]:443"}
     for host, port in (("bus.example", 8443), ("fd00::1", 443)):
-        assert proxy_of_environment(host, True, environment, port=port) is None
-        assert proxy_of_environment(host, True, environment, port=1) == Proxy("sec", 8443)
+        assert proxy_from_environment(host, True, environment, port=port) is None
+        assert proxy_from_environment(host, True, environment, port=1) == Proxy("sec", 8443)
 
 
 def test_an_environment_without_proxies() -> None:
-    assert proxy_of_environment("bus.example", True, {}) is None
+    assert proxy_from_environment("bus.example", True, {}) is None
 
 
 # The option.
@@ -127,4 +127,4 @@ def test_no_password_of_a_proxy_is_shown() -> None:
 def test_environment_variables(monkeypatch, variables, expected):
     with monkeypatch.context() as patch:
         patch.setattr("os.environ", {"HTTP_PROXY": "http://upper", **variables})
-        assert proxy_of_environment("bus.example", False) == expected
+        assert proxy_from_environment("bus.example", False) == expected

@@ -18,7 +18,7 @@ import pytest
 from jmsish.drivers import timers as alarm
 from jmsish.drivers.server import driver as serving
 from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.transports.base import HIGH_WATER, PipeEnd
+from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError
 from jmsish.testing import VirtualClock
 from tests.support.drivers.calls import Threads, begin
@@ -153,11 +153,11 @@ def test_a_busy_crowd_does_not_keep_one_sender_for_ever() -> None:
         threads.add(threading.current_thread().name)
         data = end.recv_nowait()
         if data and int(data) < 200:
-            driver.bring(lanes[to], b"say %s %d\n" % (to, int(data) + 1))
+            driver.enqueue(lanes[to], b"say %s %d\n" % (to, int(data) + 1))
         elif data:
             done.set()
 
-    lanes = {connection.name.encode(): lane for connection, lane in driver._lanes.items()}
+    lanes = {connection.name.encode(): lane for connection, lane in driver._entries.items()}
     one.set_reader(lambda: again(one, b"two"))
     two.set_reader(lambda: again(two, b"one"))
     one.send(b"say two 0\n")
@@ -188,7 +188,7 @@ def test_a_slow_reader_costs_a_bounded_amount() -> None:
     end, other = connect(driver), connect(driver)
     lines, count = Lines(end), 5000
     end.send(b"flood %d 1000\n" % count)
-    assert HIGH_WATER <= end.delivered - end.consumed <= HIGH_WATER + 2 * FULL
+    assert ToyBroker.high_water <= end.delivered - end.consumed <= ToyBroker.high_water + 2 * FULL
     assert broker.connections[0].largest_output <= 2 * FULL
     other.send(b"echo untroubled\n")
     assert other.recv_nowait() == b"untroubled\n"
@@ -289,7 +289,7 @@ def test_close_is_the_end_for_the_broker() -> None:
     end.close()
     assert broker.connections[0].eof and end.closed
     assert end.recv(0) == b"" and end.recv_nowait() == b""
-    assert not driver._lanes
+    assert not driver._entries
     end.close()
     driver.stop()
 
@@ -345,7 +345,7 @@ def test_a_fault_anywhere_in_a_connection_ends_that_one(
         bad.send(b"echo something\n")
         bad.close()
     assert f"a fault in {method}" in caplog.text and bad.recv(0) == b""
-    assert len(driver._lanes) == 1
+    assert len(driver._entries) == 1
     good.send(b"echo well\n")
     assert good.recv_nowait() == b"well\n"
     driver.stop()
@@ -366,8 +366,8 @@ def test_an_interrupt_in_the_middle_of_the_broker_leaves_nobody_waiting(caplog: 
     """Ctrl-C comes where the thread happens to be, and over memory that may be the broker."""
     driver, broker = make()
     mine, other = connect(driver), connect(driver, "other")
-    lane = driver._lanes[broker.connections[1]]
-    driver.bring(lane, b"echo before\n")
+    lane = driver._entries[broker.connections[1]]
+    driver.enqueue(lane, b"echo before\n")
     with caplog.at_level(logging.CRITICAL, "jmsish.broker"), pytest.raises(KeyboardInterrupt):
         mine.send(b"interrupt\n")
     assert mine.recv(PATIENCE) == b"" and broker.connections[0].eof

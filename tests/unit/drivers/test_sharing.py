@@ -29,8 +29,8 @@ def test_an_idle_connection_sleeps(url: str, waiting: bool) -> None:
     consumer = connection.create_session().create_consumer(jmsish.Queue("q"))
     receiving = begin(consumer.receive) if waiting else None
     naps: list[float] = []
-    rest = connection._driver._rest
-    connection._driver._rest = lambda: (naps.append(time.monotonic()), rest())[1]  # type: ignore[method-assign]
+    rest = connection._driver._sleep
+    connection._driver._sleep = lambda: (naps.append(time.monotonic()), rest())[1]  # type: ignore[method-assign]
     consumer_of_time = threading.Event()
     consumer_of_time.wait(0.2)
     naps.clear()
@@ -62,8 +62,8 @@ def test_the_standby_reader_reads_without_resting_as_long_as_there_is_something(
     receiver = jmsish.connect(url)
     consumer = receiver.create_session().create_consumer(jmsish.Queue("q"))
     reads = []
-    rest = receiver._driver._rest
-    receiver._driver._rest = lambda: (reads.append(1), rest())[1]  # type: ignore[method-assign]
+    rest = receiver._driver._sleep
+    receiver._driver._sleep = lambda: (reads.append(1), rest())[1]  # type: ignore[method-assign]
     begun = time.monotonic()
     while len(consumer._core.buffer) < 100:
         assert time.monotonic() - begun < PATIENCE

@@ -22,11 +22,11 @@ BODY = bytes(range(256)) * 500
 
 @pytest.fixture(params=[24, 500, 20_000])
 def url(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, broker: jmsish.EmbeddedBroker) -> str:
-    monkeypatch.setattr(serving, "SMALL", 0)
+    monkeypatch.setattr(serving, "SMALL_INPUT", 0)
     monkeypatch.setattr(serving, "SLICE", 1e-9)
-    monkeypatch.setattr(serving, "ALONE", 1e-9)
+    monkeypatch.setattr(serving, "UNCONTENDED_SLICE", 1e-9)
     monkeypatch.setattr(listener, "SLICE", 0.0)
-    monkeypatch.setattr(turns, "_LEAST", request.param)
+    monkeypatch.setattr(turns, "_MIN_SLICE_BYTES", request.param)
     return f"amqp://127.0.0.1:{broker.listen().port}"
 
 

@@ -22,7 +22,7 @@ from jmsish.drivers.server import connection as outlet
 from jmsish.drivers.server import driver as kept_time
 from jmsish.drivers.server import driver as serving
 from jmsish.drivers.server import listener
-from jmsish.drivers.server.auth_pool import _THREADS, Asking
+from jmsish.drivers.server.auth_pool import _MAX_THREADS, WorkerPool
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import SocketReactor
 from jmsish.drivers.timers import Alarm
@@ -70,12 +70,12 @@ def test_an_alarm_without_a_thread_rings_when_it_is_set_again(no_threads: NoThre
 
 
 def test_questions_without_a_thread_are_asked_with_the_next(no_threads: NoThreads) -> None:
-    asking, asked = Asking("toy"), threading.Semaphore(0)
-    no_threads(_THREADS)
-    for _ in range(_THREADS):
-        asking.ask(lambda: asked.release() and None)
-    asking.ask(lambda: asked.release() and None)
-    assert all(asked.acquire(timeout=PATIENCE) for _ in range(_THREADS + 1))
+    asking, asked = WorkerPool("toy"), threading.Semaphore(0)
+    no_threads(_MAX_THREADS)
+    for _ in range(_MAX_THREADS):
+        asking.submit(lambda: asked.release() and None)
+    asking.submit(lambda: asked.release() and None)
+    assert all(asked.acquire(timeout=PATIENCE) for _ in range(_MAX_THREADS + 1))
     asking.stop()
 
 
@@ -93,7 +93,7 @@ def test_callbacks_without_a_thread_are_called_with_the_next(no_threads: NoThrea
 
 def test_a_trace_without_a_thread_tells_with_the_next(no_threads: NoThreads, caplog: pytest.LogCaptureFixture) -> None:
     trace = _Trace(False)
-    saw = trace.follow("one")
+    saw = trace.create_observer("one")
     no_threads(1)
     with caplog.at_level(logging.DEBUG, "jmsish.frames"):
         saw("->", b"AMQP\x00\x01\x00\x00")
@@ -117,7 +117,7 @@ def test_a_connection_without_a_thread_is_an_error_and_not_left_at_the_broker(no
         no_threads(100)
         with pytest.raises(ResourceAllocationError, match="can't start new thread"):
             jmsish.connect(broker.url)
-        assert not broker._driver._lanes
+        assert not broker._driver._entries
 
 
 # Faults.
@@ -155,15 +155,15 @@ def test_a_handler_of_the_log_that_fails_ends_no_thread_that_asks_or_calls(deaf_
     def fail() -> None:
         raise ValueError
 
-    callbacks, asking, reached = CallbackThread("callbacks"), Asking("toy"), threading.Event()
+    callbacks, asking, reached = CallbackThread("callbacks"), WorkerPool("toy"), threading.Event()
     calls = [(fail, ()), (reached.set, ())]
     callbacks.take(calls)
     assert reached.wait(PATIENCE)
     callbacks.end()
     reached.clear()
-    for _ in range(_THREADS):
-        asking.ask(fail)
-    asking.ask(reached.set)
+    for _ in range(_MAX_THREADS):
+        asking.submit(fail)
+    asking.submit(reached.set)
     assert reached.wait(PATIENCE)
     asking.stop()
 
@@ -171,14 +171,14 @@ def test_a_handler_of_the_log_that_fails_ends_no_thread_that_asks_or_calls(deaf_
 def test_a_fault_of_the_io_thread_itself_does_not_end_it(tcp: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nor does it do the same again at once."""
     failed = threading.Event()
-    work_off = tcp.driver.work_off
+    process_backlog = tcp.driver.process_backlog
 
     def fail() -> float | None:
-        monkeypatch.setattr(tcp.driver, "work_off", work_off)
+        monkeypatch.setattr(tcp.driver, "process_backlog", process_backlog)
         failed.set()
         raise RuntimeError("a fault")
 
-    monkeypatch.setattr(tcp.driver, "work_off", fail)
+    monkeypatch.setattr(tcp.driver, "process_backlog", fail)
     tcp.reactor.post(lambda: None)
     assert failed.wait(PATIENCE)
     assert answers(tcp)
@@ -186,7 +186,7 @@ def test_a_fault_of_the_io_thread_itself_does_not_end_it(tcp: Wire, monkeypatch:
 
 @pytest.mark.parametrize("kind", ["pipe", "tcp"])
 def test_a_clock_that_fails_ends_no_connection_and_time_goes_on(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.driver._AGAIN", 0.01)
+    monkeypatch.setattr("jmsish.drivers.server.driver._RETRY_DELAY", 0.01)
     wire = Wire(kind)
     try:
         client = wire.connect()
@@ -253,13 +253,13 @@ def test_a_listener_of_a_moment_before_the_stop_does_not_stay_open(monkeypatch: 
     reactor = SocketReactor(driver)
     reactor.listen("127.0.0.1", 0)
     made = []
-    begin = reactor.begin
+    begin = reactor.start
 
     def stopped_meanwhile() -> None:
         begin()
         reactor.stop()
 
-    monkeypatch.setattr(reactor, "begin", stopped_meanwhile)
+    monkeypatch.setattr(reactor, "start", stopped_meanwhile)
     monkeypatch.setattr(
         "jmsish.drivers.server.listener.Listener.close_socket", lambda self: made.append(self._socket.close())
     )
@@ -328,7 +328,7 @@ def test_an_interrupt_anywhere_on_the_way_to_a_socket_leaves_nobody_waiting(
 ) -> None:
     """Who sends from memory writes to the socket of another itself, or wakes the thread of the sockets to do it."""
     monkeypatch.setattr(logging.getLogger("jmsish.broker"), "disabled", True)
-    monkeypatch.setattr(outlet, "BURST", burst)
+    monkeypatch.setattr(outlet, "MIN_WRITE_INTERVAL", burst)
     for number in count(1):
         mine = tcp.driver.connect("vm://toy")
         other = tcp.connect("other")

@@ -26,8 +26,8 @@ from wsproto.events import (
 
 from jmsish import EmbeddedBroker
 from jmsish.drivers.server.connection import SocketOutlet
-from jmsish.drivers.server.scheduler import Lane, Portions
-from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, Stack, layer_of, sentence_of
+from jmsish.drivers.server.scheduler import ConnectionEntry, RoundRobin
+from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, SecureWebSocket, combine_layers, describe_failure
 from jmsish.drivers.transports.tcp import connect_tcp
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketCodec, WebSocketFailure
@@ -430,9 +430,9 @@ def test_servers_that_are_no_websocket(octets: bytes, said: str, size: int) -> N
 
 
 def test_a_websocket_in_tls() -> None:
-    server = layer_of(TlsCodec(server_context(), server_side=True), ServerWebSocket())
-    client = layer_of(TlsCodec(client_context(), server_hostname="localhost"), ClientWebSocket("localhost", "/"))
-    assert isinstance(server, Stack) and isinstance(client, Stack)
+    server = combine_layers(TlsCodec(server_context(), server_side=True), ServerWebSocket())
+    client = combine_layers(TlsCodec(client_context(), server_hostname="localhost"), ClientWebSocket("localhost", "/"))
+    assert isinstance(server, SecureWebSocket) and isinstance(client, SecureWebSocket)
     shake(server, client)
     client.send(b"a" * 50_000)
     assert client.has_output
@@ -444,15 +444,15 @@ def test_a_websocket_in_tls() -> None:
 
 
 def test_what_fails_says_in_which_layer() -> None:
-    server = layer_of(TlsCodec(server_context(), server_side=True), ServerWebSocket())
+    server = combine_layers(TlsCodec(server_context(), server_side=True), ServerWebSocket())
     assert server is not None
     with pytest.raises(LAYER_FAILURES) as failure:
         server.receive(b"GET / HTTP/1.1\r\n\r\n")
-    assert sentence_of(failure.value) == "TLS: the peer speaks HTTP without TLS"
+    assert describe_failure(failure.value) == "TLS: the peer speaks HTTP without TLS"
     server.close()
     with pytest.raises(LAYER_FAILURES) as failure:
         ServerWebSocket().receive(b"GET / HTTP/1.1\r\n\r\n")
-    assert sentence_of(failure.value).startswith("WebSocket: ")
+    assert describe_failure(failure.value).startswith("WebSocket: ")
 
 
 # In turns.
@@ -474,14 +474,14 @@ def test_a_server_takes_so_many_frames_at_a_time() -> None:
     """A quarter of a megabyte of tiny frames is most of a second of work, in which everybody else would wait."""
     server, _ = joined()
     found = portions(server, FLOOD)
-    assert b"".join(found) == bytes(range(FRAMES)) and {len(part) for part in found[:-1]} == {server.at_once}
+    assert b"".join(found) == bytes(range(FRAMES)) and {len(part) for part in found[:-1]} == {server.max_events}
     assert server.receive(FLOOD[:7]) == b"\0" and not server.unread
 
 
 def test_pings_count_as_frames() -> None:
     foreign = Foreign(ServerWebSocket())
     pings = b"\x89\x80\0\0\0\0" * 50
-    assert len(portions(foreign.ours, pings)) == 50 // foreign.ours.at_once + 1
+    assert len(portions(foreign.ours, pings)) == 50 // foreign.ours.max_events + 1
     assert foreign.hear() == [Pong(payload=b"")]
 
 
@@ -494,9 +494,9 @@ def test_behind_a_close_there_is_nothing_to_be_taken() -> None:
 
 
 def test_in_tls_it_is_the_same() -> None:
-    server = layer_of(TlsCodec(server_context(), server_side=True), ServerWebSocket())
-    client = layer_of(TlsCodec(client_context(), server_hostname="localhost"), ClientWebSocket("localhost", "/"))
-    assert isinstance(server, Stack) and isinstance(client, Stack)
+    server = combine_layers(TlsCodec(server_context(), server_side=True), ServerWebSocket())
+    client = combine_layers(TlsCodec(client_context(), server_hostname="localhost"), ClientWebSocket("localhost", "/"))
+    assert isinstance(server, SecureWebSocket) and isinstance(client, SecureWebSocket)
     shake(server, client)
     client._lower.send(FLOOD)
     found = portions(server, client.take())
@@ -521,12 +521,12 @@ class Between:
         self.posted: list[Callable[[], None]] = []
         self.watched: dict[SocketOutlet, bool] = {}
         self.brought: list[tuple[SocketOutlet, bytes]] = []
-        self.portions = Portions(self.post)
+        self.layer_reads = RoundRobin(self.post)
 
-    def open(self, outlet: SocketOutlet, **options: object) -> Lane:
-        return Lane(SimpleNamespace(is_open=False), outlet, None)  # type: ignore[arg-type]
+    def open(self, outlet: SocketOutlet, **options: object) -> ConnectionEntry:
+        return ConnectionEntry(SimpleNamespace(is_open=False), outlet, None)  # type: ignore[arg-type]
 
-    def bring(self, lane: Lane, data: bytes | None) -> None:
+    def enqueue(self, lane: ConnectionEntry, data: bytes | None) -> None:
         self.brought.append((lane.outlet, data or b""))  # type: ignore[arg-type]
 
     def is_current(self) -> bool:

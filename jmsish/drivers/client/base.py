@@ -1,0 +1,68 @@
+"""The clock and the write-batching limits shared by both client drivers."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from time import monotonic
+
+from jmsish._clock import RealMoment
+from jmsish.drivers.interfaces import ClientCore, SteppedClock
+
+#: Buffered output is written once it reaches this size, which spreads a write's 5 µs over about 60 small messages.
+COALESCE_BYTES = 16384
+
+#: Output that needs no response is held back only if the last write was this recent. A single acknowledgement
+#: therefore leaves at once, and a stream of them costs 1,000 writes a second.
+COALESCE_SECONDS = 0.001
+
+#: Transactional output is written a packet at a time. An Ethernet frame carries 1,448 bytes of TCP payload.
+LINGER_BYTES = 1400
+
+
+class BaseDriver(ABC):
+    """Keeps a connection's time: monotonic seconds, plus however far a test has advanced its virtual clock.
+
+    Advancing the clock expires application timeouts. Sockets and heartbeats stay on real time, because a skipped day
+    does not mean that the peer was silent.
+    """
+
+    #: Read by the virtual clock. A client never needs it to pause partway through an advance.
+    deadline: float | None = None
+
+    def __init__(self, core: ClientCore) -> None:
+        self.core = core
+        self.time: Callable[[], float] = monotonic
+        self._stepped: SteppedClock | None = None
+        self._clock_start = 0.0
+        self._shift = 0.0
+
+    def follow(self, clock: object) -> None:
+        """Track ``clock`` from now on if it is a virtual clock."""
+        if isinstance(clock, SteppedClock):
+            self._stepped = clock
+            self._clock_start = clock()
+            self.time = self._shifted_time
+            clock.subscribe(self)
+
+    @abstractmethod
+    def time_passed(self) -> None:
+        """Handle an advance of the virtual clock."""
+
+    def _shifted_time(self) -> float:
+        return monotonic() + self._shift
+
+    def _unfollow(self) -> None:
+        if self._stepped is not None:
+            self._stepped.unsubscribe(self)
+
+    def _update_shift(self) -> None:
+        """Catch up with the virtual clock. Requires exclusive access to the core."""
+        if self._stepped is not None:
+            self._shift = self.core.shift = self._stepped() - self._clock_start
+
+    def _to_real_time(self, deadline: float | None) -> float | None:
+        return deadline if deadline is None or type(deadline) is RealMoment else deadline - self._shift
+
+    def _to_driver_time(self, deadline: float | None) -> float | None:
+        return deadline + self._shift if type(deadline) is RealMoment else deadline
