@@ -12,15 +12,14 @@ from typing import Any
 
 import jmsish.drivers.client.threaded
 import jmsish.drivers.server.driver
-import jmsish.drivers.transports.base
+import jmsish.drivers.transports.pipe
 import jmsish.sync.consumer
 import jmsish.sync.exclusive
 import jmsish.sync.listeners
 
 WHERE: tuple[ModuleType, ...] = (
     jmsish.drivers.client.threaded,
-    jmsish.drivers.client.threaded,
-    jmsish.drivers.transports.base,
+    jmsish.drivers.transports.pipe,
     jmsish.drivers.server.driver,
     jmsish.sync.consumer,
     jmsish.sync.exclusive,

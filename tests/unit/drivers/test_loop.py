@@ -572,7 +572,7 @@ def test_what_a_peer_says_before_the_wire_is_joined_is_not_lost() -> None:
         def flush(self) -> None:
             pass
 
-        written = flush
+        on_writable = flush
 
     driver: Any = Driver()
     wire = AsyncSocket(driver, "peer")
