@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from jmsish.client import rabbitmq
 from jmsish.codec.conditions import PeerLimitError
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import InvalidClientIDError
+from jmsish.options import ConnectionOptions
 from jmsish.options.validators import HALF_CHARACTER
 
 
@@ -21,8 +23,12 @@ def check_client_id(client_id: Any) -> str:
     return client_id
 
 
-def say_open(engine: Engine) -> None:
+def say_open(engine: Engine, options: ConnectionOptions) -> None:
     """Write our open.  Raises `InvalidClientIDError` where the names in it are longer than the first frame may be."""
+    if options.vhost and not options.vhost.startswith(rabbitmq.VHOST_PREFIX):
+        guessed = rabbitmq.offers_rabbitmq_mechanisms(engine.remote_sasl_mechanisms)
+        if options.profile.startswith("rabbitmq") if options.profile else guessed:
+            engine.hostname = rabbitmq.VHOST_PREFIX + options.vhost
     try:
         engine.open()
     except PeerLimitError as error:

@@ -8,6 +8,7 @@ A connection of the application outlives its engines: what it is while one is lo
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
@@ -17,7 +18,7 @@ from jmsish.client.client_ids import check_client_id, say_open
 from jmsish.client.connection_session import OwnSession
 from jmsish.client.operations import Answer, Interrupted, Procedure, fail, settle, silenced
 from jmsish.client.peers import known_as
-from jmsish.client.producer import unknown_outcome
+from jmsish.client.producer import ClientProducer, unknown_outcome
 from jmsish.client.recovery import Dial, interrupt, reconnect
 from jmsish.client.send_tracker import Outcomes
 from jmsish.client.session import ClientSession
@@ -224,6 +225,7 @@ class ClientConnection(Continuity):
         self._at_hand: list[tuple[Any, ...]] = []
         """What is being acted on: where that is broken off, some outcomes in it are not told yet."""
         self._named = 0
+        self.after_events: dict[Callable[[], None], None] = {}
         self._settling: dict[Link, list[Future[None]]] = {}
 
     # -- bytes and time --------------------------------------------------------------------------------------------
@@ -252,6 +254,8 @@ class ClientConnection(Continuity):
                 if action is not None:
                     action(self, *event[1:])
         self._at_hand = []
+        while self.after_events:
+            self.after_events.popitem()[0]()
 
     def take_output(self) -> bytes:
         engine = self.engine
@@ -315,6 +319,15 @@ class ClientConnection(Continuity):
         if self.reconnection is not None:
             self.reconnection.learned(properties)
         self.profile, self.prefixes = known_as(self.options, remote, self.engine.hostname)
+        vhost = self.options.vhost
+        if (
+            vhost
+            and vhost != "/"
+            and self.profile.name.startswith("rabbitmq")
+            and not str(self.engine.hostname).startswith("vhost:")
+        ):
+            self.engine.close()
+            self.fail(ConnectionLostError(f"RabbitMQ ignored vhost={vhost!r}: use vhost='vhost:{vhost}'"))
         if not properties.get(ESTABLISHMENT_FAILED):
             settle(self.opened)
 
@@ -447,6 +460,14 @@ class ClientConnection(Continuity):
         """Errors nobody waits for go to the exception listener."""
         if self.exception_listener is not None and not self.closed:
             self.calls.append((self.exception_listener, (error,)))
+        elif not self.closed:
+            logging.getLogger("jmsish.client").warning("%s (the connection has no exception listener)", error)
+
+    @property
+    def unconfirmed_sends(self) -> int:
+        sent = [delivery for session in self.sessions for delivery in session.engine_session.outgoing.values()]
+        kept = sum(len(producer.kept) for session in self.sessions for producer in session.producers)
+        return kept + (0 if self.offline else sum(isinstance(each.link.context, ClientProducer) for each in sent))
 
     def check(self) -> None:
         if self.closed:
@@ -465,7 +486,7 @@ class ClientConnection(Continuity):
                 yield from self.until_online()
                 continue
             if not self.opening:
-                say_open(self.engine)
+                say_open(self.engine, self.options)
                 self.opening = True
             try:
                 yield self.opened, self._deadline(self.options.connect_timeout)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
+from jmsish.client import rabbitmq
 from jmsish.client.cbs import address_of, authorised
 from jmsish.client.credit import LATE_ANSWER, CreditWindow, line_up
 from jmsish.client.links import SHARED_SUBSCRIPTIONS, attach_consumer, attaching, dropped_filter
@@ -54,6 +55,7 @@ def join(consumer: ClientConsumer) -> Procedure[None]:
     session.check()
     _check_destination(consumer)
     _check_profile(consumer)
+    session.check_entity(consumer.destination, consuming=True)
     yield from session.ready_to_consume()
     yield from authorised(session.connection, address_of(consumer))
     if session.siblings(consumer) and not consumer.browsing:
@@ -180,6 +182,7 @@ class ClientConsumer(CreditWindow, Reattaching, Waiting):
         self.subscription = subscription
         self.origin = subscription or (self if destination.is_topic else destination)
         self.reader = Reader()
+        self.returned: rabbitmq.FailureCounter | None = None
         self.include_unreadable = False
         self.by_priority = session.connection.options.local_priority and not browsing
         """The buffer is ordered by priority, not by arrival."""
@@ -258,10 +261,16 @@ class ClientConsumer(CreditWindow, Reattaching, Waiting):
         if self.closed and self.drained is None:
             self.session.ledger.dispose(delivery, RELEASED)
             return
-        if self.buffer and self.by_priority:
+        if self.returned is not None and (failures := self.returned.pop(delivery.payload)):
+            delivery.payload = rabbitmq.with_delivery_count(delivery.payload, failures)
+            self.buffer.appendleft(delivery)
+        elif self.buffer and self.by_priority:
             line_up(self.buffer, delivery)
         else:
             self.buffer.append(delivery)
+        if len(delivery.payload) > self.budget.threshold:
+            self.budget.record(len(delivery.payload))
+            self.session.connection.after_events[self.replenish] = None
         trace = self.session.connection.trace
         if trace is not None and not self.browsing:
             trace.delivery("prefetched", delivery, self.destination, self)
@@ -281,6 +290,7 @@ class ClientConsumer(CreditWindow, Reattaching, Waiting):
         while buffer:
             delivery = buffer.popleft()
             if self.session.ledger.screen(self, delivery):
+                self.taken += 1
                 if not buffer:
                     self.window = min(self.window * 2, max(self.prefetch, 1))
                 return delivery

@@ -18,9 +18,11 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 from jmsish.client.operations import Answer, Procedure, settle
+from jmsish.client.prefetch import ByteBudget
 from jmsish.codec.message import split_header
 from jmsish.engine.native.transfers import want
 from jmsish.errors import OperationTimeoutError
+from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import DRAIN
 
 if TYPE_CHECKING:
@@ -71,6 +73,8 @@ class CreditWindow:
         self.demand = False
         """A receive waits for what is not in the buffer."""
         self.window = 1
+        self.budget = ByteBudget(session.connection.options.prefetch_bytes, prefetch)
+        self.taken = self.unsettled = 0
         self.closing = False
         self.used_up = False
         """The last drain brought as much as it had credit for, and that was its answer: the broker said no word."""
@@ -81,17 +85,22 @@ class CreditWindow:
         """How many deliveries may be under way or unread just now."""
         if self.closing or self.drained is not None:
             return 0
+        prefetch = min(self.prefetch, self.budget.max_messages)
         if self.browsing:
-            return self.prefetch or 1
+            return prefetch or 1
         if not self.session.connection.was_started:
             return 0
-        if self.prefetch == 0:
+        if self.session.connection.profile.counts_releases and self.session.mode is not AcknowledgeMode.NONE:
+            prefetch = min(prefetch, (self.taken - self.unsettled) // 4)
+            if prefetch <= 0 or self.session.has_sibling(self):
+                return 1 if self.demand or (self.listening and self.session.dispatching is not self) else 0
+        if prefetch == 0:
             return 1 if self.demand or self.listening else 0
         if self.session.has_sibling(self):
             if self.demand or self.listening:
-                return min(self.window, self.prefetch)
+                return min(self.window, prefetch)
             return 0
-        return self.prefetch
+        return prefetch
 
     def replenish(self) -> None:
         """Grant credit once a quarter of the window is free, so that a flow is a rare frame."""

@@ -21,6 +21,7 @@ import logging
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from jmsish.client import rabbitmq, servicebus
 from jmsish.client.links import OUTCOMES_OF_POLICY
 from jmsish.client.streams import arriving_message, begin_reading
 from jmsish.codec.transactions import (
@@ -33,7 +34,7 @@ from jmsish.codec.transactions import (
     Modified,
     Rejected,
 )
-from jmsish.errors import MessageFormatError
+from jmsish.errors import JMSError, MessageFormatError
 from jmsish.message import BytesMessage, read_in
 from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import MODIFIED
@@ -72,6 +73,8 @@ class ClientLedger:
     def __init__(self, session: ClientSession) -> None:
         self.session = session
         self._narrow = not session.connection.profile.has(MODIFIED)
+        self._rabbitmq = session.connection.profile.name == "rabbitmq"
+        self._servicebus = session.connection.profile.name == "servicebus"
         self.delivered: dict[int, Delivery] = {}
         self.lazy: list[Delivery] = []
         self.lazy_deadline: float | None = None
@@ -108,6 +111,10 @@ class ClientLedger:
             if not expiry or expiry > arrival:
                 limit = connection.options.max_redeliveries
                 if limit is None or consumer.browsing or header.delivery_count <= limit:
+                    if self._rabbitmq and not header.delivery_count and rabbitmq.was_acquired_before(delivery.payload):
+                        received.prefix = type(received.prefix)(
+                            header._replace(delivery_count=1), received.prefix.annotations
+                        )
                     delivery.context = read_in(received, consumer.destination, connection.prefixes, arrival)
                     return True
                 outcome = OUTCOMES_OF_POLICY[connection.options.redelivery_outcome]
@@ -194,6 +201,13 @@ class ClientLedger:
         if not delivery.remote_settled and delivery.link.session is session:  # it is not of a connection that was lost
             if self._narrow and isinstance(outcome, Modified):
                 outcome = _without_modified(outcome)
+            if self._servicebus:
+                outcome = servicebus.convert_outcome(outcome)
+                connection = self.session.connection
+                if outcome is ACCEPTED and servicebus.lock_has_expired(
+                    delivery.payload, connection.wall_milliseconds()
+                ):
+                    connection.report(JMSError("a message was acknowledged after its lock expired", scope="delivery"))
             session.disposition(delivery, outcome, True)
 
     def _stop_reading(self, delivery: Delivery) -> None:
@@ -249,6 +263,7 @@ class ClientLedger:
                 self._acknowledge_lazily(delivery)
             else:
                 self.resolve(delivery, ACCEPTED)
+        self.session.end_dispatch()
 
     # -- giving back -----------------------------------------------------------------------------------------------
 

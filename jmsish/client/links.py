@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from jmsish.client.rabbitmq import STREAM_OFFSET_FILTER
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.termini import CONFIGURATION, UNSETTLED_STATE
 from jmsish.codec.transactions import (
@@ -62,6 +63,9 @@ def wished_filters(consumer: ClientConsumer) -> Mapping[str, Any] | None:
         wished[SELECTOR_FILTER] = Described(SELECTOR_DESCRIPTOR, consumer.selector)
     if consumer.no_local:
         wished[NO_LOCAL_FILTER] = Described(NO_LOCAL_DESCRIPTOR, "NoLocalFilter{}")
+    offset = consumer.session.connection.options.rabbitmq_stream_offset
+    if offset != "next" and consumer.session.connection.profile.name == "rabbitmq":
+        wished[STREAM_OFFSET_FILTER] = Described(STREAM_OFFSET_FILTER, offset)
     return wished or None
 
 
@@ -73,6 +77,8 @@ def dropped_filter(wished: Source, granted: object) -> str | None:
     """
     in_place = dict(granted.filter or {}) if isinstance(granted, Source) else {}
     for name, asked in (wished.filter or {}).items():
+        if name not in _DESCRIPTORS:
+            continue
         answer = _answer_to(name, in_place)
         if answer is None:
             return f"the filter {name}"

@@ -14,12 +14,15 @@ from collections import deque
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
+from jmsish.client import rabbitmq
 from jmsish.client.cbs import address_of, authorised
 from jmsish.client.links import attach_producer, attaching
 from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
 from jmsish.client.reattach import Reattaching, elsewhere
 from jmsish.client.waiters import waits_to_send
+from jmsish.codec import encode, encode_described
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED, EngineStateError
+from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.transactions import ACCEPTED, Accepted, AmqpError, Modified, Rejected, Released
 from jmsish.engine.native.transfers import OutgoingStream
 from jmsish.errors import (
@@ -33,6 +36,7 @@ from jmsish.errors import (
     error_for,
 )
 from jmsish.events import LinkReattached
+from jmsish.message.fields import DATA
 from jmsish.modes import DeliveryMode
 from jmsish.profiles.profile import DELAY
 
@@ -110,6 +114,8 @@ class ClientProducer(Reattaching):
         session = self.session
         if link is None or self.closed:
             return False
+        if session.connection.profile.name == "rabbitmq":
+            payload = rabbitmq.convert_body(payload)
         # First of all: what the broker will not take needs no credit and no transaction to be refused.
         limit = link.remote_max_message_size
         if limit and len(payload) > limit:
@@ -239,6 +245,7 @@ class ClientProducer(Reattaching):
         self.session.check()
         if self.destination is not None:
             self.destination = self.session.connection.temporary.current(self.destination)
+            self.session.check_entity(self.destination, consuming=False)
         self.session.producers.append(self)
         if self.destination is None and not self.session.connection.offers("ANONYMOUS-RELAY"):
             self.relayed = False
@@ -427,7 +434,7 @@ def rejection(outcome: Any) -> JMSError | None:
             info=info,
         )
     if isinstance(outcome, Released):
-        return SendRejectedError("the broker released the message and did not take it; it may do so later",
+        return SendRejectedError("the broker released the message without taking it; on RabbitMQ, no queue is bound",
                                  scope="delivery")  # fmt: skip
     if isinstance(outcome, Modified):
         failed = ", which counts as a failure" if outcome.delivery_failed else ""
@@ -450,6 +457,7 @@ class StreamedSend:
         self._early: Future[Any] = Answer()
         """An outcome that the broker gives before it has all."""
         self._size = 0
+        self._parts: list[bytes] | None = None
         self.stream: OutgoingStream | None = None
 
     def begin(self, size: int | None = None) -> Procedure[bool]:
@@ -463,6 +471,9 @@ class StreamedSend:
         while True:
             self._check()
             self.check_size(size or 0)
+            if not session.connection.profile.accepts_streamed_sends:
+                self._parts = []
+                return True
             controller = session.controller
             if controller is not None:
                 controller.sending()
@@ -492,8 +503,7 @@ class StreamedSend:
     @property
     def room(self) -> int:
         """How many octets a part may have."""
-        assert self.stream is not None
-        return self.stream.room
+        return 1 << 20 if self.stream is None else self.stream.room
 
     def check_size(self, size: int) -> None:
         """Raises `SendRejectedError` when so many octets, all that are known of the message, are over the limit."""
@@ -504,6 +514,9 @@ class StreamedSend:
 
         Raises what ended the producer, `SendRejectedError` when the broker does not want the message after all.
         """
+        if self._parts is not None:
+            self._parts.append(part)
+            return not last
         stream = self.stream
         assert stream is not None
         self._check()
@@ -530,6 +543,11 @@ class StreamedSend:
 
     def wait(self) -> Procedure[None]:
         """Wait until the part that was put has left (at most `send_timeout` seconds)."""
+        if self._parts is not None:
+            message = ReceivedMessage(b"".join(self._parts))
+            payload = message.payload[: message.body_offset()] + encode_described(DATA, encode(message.body()[1]))
+            yield from self._producer.send(payload, self._context)
+            return
         stream = self.stream
         assert stream is not None
         deadline = self._session.connection.send_deadline()

@@ -192,7 +192,7 @@ def interrupt_consumer(consumer: ClientConsumer, broken: Interrupted) -> None:
     consumer.drop_unread()
     consumer.link = consumer.address = None
     consumer.window = 1
-    consumer.unsettled = 0
+    consumer.unsettled = consumer.taken = 0
     consumer.in_transaction = False
     consumer.renewed = True
     if consumer.restoring:
@@ -291,7 +291,7 @@ def _attempt(connection: ClientConnection, place: ConnectionTarget) -> Procedure
         if not connection.opening:
             return
         stage = "open"
-        say_open(connection.engine)
+        say_open(connection.engine, connection.options)
         yield connection.opened, deadline
         _check(connection)
     except OperationTimeoutError as late:

@@ -10,22 +10,26 @@ The end of a session: what goes back before it, and who waits no longer behind i
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Hashable, Iterable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from jmsish.client import rabbitmq, servicebus
 from jmsish.client.consumer import join
 from jmsish.client.delivery_tracker import ClientLedger
 from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
 from jmsish.client.transaction import NONE, TransactionController
 from jmsish.client.waiters import Waiting, waits_in
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.transactions import MODIFIED_FAILED, AmqpError
+from jmsish.destination import Destination
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,
     JMSError,
     OperationTimeoutError,
     TransactionRolledBackError,
+    UnsupportedFeatureError,
     error_for,
 )
 from jmsish.modes import AcknowledgeMode
@@ -49,6 +53,10 @@ def close_session(session: ClientSession) -> Procedure[None]:
     session.closed = True
     for producer in session.producers:
         producer.lose_kept(ConnectionLostError("the session was closed while its connection was lost"))
+    if session.controller is not None and session.controller.sent:
+        logging.getLogger("jmsish.client").warning(
+            "a session closed with %d uncommitted send(s), which are rolled back", session.controller.sent
+        )
     if session.failure is None:
         try:
             yield from _give_all_back(session)
@@ -128,6 +136,8 @@ class ClientSession(Waiting):
         self.leaving: dict[Future[None], ClientConsumer | ClientProducer] = {}
         """Who waits for the answer to a detach, of those that the lists above have forgotten."""
         self.ledger = ClientLedger(self)
+        self.dispatching: ClientConsumer | None = None
+        self._entity: str | None = None
         self.is_listening = False
         """Whether a listener receives: then nobody else does (JMS 3.1, 6.2.6)."""
         self.controller = TransactionController(self) if mode is AcknowledgeMode.TRANSACTED else None
@@ -290,8 +300,49 @@ class ClientSession(Waiting):
             first = min(ready, key=lambda c: self.ledger.age(c.buffer[0]))
             delivery = first.take()
             if delivery is not None:
+                self.dispatching = first
                 self.ledger.hand_over(first, delivery, in_listener=True)
                 return first, delivery
+
+    def end_dispatch(self) -> None:
+        consumer, self.dispatching = self.dispatching, None
+        if consumer is not None and not consumer.buffer:
+            consumer.replenish()
+
+    def check_entity(self, destination: Destination, consuming: bool) -> None:
+        if self.controller is None or self.connection.profile.name != "servicebus":
+            return
+        entity = servicebus.top_level_entity(destination.name)
+        self._entity = self._entity or entity
+        if consuming and entity != self._entity:
+            raise UnsupportedFeatureError(
+                f"cannot consume from {destination}: on Azure Service Bus, a transacted session can receive only from "
+                f"the first entity it uses ({self._entity!r}); create the consumer first, or use another session"
+            )
+
+    def _recover_keeping_buffers(self, deliveries: list[Delivery]) -> Procedure[None]:
+        for delivery in reversed(deliveries):
+            consumer: ClientConsumer = delivery.link.context
+            consumer.taken -= 1
+            payload, link = delivery.payload, delivery.link
+            if consumer.closing or link is not consumer.link or delivery.stream is not None:
+                self.ledger.resolve(delivery, MODIFIED_FAILED)
+            elif len(deliveries) > 1 or rabbitmq.is_from_stream(payload):
+                consumer.unsettled -= 1
+                delivery.payload = rabbitmq.with_delivery_count(payload, rabbitmq.delivery_count(payload) + 1)
+                consumer.buffer.appendleft(delivery)
+                self.unheard[consumer] = None
+                self.prompt()
+            else:
+                consumer.returned = consumer.returned or rabbitmq.FailureCounter()
+                consumer.returned.record(payload)
+                self.ledger.resolve(delivery, MODIFIED_FAILED)
+                if consumer.buffer or link.credit:
+                    link.flow(link.credit + 1)
+                    try:
+                        yield from self.drain([consumer], self.connection.request_deadline())
+                    finally:
+                        self.grant([consumer])
 
     def listener_failed(self) -> Procedure[int]:
         """AUTO and DUPS_OK: what the listener raised on comes again at once, counted (D6).
@@ -300,12 +351,16 @@ class ClientSession(Waiting):
         delivered (scenario 108).
         """
         if self.ledger.current is None:
+            self.end_dispatch()
             return 0
         consumer, delivery = self.ledger.current
         identity = self.connection.identity_of(delivery)
         consumer.failures_in_row = consumer.failures_in_row + 1 if consumer.failing_id == identity else 1
         consumer.failing_id = identity
-        yield from self.recover()
+        try:
+            yield from self.recover()
+        finally:
+            self.end_dispatch()
         return consumer.failures_in_row
 
     # -- giving back -----------------------------------------------------------------------------------------------
@@ -339,6 +394,9 @@ class ClientSession(Waiting):
         self.ledger.flush_lazy()
         handed_over = self.ledger.take_handed_over()
         if not handed_over:
+            return
+        if self.connection.profile.counts_releases:
+            yield from self._recover_keeping_buffers(handed_over)
             return
         consumers = self._on(dict.fromkeys(d.link.context.origin for d in handed_over))
         try:

@@ -1,4 +1,4 @@
-"""One kind of broker, as the client has to know it."""
+"""The `Profile` class and the names of optional broker features."""
 
 from __future__ import annotations
 
@@ -41,68 +41,82 @@ FEATURES = (
     TRANSACTIONS, TEMPORARY, SELECTORS, BROWSING, TOPIC_CONSUMERS, DURABLE, SHARED, DELAY, ANONYMOUS_RELAY, MODIFIED,
     DRAIN, PRIORITIES,
 )  # fmt: skip
-"""What a broker may lack."""
+"""The features that a broker may lack."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Profile:
-    """One kind of broker: where it differs from what AMQP 1.0 and its mapping for JMS lead a client to expect.
+    """How one broker product differs from AMQP 1.0 and the AMQP JMS mapping.
 
-    Only what is known is written down: a feature that nobody has seen refused is tried, and the broker's own answer
-    counts.
+    A profile lists only known differences. The client attempts any other feature and reports the broker's response.
     """
 
     name: str
-    """The word that the option ``profile`` takes."""
+    """The value of the ``profile`` connection option that selects this profile."""
     title: str
-    """What people call it."""
+    """The product name, for display."""
+    tested: bool = False
+    """Whether the profile was tested against the real broker, rather than derived from its documentation."""
     lacks: Mapping[str, str] = field(default_factory=dict)
-    """What it does not do (`FEATURES`), each with the sentence that the application is told before it is tried."""
+    """Unsupported features (see `FEATURES`), each with the error message for an attempt to use it."""
     queue_prefix: str = ""
-    """What stands before the name of a queue on the wire, unless the broker says it itself (M25)."""
+    """The address prefix for queues, unless the broker announces one."""
     topic_prefix: str = ""
-    """The same for topics."""
+    """The address prefix for topics, unless the broker announces one."""
     encoded: tuple[str, ...] = ()
-    """Where not empty, names are percent-encoded behind the prefix; a name that begins with one of these is a whole
-    address, and is left as it is."""
+    """If not empty, destination names are percent-encoded, except for full addresses that start with one of these."""
     outcomes: tuple[str, ...] = ("accepted", "rejected", "released", "modified")
-    """What a receiver may say of a delivery."""
+    """The outcomes that a consumer may send."""
     outcomes_in_transaction: tuple[str, ...] = ("accepted", "rejected", "released", "modified")
-    """What it may say of one inside a transaction; others are ignored or lose the message, so they are never said."""
+    """The outcomes that are safe in a transaction. The broker ignores the others or loses the message."""
     asks_durability: bool = False
-    """A queue that it makes for a link is there after a restart, with its persistent messages, only if the link's
-    terminus asks for it."""
+    """An auto-created queue survives a restart only if the link's terminus requests durability."""
     rejected: str = "dead letter"
-    """What becomes of a rejected message: ``"dead letter"``, ``"requeued"``, ``"dropped"`` or ``"unknown"``."""
+    """What happens to a rejected message: ``"dead letter"``, ``"requeued"``, ``"dropped"`` or ``"unknown"``."""
     redeliveries: str = "no limit"
-    """After how many failed deliveries a message is given up, where nothing else was declared."""
+    """The broker's default delivery limit, for display."""
     delay_annotation: str | None = None
-    """The message annotation that delays a delivery, where it is not that of the mapping (M17)."""
+    """The message annotation that delays delivery, if it differs from that of the JMS mapping."""
     is_delay_per_link: bool = False
-    """It says on the link of a producer, not on the connection, whether it holds messages back (M47)."""
+    """The broker offers delayed delivery on each producer link instead of on the connection."""
     idle_detach: float | None = None
-    """After so many seconds without traffic it detaches a link, which is to be attached again."""
+    """The number of seconds after which the broker detaches an idle link. The client then reattaches it."""
     coordinator_credit: int = 1000
-    """How many commands the transaction coordinator takes at once; with 1 a commit takes two round trips."""
+    """The credit that the transaction coordinator grants. With 1, a commit needs an extra round trip."""
     answers_drains_late: bool = False
-    """To a drain whose credit it has used up it has an answer still, which may come to nothing the drain behind it."""
+    """The broker also responds to a drain whose credit was used up, which can end the next drain prematurely."""
     uses_cbs: bool = False
-    """It takes tokens at the node ``$cbs``, one for each address."""
+    """The broker accepts one token per address at the ``$cbs`` node."""
     share_names: str | None = None
-    """How the link of a shared subscription is called, where it is not as in the mapping (M62): a format of ``name``
-    and ``topic``."""
+    """A format string with ``name`` and ``topic`` for shared subscription links, if their names are non-standard."""
     fails_commit_after_rejected_send: bool = False
     """The broker fails a commit if it rejected a pre-settled send, so the client need not wait for each outcome."""
     default_prefetch: int | None = None
-    """The prefetch to use if the application sets none, or None for the usual default."""
+    """The prefetch to use if the application sets none, or None for the standard default."""
+    counts_releases: bool = False
+    """The broker counts a released message towards its delivery limit, so the client avoids releasing messages."""
+    accepts_streamed_sends: bool = True
+    """The broker handles aborted transfers and multiple data sections. If false, the client buffers streamed sends."""
 
     def require(self, feature: str) -> None:
-        """Raise `UnsupportedFeatureError`, in a plain sentence, where the broker lacks the feature."""
-        if self.lacks:
-            sentence = self.lacks.get(feature)
-            if sentence is not None:
-                raise UnsupportedFeatureError(sentence)
+        """Check that the broker supports a feature.
+
+        Args:
+            feature: One of `FEATURES`.
+
+        Raises:
+            UnsupportedFeatureError: The broker is known to lack the feature.
+        """
+        if feature in self.lacks:
+            raise UnsupportedFeatureError(self.lacks[feature])
 
     def has(self, feature: str) -> bool:
-        """False where it is known that the broker lacks it."""
+        """Check whether the broker may support a feature.
+
+        Args:
+            feature: One of `FEATURES`.
+
+        Returns:
+            False if the broker is known to lack the feature, otherwise True.
+        """
         return feature not in self.lacks

@@ -1,8 +1,4 @@
-"""The table of profiles.
-
-Where each line comes from is in docs/profiles.md: seen on the wire, read in the source, or read in the documentation
-of the broker.  What is only guessed is not in it.
-"""
+"""The profiles of known brokers."""
 
 from __future__ import annotations
 
@@ -25,17 +21,19 @@ from jmsish.profiles.profile import (
 )
 
 UNKNOWN = Profile(name="unknown", title="an AMQP 1.0 broker")
-"""Nothing is assumed of it but what AMQP 1.0 and the mapping for JMS say."""
+"""The profile for an unrecognised broker. It assumes only AMQP 1.0 and the JMS mapping."""
 
-_NO_TEMPORARY = "RabbitMQ has no temporary destinations over AMQP 1.0: declare a queue for the answers"
+_NEEDS_JMS_MODE = "Azure Service Bus offers {} only in its Premium JMS mode, which jmsish does not support: {}"
+_USE_SUBSCRIPTION = "create a subscription in Azure and consume from Queue('TOPIC/Subscriptions/NAME')"
 
-_IN_ORDER = "{} gives messages in the order of their arrival, whatever their priority"
+_IN_ORDER = "{} delivers messages in arrival order, regardless of priority"
 
 _ALL = (
     UNKNOWN,
-    Profile(name="jmsish", title="jmsish's own broker", fails_commit_after_rejected_send=True),
+    Profile(name="jmsish", tested=True, title="jmsish's own broker", fails_commit_after_rejected_send=True),
     Profile(
         name="artemis",
+        tested=True,
         title="Apache Artemis",
         outcomes_in_transaction=("accepted",),
         redeliveries="10, then to the dead-letter queue",
@@ -43,19 +41,22 @@ _ALL = (
     ),
     Profile(
         name="activemq",
+        tested=True,
         title="Apache ActiveMQ Classic",
         lacks={
             SHARED: "ActiveMQ Classic has no shared subscriptions: each consumer would get every message",
-            PRIORITIES: _IN_ORDER.format("a queue of ActiveMQ Classic, unless it is told otherwise,"),
+            PRIORITIES: _IN_ORDER.format("a default ActiveMQ Classic queue"),
         },
         queue_prefix="queue://",
         topic_prefix="topic://",
+        accepts_streamed_sends=False,
         outcomes_in_transaction=("accepted",),
     ),
     Profile(
         name="broker-j",
+        tested=True,
         title="Apache Qpid Broker-J",
-        lacks={PRIORITIES: _IN_ORDER.format("a plain queue of Broker-J")},
+        lacks={PRIORITIES: _IN_ORDER.format("a standard Broker-J queue")},
         topic_prefix="amq.topic/",
         outcomes_in_transaction=("accepted",),  # a released message is lost when the transaction is rolled back
         rejected="requeued",
@@ -65,50 +66,55 @@ _ALL = (
     Profile(
         name="qpidd",
         title="Apache Qpid C++ broker (qpidd)",
-        lacks={DELAY: "qpidd has no delayed delivery: it would deliver at once"},
+        lacks={DELAY: "qpidd has no delayed delivery: it would deliver immediately"},
         rejected="dead letter",
     ),
     Profile(
         name="rabbitmq",
+        tested=True,
         title="RabbitMQ 4",
         lacks={
-            TRANSACTIONS: "RabbitMQ has no transactions over AMQP 1.0: use an acknowledge mode in place of "
+            TRANSACTIONS: "RabbitMQ has no transactions over AMQP 1.0: use an acknowledge mode instead of "
             "transacted=True",
-            TEMPORARY: _NO_TEMPORARY,
             SELECTORS: "RabbitMQ has no selectors on queues",
-            BROWSING: "RabbitMQ cannot browse a queue: a receiver takes what it is sent",
+            BROWSING: "RabbitMQ cannot browse a queue: a browser would consume the messages",
             TOPIC_CONSUMERS: "RabbitMQ has no consumers on topics: declare a queue, bind it to the exchange amq.topic "
             "with the topic as its key, and consume from the queue",
             DURABLE: "RabbitMQ has no subscriptions over AMQP 1.0: declare a queue and bind it to an exchange",
             SHARED: "RabbitMQ has no subscriptions over AMQP 1.0: let several consumers share a queue",
-            DELAY: "RabbitMQ has no delayed delivery over AMQP 1.0: it would deliver at once",
-            PRIORITIES: _IN_ORDER.format("a plain queue of RabbitMQ"),
+            DELAY: "RabbitMQ has no delayed delivery over AMQP 1.0: it would deliver immediately",
+            PRIORITIES: _IN_ORDER.format("a default RabbitMQ classic queue"),
         },
         queue_prefix="/queues/",
         topic_prefix="/exchanges/amq.topic/",
         encoded=("/queues/", "/exchanges/"),
+        redeliveries="20 on quorum queues, then to the dead-letter exchange, or deleted if there is none",
+        counts_releases=True,
+        accepts_streamed_sends=False,
         rejected="dead letter",
     ),
     Profile(
         name="rabbitmq-3",
+        tested=True,
         title="RabbitMQ 3 with the AMQP 1.0 plugin",
         lacks={
-            TRANSACTIONS: "RabbitMQ has no transactions over AMQP 1.0: use an acknowledge mode in place of "
+            TRANSACTIONS: "RabbitMQ has no transactions over AMQP 1.0: use an acknowledge mode instead of "
             "transacted=True",
-            TEMPORARY: _NO_TEMPORARY,
-            SELECTORS: "RabbitMQ 3 says yes to every filter and looks at none",
-            BROWSING: "RabbitMQ cannot browse a queue: a receiver takes what it is sent",
+            TEMPORARY: "RabbitMQ 3 has no temporary destinations over AMQP 1.0: declare a reply queue",
+            SELECTORS: "RabbitMQ 3 has no selectors: it accepts every filter but applies none",
+            BROWSING: "RabbitMQ cannot browse a queue: a browser would consume the messages",
             DURABLE: "RabbitMQ has no subscriptions over AMQP 1.0: declare a queue and bind it to an exchange",
             SHARED: "RabbitMQ has no subscriptions over AMQP 1.0: let several consumers share a queue",
-            DELAY: "RabbitMQ has no delayed delivery over AMQP 1.0: it would deliver at once",
-            PRIORITIES: _IN_ORDER.format("a plain queue of RabbitMQ"),
-            MODIFIED: "RabbitMQ 3 ends a session in which a message is given back as modified",
-            DRAIN: "RabbitMQ 3 ends a session in which a receiver drains",
+            DELAY: "RabbitMQ has no delayed delivery over AMQP 1.0: it would deliver immediately",
+            PRIORITIES: _IN_ORDER.format("a default RabbitMQ classic queue"),
+            MODIFIED: "RabbitMQ 3 ends the session if a consumer sends the modified outcome",
+            DRAIN: "RabbitMQ 3 ends the session if a consumer requests a drain",
         },
         queue_prefix="/queue/",
         topic_prefix="/topic/",
         encoded=("/queue/", "/topic/", "/exchange/", "/amq/queue/", "/temp-queue/", "/reply-queue/"),
         asks_durability=True,
+        accepts_streamed_sends=False,
         outcomes=("accepted", "rejected", "released"),
         rejected="dropped",
     ),
@@ -119,11 +125,21 @@ _ALL = (
         redeliveries="10, then to the dead-letter queue",
         idle_detach=600.0,
         uses_cbs=True,
+        default_prefetch=0,  # Locks expire while messages wait in the buffer, and jmsish cannot renew them.
+        accepts_streamed_sends=False,
+        lacks={
+            SELECTORS: _NEEDS_JMS_MODE.format("selectors", "use a subscription rule"),
+            TEMPORARY: _NEEDS_JMS_MODE.format("temporary destinations", "create a reply queue in Azure"),
+            BROWSING: _NEEDS_JMS_MODE.format("queue browsers", "peek at messages with the Azure SDK"),
+            TOPIC_CONSUMERS: _NEEDS_JMS_MODE.format("consumers on topics", _USE_SUBSCRIPTION),
+            DURABLE: _NEEDS_JMS_MODE.format("durable subscriptions", _USE_SUBSCRIPTION),
+            SHARED: _NEEDS_JMS_MODE.format("shared subscriptions", _USE_SUBSCRIPTION),
+        },
     ),
     Profile(
         name="ibmmq",
         title="IBM MQ",
-        lacks={DELAY: "IBM MQ has no delayed delivery over AMQP: it would deliver at once"},
+        lacks={DELAY: "IBM MQ has no delayed delivery over AMQP: it would deliver immediately"},
         rejected="unknown",
         share_names="share:{name}:{topic}",
     ),
@@ -131,14 +147,14 @@ _ALL = (
         name="solace",
         title="Solace PubSub+",
         lacks={
-            TRANSACTIONS: "Solace has no transactions over AMQP: use an acknowledge mode in place of transacted=True",
-            DELAY: "Solace has no delayed delivery over AMQP: it would deliver at once",
+            TRANSACTIONS: "Solace has no transactions over AMQP: use an acknowledge mode instead of transacted=True",
+            DELAY: "Solace has no delayed delivery over AMQP: it would deliver immediately",
         },
         rejected="unknown",
     ),
 )
 
-PROFILES: Mapping[str, Profile] = MappingProxyType({each.name: each for each in _ALL})
-"""By name."""
+PROFILES: Mapping[str, Profile] = MappingProxyType({profile.name: profile for profile in _ALL})
+"""All profiles, by name."""
 
 NAMES = tuple(PROFILES)

@@ -21,7 +21,7 @@ def asked(peer: Peer) -> list[str]:
 
 def test_m75_a_window_is_granted_at_once_and_topped_up() -> None:
     """All of it at the attach; again when a quarter of it is free, so that a flow is a rare frame."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = peer.consumer(peer.session(AUTO), prefetch=100)
     assert asked(peer) == ["credit 100"]
     peer.give(100)

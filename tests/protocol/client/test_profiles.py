@@ -60,7 +60,7 @@ def test_what_rabbitmq_lacks_is_refused_before_it_is_asked(options: dict[str, An
 
 
 def test_a_temporary_destination_is_refused_before_it_is_asked() -> None:
-    peer = Peer(properties=RABBIT_4)
+    peer = Peer(properties=RABBIT_3)
     with pytest.raises(UnsupportedFeatureError, match="no temporary destinations"):
         peer.run(peer.core.temporary.create(False))
     assert "attach" not in peer.told()

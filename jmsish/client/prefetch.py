@@ -1,0 +1,37 @@
+"""Converts the `prefetch_bytes` option into a message count."""
+
+from __future__ import annotations
+
+import sys
+
+INITIAL_SIZE_ESTIMATE = 1 << 20
+"""The message size, in bytes, that is assumed until messages arrive."""
+
+
+class ByteBudget:
+    """Estimates how many messages fit into a consumer's byte budget.
+
+    AMQP credit counts messages, and brokers do not reliably honour its withdrawal. The estimate therefore starts high,
+    rises immediately after a large message and decays gradually. Credit that was granted while messages were small can
+    still be used for large ones.
+    """
+
+    def __init__(self, max_bytes: int | None, prefetch: int) -> None:
+        self._max_bytes = sys.maxsize if max_bytes is None else max_bytes
+        self._prefetch = max(prefetch, 1)
+        self._size_estimate = 0
+        self.max_messages = 0
+        self.threshold = 0
+        """Messages up to this size need not be recorded, so small messages cost one comparison each."""
+        self.record(INITIAL_SIZE_ESTIMATE)
+
+    @property
+    def is_limiting(self) -> bool:
+        """Whether the budget allows fewer messages than the prefetch count does."""
+        return self.max_messages < self._prefetch
+
+    def record(self, size: int) -> None:
+        """Update the estimate with the size, in bytes, of a message that arrived."""
+        self._size_estimate = max(size, self._size_estimate * 3 // 4, 1)
+        self.max_messages = max(self._max_bytes // self._size_estimate, 1)
+        self.threshold = -1 if self.is_limiting else self._max_bytes // self._prefetch

@@ -1,0 +1,175 @@
+"""What the client does differently for RabbitMQ, ActiveMQ Classic and Service Bus."""
+
+import pytest
+
+import jmsish
+from jmsish import AcknowledgeMode
+from jmsish.client.consumer import ClientConsumer
+from jmsish.client.rabbitmq import offers_rabbitmq_mechanisms
+from jmsish.codec import encode, encode_described
+from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA
+from jmsish.types import Byte, Long, Symbol, Timestamp
+from tests.support.protocol.peer import Peer, message
+
+RABBITMQ = {"product": "RabbitMQ", "version": "4.2.5"}
+ACQUIRED_BEFORE = encode_described(0x70, encode([True, None, None, False]))
+
+
+def annotation(name, value):
+    return encode_described(0x72, encode({Symbol(name): value}))
+
+
+def open_consumer(peer, prefetch=1000):
+    session = peer.session(AcknowledgeMode.CLIENT)
+    return session, peer.consumer(session, prefetch)
+
+
+def receive(peer, consumer):
+    delivery = peer.run(consumer.receive(None, wait=False))
+    return delivery and (delivery.context.body, delivery.context.delivery_count)
+
+
+def dispositions(peer):
+    return [line for line in peer.told() if not line.startswith(("credit", "drain"))]
+
+
+def test_rabbitmq_prefetch_grows_with_acknowledgements():
+    peer = Peer(properties=RABBITMQ)
+    session, consumer = open_consumer(peer)
+    peer.give(100)
+    peer.receive(consumer, 40)
+    assert not consumer.buffer
+    session.ledger.acknowledge(None)
+    peer.receive(consumer, 1)
+    assert 8 <= len(consumer.buffer) <= 10
+
+
+def test_rabbitmq_listener_holds_only_its_first_message():
+    peer = Peer(properties=RABBITMQ)
+    session, consumer = open_consumer(peer)
+    consumer.set_listening(True)
+    peer.give(5)
+    assert session.next_for_listener()
+    peer.pump()
+    assert len(peer.messages) == 4
+    session.ledger.listener_returned()
+    peer.pump()
+    assert len(peer.messages) == 3
+
+
+def test_rabbitmq_recover_returns_only_the_failed_message_and_keeps_the_order():
+    peer = Peer(properties=RABBITMQ, max_redeliveries=2)
+    session, consumer = open_consumer(peer)
+    peer.give(23)
+    peer.receive(consumer, 20)
+    session.ledger.acknowledge(None)
+    for count in (1, 2, 3):
+        assert receive(peer, consumer) == ("m21", count)
+        peer.told()
+        peer.messages.append(ACQUIRED_BEFORE + message(21))
+        peer.run(session.recover())
+        assert [line.split()[0] for line in dispositions(peer)] == ["failed"]
+    assert receive(peer, consumer) == ("m22", 1)
+
+
+@pytest.mark.parametrize(("prefix", "count"), [(b"", 3), (annotation("x-stream-offset", Long(0)), 1)])
+def test_rabbitmq_batches_and_streams_are_redelivered_locally(prefix, count):
+    peer = Peer(properties=RABBITMQ)
+    session, consumer = open_consumer(peer)
+    peer.messages = [prefix + message(n) for n in range(count)]
+    peer.receive(consumer, count)
+    peer.told()
+    peer.run(session.recover())
+    assert [receive(peer, consumer) for _ in range(count)] == [(f"m{n}", 2) for n in range(count)]
+    assert dispositions(peer) == []
+
+
+def test_rabbitmq_redelivery_flag_does_not_count_as_a_failure():
+    peer = Peer(properties=RABBITMQ, max_redeliveries=0)
+    _, consumer = open_consumer(peer)
+    peer.messages = [ACQUIRED_BEFORE + message(1), message(2)]
+    assert [receive(peer, consumer), receive(peer, consumer)] == [("m1", 2), ("m2", 1)]
+
+
+def test_rabbitmq_gets_text_as_data_and_always_a_body():
+    peer = Peer(properties=RABBITMQ)
+    producer = peer.producer(peer.session(AcknowledgeMode.AUTO))
+    peer.run(producer.send(annotation("x-opt-jms-msg-type", Byte(5)) + message(1), None))
+    peer.run(producer.send(annotation("x-opt-jms-msg-type", Byte(0)), None))
+    text, empty = (ReceivedMessage(frame.payload) for frame in peer.frames if frame.name == "transfer")
+    assert (text.body(), text.property(CONTENT_TYPE)) == ((DATA, b"m1"), "text/plain; charset=utf-8")
+    assert empty.body() == (AMQP_VALUE, None)
+
+
+def test_rabbitmq_virtual_host_is_prefixed_or_the_connection_fails():
+    assert Peer(properties=RABBITMQ, profile="rabbitmq", vhost="shop").engine.remote.hostname == "vhost:shop"
+    with pytest.raises(jmsish.ConnectionLostError, match="vhost:shop"):
+        Peer(properties=RABBITMQ, vhost="shop")
+    assert offers_rabbitmq_mechanisms(["PLAIN", "AMQPLAIN", "ANONYMOUS"])
+    assert not offers_rabbitmq_mechanisms(["PLAIN", "AMQPLAIN", "SCRAM-SHA-256"])
+
+
+def test_rabbitmq_stream_offset_is_sent_as_a_filter():
+    peer = Peer(properties=RABBITMQ, rabbitmq_stream_offset="first")
+    open_consumer(peer)
+    assert peer.links[0].remote_source.filter["rabbitmq:stream-offset-spec"].value == "first"
+
+
+@pytest.mark.parametrize("profile", ["activemq", "rabbitmq"])
+def test_streamed_send_is_one_section_or_nothing(profile):
+    def failing():
+        yield bytes(3 << 20)
+        raise OSError("disk failed")
+
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, profile=profile, queue_prefix="") as connection:
+        session = connection.create_session()
+        producer = session.create_producer(jmsish.Queue("q"))
+        with pytest.raises(OSError, match="disk failed"):
+            producer.send(stream=failing())
+        assert producer._core.link.delivery_count == 0
+        producer.send(stream=iter([b"one", b"two"]))
+        received = session.create_consumer(jmsish.Queue("q")).receive(timeout=30)
+        assert received._source.payload.endswith(b"onetwo")
+
+
+def test_servicebus_dead_letters_instead_of_deferring():
+    peer = Peer(profile="servicebus")
+    session, consumer = open_consumer(peer)
+    peer.give(1)
+    peer.receive(consumer, 1)
+    session.ledger.acknowledge(None, 5)
+    assert dispositions(peer)[-1] == "rejected 0"
+    assert "com.microsoft:dead-letter" in str(peer.frames[-1].fields["state"])
+
+
+def test_servicebus_late_acknowledgement_is_reported(caplog):
+    peer = Peer(profile="servicebus")
+    session, consumer = open_consumer(peer)
+    peer.messages = [annotation("x-opt-locked-until", Timestamp(1000)) + message(1)]
+    peer.receive(consumer, 1)
+    session.ledger.acknowledge(None)
+    assert "lock expired" in caplog.text
+
+
+@pytest.mark.parametrize(("options", "expected"), [({}, 0), ({"prefetch": 1000}, 1000)])
+def test_servicebus_prefetches_only_on_request(options, expected):
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, profile="servicebus", **options) as connection:
+        assert connection.create_session().create_consumer(jmsish.Queue("q"))._core.prefetch == expected
+
+
+@pytest.mark.parametrize(
+    ("destination", "options", "reason"),
+    [
+        (jmsish.Queue("q"), {"selector": "a = 1"}, "Premium"),
+        (jmsish.Queue("q"), {"browsing": True}, "Premium"),
+        (jmsish.Topic("q"), {}, "TOPIC/Subscriptions/NAME"),
+        (jmsish.Queue("other"), {}, "first entity"),
+    ],
+)
+def test_servicebus_unsupported_consumers_are_refused(destination, options, reason):
+    peer = Peer(profile="servicebus")
+    session = peer.session()
+    peer.producer(session)
+    with pytest.raises(jmsish.UnsupportedFeatureError, match=reason):
+        peer.run(session.add_consumer(ClientConsumer(session, destination, prefetch=0, **options)))
