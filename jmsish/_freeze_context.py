@@ -15,40 +15,40 @@ from jmsish.errors import FreezeReentryError
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from jmsish.broker.exchanges.freeze import Freezes
+    from jmsish.broker.exchanges.freeze import FreezeManager
     from jmsish.client.connection import ClientConnection
 
 
-class Held(Protocol):
+class EnteredFreeze(Protocol):
     """A freeze whose block has been entered."""
 
     @property
     def is_held(self) -> bool:
         """Whether the freeze is still in effect."""
 
-    def stands_before(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
+    def blocks_send(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
         """Return the exchange at which this freeze would block a message sent to the broker ``peer``, or None."""
 
-    def keeps_out(self, freezes: Freezes, names: Iterable[str], caller: object) -> str | None:
+    def blocks_change(self, freezes: FreezeManager, names: Iterable[str], caller: object) -> str | None:
         """Return the first of the named exchanges for which this freeze would block ``caller``, or None."""
 
 
-HELD: Final[ContextVar[tuple[Held, ...]]] = ContextVar("jmsish_held", default=())
+ENCLOSING: Final[ContextVar[tuple[EnteredFreeze, ...]]] = ContextVar("jmsish_held", default=())
 """The freezes enclosing the running code, outermost first."""
-ANY: Final[dict[Held, None]] = {}
+ANY: Final[dict[EnteredFreeze, None]] = {}
 """All entered freezes in the process. While this is empty, sends skip the deadlock check."""
 
 
-def enter(freeze: Held) -> None:
+def enter(freeze: EnteredFreeze) -> None:
     """Record that a freeze's block has begun."""
     ANY[freeze] = None
-    HELD.set((*(outer for outer in HELD.get() if outer.is_held), freeze))
+    ENCLOSING.set((*(outer for outer in ENCLOSING.get() if outer.is_held), freeze))
 
 
-def leave(freeze: Held) -> None:
+def leave(freeze: EnteredFreeze) -> None:
     """Record that a freeze's block has ended."""
     ANY.pop(freeze, None)
-    HELD.set(tuple(outer for outer in HELD.get() if outer is not freeze))
+    ENCLOSING.set(tuple(outer for outer in ENCLOSING.get() if outer is not freeze))
 
 
 def refuse_reentry(connection: ClientConnection, destination: Destination, payload: bytes) -> None:
@@ -59,9 +59,9 @@ def refuse_reentry(connection: ClientConnection, destination: Destination, paylo
     peer = connection.peer
     if not peer.startswith("vm://"):
         return
-    for freeze in HELD.get():
+    for freeze in ENCLOSING.get():
         address = wire_name(destination, connection.prefixes)
-        name = freeze.stands_before(peer, address, destination.capability, payload)
+        name = freeze.blocks_send(peer, address, destination.capability, payload)
         if name is not None:
             raise FreezeReentryError(
                 f"a message for {destination} would wait for the exchange {name!r}, which is frozen here: "

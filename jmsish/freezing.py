@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from jmsish import _freeze_context
 from jmsish.broker.config.bindings import Binding
-from jmsish.broker.exchanges.changeset import Changes, Item
+from jmsish.broker.exchanges.changeset import BindingSpec, ChangeSet
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import FreezeReentryError, IllegalStateError
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.exchanges.freeze import Change, Freezes
     from jmsish.broker.exchanges.freeze import Freeze as BrokerFreeze
+    from jmsish.broker.exchanges.freeze import FreezeManager, PendingChange
 
 __all__ = ["Freeze", "FrozenExchange", "change"]
 
@@ -54,7 +54,7 @@ def name_of(node: Name) -> str:
     return name
 
 
-def named_items(items: Iterable[Item]) -> list[Item]:
+def named_items(items: Iterable[BindingSpec]) -> list[BindingSpec]:
     """Replace queue objects with their names in the items of a rebind."""
     return [
         (name_of(item[0]), *item[1:]) if isinstance(item, (tuple, list)) and item else item
@@ -94,7 +94,7 @@ def _in_event_loop() -> bool:
     return True
 
 
-def seconds(value: float | None, name: str, *, positive: bool = False) -> float | None:
+def check_seconds(value: float | None, name: str, *, positive: bool = False) -> float | None:
     """Validate an optional duration; raise TypeError or ValueError if it is invalid."""
     if value is None:
         return None
@@ -113,13 +113,13 @@ def _call(driver: BrokerDriver, function: Callable[[], _T]) -> _T:
 
 
 def change(
-    driver: BrokerDriver, freezes: Freezes, exchange: Exchange, action: Callable[[], _T], timeout: float | None
+    driver: BrokerDriver, freezes: FreezeManager, exchange: Exchange, action: Callable[[], _T], timeout: float | None
 ) -> _T:
     """Run a binding change once the exchange is not frozen, waiting up to ``timeout`` seconds. For internal use."""
-    limit = seconds(timeout, "timeout")
+    limit = check_seconds(timeout, "timeout")
     caller = owner()
     _check_reentry(freezes, (exchange.name,), caller)
-    change: Change = _call(driver, lambda: freezes.write(exchange, action, caller, timeout=limit))
+    change: PendingChange = _call(driver, lambda: freezes.write(exchange, action, caller, timeout=limit))
     try:
         result: _T = _wait(change.done)
     except BaseException:
@@ -129,10 +129,10 @@ def change(
     return result
 
 
-def _check_reentry(freezes: Freezes, names: Iterable[str], caller: object) -> None:
+def _check_reentry(freezes: FreezeManager, names: Iterable[str], caller: object) -> None:
     """Raise FreezeReentryError if a task or thread started inside a freeze would wait for that freeze."""
-    for freeze in _freeze_context.HELD.get():
-        name = freeze.keeps_out(freezes, names, caller)
+    for freeze in _freeze_context.ENCLOSING.get():
+        name = freeze.blocks_change(freezes, names, caller)
         if name is not None:
             raise FreezeReentryError(
                 f"this task or thread was started inside the block that freezes the exchange {name!r}, so waiting"
@@ -165,7 +165,7 @@ class FrozenExchange:
         self._freeze = freeze
         self.name = name
 
-    def _stage(self, action: Callable[[Changes], _T]) -> _T:
+    def _stage(self, action: Callable[[ChangeSet], _T]) -> _T:
         return self._freeze._stage(self.name, action)
 
     def bindings(self) -> list[Binding]:
@@ -178,13 +178,13 @@ class FrozenExchange:
         """Stage a queue binding; see :meth:`.ExchangeView.bind`."""
         name = name_of(queue)
         return self._stage(
-            lambda changes: changes.bind(changes.exchange.home.queue(name), key, None, arguments, replace=replace)
+            lambda changes: changes.bind(changes.exchange.registry.queue(name), key, None, arguments, replace=replace)
         )
 
     def unbind(self, queue: Name, key: str = "") -> bool:
         """Stage the removal of a queue binding; see :meth:`.ExchangeView.unbind`."""
         name = name_of(queue)
-        return self._stage(lambda changes: changes.unbind(changes.exchange.home.queue(name), key))
+        return self._stage(lambda changes: changes.unbind(changes.exchange.registry.queue(name), key))
 
     def bind_exchange(
         self, name: Name, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
@@ -192,27 +192,29 @@ class FrozenExchange:
         """Stage an exchange binding; see :meth:`.ExchangeView.bind_exchange`."""
         other = name_of(name)
         return self._stage(
-            lambda changes: changes.bind(changes.exchange.home.named(other), key, None, arguments, replace=replace)
+            lambda changes: changes.bind(
+                changes.exchange.registry.require(other), key, None, arguments, replace=replace
+            )
         )
 
     def unbind_exchange(self, name: Name, key: str = "") -> bool:
         """Stage the removal of an exchange binding; see :meth:`.ExchangeView.unbind_exchange`."""
         other = name_of(name)
-        return self._stage(lambda changes: changes.unbind(changes.exchange.home.named(other), key))
+        return self._stage(lambda changes: changes.unbind(changes.exchange.registry.require(other), key))
 
-    def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
+    def rebind(self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = ()) -> None:
         """Stage several changes, or none if one is invalid; see :meth:`.ExchangeView.rebind`."""
         added, removed = named_items(add), named_items(remove)
 
-        def stage(changes: Changes) -> None:
-            savepoint = changes.mark()
+        def stage(changes: ChangeSet) -> None:
+            savepoint = changes.savepoint()
             try:
                 for item in removed:
                     changes.remove(item)
                 for item in added:
                     changes.add(item)
             except Exception:
-                changes.back_to(savepoint)
+                changes.roll_back_to(savepoint)
                 raise
 
         self._stage(stage)
@@ -239,7 +241,7 @@ class Freeze:
     def __init__(
         self,
         driver: BrokerDriver,
-        freezes: Freezes,
+        freezes: FreezeManager,
         names: Iterable[Name],
         timeout: float | None = None,
         max_hold: float | None = None,
@@ -249,8 +251,8 @@ class Freeze:
         self._names = tuple(dict.fromkeys(map(name_of, names)))
         if not self._names:
             raise ValueError("a freeze needs the name of at least one exchange")
-        self._timeout = seconds(timeout, "timeout")
-        self._max_hold = seconds(max_hold, "max_hold", positive=True)
+        self._timeout = check_seconds(timeout, "timeout")
+        self._max_hold = check_seconds(max_hold, "max_hold", positive=True)
         self._freeze: BrokerFreeze | None = None
 
     @property
@@ -369,24 +371,24 @@ class Freeze:
         """Stage the removal of an exchange binding; see :meth:`.ExchangeView.unbind_exchange`."""
         return self._sole_exchange.unbind_exchange(name, key)
 
-    def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
+    def rebind(self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = ()) -> None:
         """Stage several changes, or none if one is invalid; see :meth:`.ExchangeView.rebind`."""
         self._sole_exchange.rebind(add, remove)
 
-    def _stage(self, name: str, action: Callable[[Changes], _T]) -> _T:
+    def _stage(self, name: str, action: Callable[[ChangeSet], _T]) -> _T:
         freeze = self._freeze
         if freeze is None:
             raise IllegalStateError("nothing is frozen before the block is entered")
         return _call(self._driver, lambda: action(freeze.hold_of(name).changes))
 
-    def stands_before(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
+    def blocks_send(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
         """Return the exchange at which this freeze would block a message, or None. For internal use."""
         freeze = self._freeze
         if freeze is None or not freeze.is_held or peer != f"vm://{self._driver.name}":
             return None
-        return _call(self._driver, lambda: self._freezes.obstacle(freeze, address, capability, payload))
+        return _call(self._driver, lambda: self._freezes.blocking_exchange(freeze, address, capability, payload))
 
-    def keeps_out(self, freezes: Freezes, names: Iterable[str], caller: object) -> str | None:
+    def blocks_change(self, freezes: FreezeManager, names: Iterable[str], caller: object) -> str | None:
         """Return the first named exchange for which this freeze would block ``caller``, or None. For internal use."""
         freeze = self._freeze
         if freeze is None or not freeze.is_held or freezes is not self._freezes or freeze.owner is caller:

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
 
 from jmsish.broker.config import BrokerConfig, ConfigurationError
+from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.listeners import ListenerConfig
 from jmsish.broker.emulation.broker import create_broker
-from jmsish.broker.exchanges.bindings import Binding
 from jmsish.broker.management.views import ConnectionView, SubscriptionView, TransactionView
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
 from jmsish.broker.router.node import RouterNode

@@ -91,10 +91,10 @@ def demands_certificate(tls: Tls) -> bool:
     return tls is not None and tls.demands_certificate
 
 
-def check_exposure(host: str, port: int, tls: Tls, *, authenticates: bool) -> None:
+def check_exposure(host: str, port: int, tls: Tls, *, asks: bool) -> None:
     """Raise ValueError if other machines could connect without TLS or without authentication."""
     missing = []
-    if not (authenticates or demands_certificate(tls)):
+    if not (asks or demands_certificate(tls)):
         missing.append("no authentication (configure users, users_file, an authenticator or client certificates)")
     if tls is None:
         missing.append("no TLS (configure a certificate and key)")

@@ -32,7 +32,7 @@ class Policy:
     @property
     def settings(self) -> dict[str, Any]:
         """A copy of the broker-wide ``[policy]`` settings."""
-        return self._call(self._broker.admission.described)
+        return self._call(self._broker.admission.policy_settings)
 
     def change(self, **settings: Any) -> None:
         """Change broker-wide settings.
@@ -64,8 +64,8 @@ class Policy:
 
         def describe() -> dict[str, Any]:
             groups = self._broker.admission.groups_of(name)
-            settings = self._broker.admission.vhosts[name].described()
-            return {**settings, "groups": {key: group.described() for key, group in groups.items()}}
+            settings = self._broker.admission.vhosts[name].to_mapping()
+            return {**settings, "groups": {key: group.to_mapping() for key, group in groups.items()}}
 
         return self._call(describe)
 
@@ -167,7 +167,7 @@ class Policy:
 
         def read() -> tuple[dict[str, int], dict[str, int]]:
             self._broker.admission.groups_of(vhost)
-            counts = self._broker.admission.present(vhost)
+            counts = self._broker.admission.connection_counts(vhost)
             return dict(counts.users), dict(counts.hosts)
 
         return self._call(read)

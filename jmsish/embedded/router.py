@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeoutError
 from typing import TypeVar
 
-from jmsish.broker.config.router import ROLES, RouterConfig, connector_fault, name_fault
+from jmsish.broker.config.router import ROLES, RouterConfig, connector_error, connector_name_error
 from jmsish.broker.config.settings import near_miss
 from jmsish.broker.router import views
 from jmsish.broker.router.connectors import Connector as CoreConnector
@@ -166,9 +166,9 @@ class Router:
 
     def connect(self, url: str, role: str = NORMAL, name: str | None = None) -> Connector:
         """See :meth:`EmbeddedBroker.connector`."""
-        fault = connector_fault(url, role, self._node.config.router)
+        fault = connector_error(url, role, self._node.config.router)
         if fault is None and name is not None:
-            fault = name_fault(name)
+            fault = connector_name_error(name)
         if fault is not None:
             raise ValueError(fault)
         connector = self._call(lambda: self._node.connector(name or self._node.free_name(), url, role))

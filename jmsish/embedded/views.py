@@ -8,15 +8,15 @@ from typing import Any, TypeVar
 
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
-from jmsish.broker.exchanges.changeset import Item
-from jmsish.broker.exchanges.freeze import Freezes
+from jmsish.broker.exchanges.changeset import BindingSpec
+from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
 from jmsish.broker.management.views import QueueView as BrokerQueueView
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.destination import Queue
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import InvalidDestinationError, MessageFormatError, OperationTimeoutError
-from jmsish.freezing import Freeze, Name, change, name_of, named_items, seconds
+from jmsish.freezing import Freeze, Name, change, check_seconds, name_of, named_items
 from jmsish.message import BytesMessage, Message, read_in
 
 _T = TypeVar("_T")
@@ -143,7 +143,7 @@ class QueueView:
             raise TypeError(f"depth must be an int, not {type(depth).__name__}")
         if depth < 0:
             raise ValueError(f"depth must be 0 or more, not {depth}")
-        limit, started = seconds(timeout, "timeout"), time.monotonic()
+        limit, started = check_seconds(timeout, "timeout"), time.monotonic()
         while True:  # Polling keeps notification out of the broker's per-message path.
             current = self.depth
             if self.is_deleted:
@@ -188,7 +188,7 @@ class ExchangeView:
 
     __slots__ = ("_driver", "_freezes", "_view")
 
-    def __init__(self, driver: BrokerDriver, view: BrokerExchangeView, freezes: Freezes) -> None:
+    def __init__(self, driver: BrokerDriver, view: BrokerExchangeView, freezes: FreezeManager) -> None:
         self._driver = driver
         self._view = view
         self._freezes = freezes
@@ -372,7 +372,9 @@ class ExchangeView:
         other = name_of(name)
         return self._change(lambda: self._view.unbind_exchange(other, key), timeout)
 
-    def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = (), *, timeout: float | None = None) -> None:
+    def rebind(
+        self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = (), *, timeout: float | None = None
+    ) -> None:
         """Remove and add bindings atomically. If any item is invalid, nothing changes.
 
         Args:

@@ -43,13 +43,13 @@ class Play:
     def __init__(self, type: str, size: int) -> None:
         self.broker = Broker("exchanges", clock=time.time)
         self.broker.declare_exchange("x", type)
-        self.exchange: Exchange = self.broker.nodes.exchanges.named("x")
+        self.exchange: Exchange = self.broker.nodes.exchanges.require("x")
         self.queues = [self.broker.nodes.declare(f"q{i}", {}) for i in range(QUEUES)]
         self.size = size
         changes = self.exchange.changes()
         for number, pattern in enumerate(patterns(size) if type == "topic" else map(key_of, range(size))):
             changes.bind(self.queues[number % (10 if type == "fanout" else QUEUES)], pattern)
-        changes.put_in_force()
+        changes.commit()
 
     def route(self, keys: Sequence[str]) -> None:
         route = self.exchange.route
@@ -151,7 +151,7 @@ def beside_paho(size: int, options: argparse.Namespace) -> dict[str, Any]:
         other.append(rate(lambda topics: [list(theirs.iter_match(topic)) for topic in topics], topics))
     match = play.exchange.table.match
     for key in keys[:1000]:
-        assert len(match(key, OCTETS).bounds) == len(list(theirs.iter_match(key.replace(".", "/")))), key
+        assert len(match(key, OCTETS).bindings) == len(list(theirs.iter_match(key.replace(".", "/")))), key
     return {"bindings": size, "jmsish": median(ours), "paho": median(other)}
 
 

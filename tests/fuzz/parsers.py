@@ -14,9 +14,9 @@ from typing import Any
 from jmsish.broker import Broker
 from jmsish.broker.common.topic_trie import matcher
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.management.operations import answer
+from jmsish.broker.management.operations import process_request
 from jmsish.broker.queues.parser import address_of, read, subject_of
-from jmsish.broker.security.throttle import Slowing
+from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.codec import encode
 from jmsish.codec.conditions import INTERNAL_ERROR, Fault
 from jmsish.codec.decoder import DecodeError, decode, decode_plain
@@ -111,7 +111,7 @@ def engine(data: bytes) -> None:
 
 
 def sasl_of_server(data: bytes) -> None:
-    SASL_BROKER.slowing = Slowing()  # else, after a few failures, all further answers would be held back
+    SASL_BROKER.slowing = LoginThrottle()  # else, after a few failures, all further answers would be held back
     connection = SASL_BROKER.accept(trusted=False, peer="127.0.0.1:1")
     connection.receive(data)
     while SASL_BROKER.questions:
@@ -206,7 +206,7 @@ def management(data: bytes) -> None:
         },
         body=(AMQP_VALUE, None),
     )
-    answer(broker, head[:-1] + data[1:])
+    process_request(broker, head[:-1] + data[1:])
     broker.step()
 
 

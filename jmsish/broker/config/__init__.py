@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from jmsish.broker.config.errors import ConfigurationError, Faults, Table
+from jmsish.broker.config.errors import ConfigTable, ConfigurationError, ErrorCollector
 from jmsish.broker.config.listeners import ListenerConfig
 from jmsish.broker.config.root import BrokerConfig
 
-__all__ = ["BrokerConfig", "ConfigurationError", "Faults", "ListenerConfig", "Table"]
+__all__ = ["BrokerConfig", "ConfigurationError", "ErrorCollector", "ListenerConfig", "ConfigTable"]

@@ -30,16 +30,14 @@ from jmsish.broker.common.topic_trie import (
 )
 from jmsish.broker.config.remote_hosts import (
     INSIDE,
-    host_of,
     host_said,
-    is_this_machine,
 )
 
 USER: Final = "${user}"
 _PLACEHOLDER: Final = re.compile(r"\$\{[^}]*\}")
 ANY_SUFFIX: Final = "*"
 
-Decision = Callable[[str], bool]
+AddressPredicate = Callable[[str], bool]
 
 
 def check_item(item: str) -> None:
@@ -75,25 +73,25 @@ def _words(text: str) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class AccessList:
     """The addresses that a group may use, as a list or as patterns. The default allows none."""
 
     items: tuple[str, ...] = ()
     patterns: tuple[str, ...] = ()
 
     @property
-    def is_open(self) -> bool:
+    def allows_all(self) -> bool:
         """Whether every address is allowed for every user."""
         return ANY_SUFFIX in self.items or ANY in self.patterns
 
-    def decision(self, user: str) -> Decision:
+    def predicate_for(self, user: str) -> AddressPredicate:
         """Return a predicate that tests whether the user may use an address."""
-        if self.is_open:
+        if self.allows_all:
             return bool  # a blank address never matches
         return _pattern_predicate(self.patterns, user) if self.patterns else _list_predicate(self.items, user)
 
 
-def _list_predicate(items: Iterable[str], user: str) -> Decision:
+def _list_predicate(items: Iterable[str], user: str) -> AddressPredicate:
     names, prefixes = set(), []
     for item in items:
         expanded = item.removesuffix(ANY_SUFFIX).replace(USER, user)
@@ -119,7 +117,7 @@ def _list_predicate(items: Iterable[str], user: str) -> Decision:
     return is_allowed
 
 
-def _pattern_predicate(patterns: Iterable[str], user: str) -> Decision:
+def _pattern_predicate(patterns: Iterable[str], user: str) -> AddressPredicate:
     root: Node[str] = Node()
     user_words = _words(user)
     expanded = []
@@ -143,4 +141,4 @@ def _pattern_predicate(patterns: Iterable[str], user: str) -> Decision:
     return is_allowed
 
 
-__all__ = ["INSIDE", "host_of", "host_said", "is_this_machine"]
+__all__ = ["INSIDE", "host_said"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.errors import ConfigTable
 from jmsish.broker.config.settings import near_miss
 from jmsish.sasl.oauth import TOKEN_MECHANISMS
 from jmsish.sasl.scram import SCRAM_MECHANISMS
@@ -34,18 +34,18 @@ class AuthenticationConfig:
     """The client certificate field that holds the user's identity."""
 
 
-def read_authentication(config: Table) -> AuthenticationConfig:
+def read_authentication(config: ConfigTable) -> AuthenticationConfig:
     """Parse the ``[authentication]`` section."""
-    table = config.table_of("authentication")
+    table = config.subtable("authentication")
     table.check_keys(AUTHENTICATION_KEYS)
-    names = table.texts("mechanisms", None)
+    names = table.strings("mechanisms", None)
     for name in names or ():
         if name not in MECHANISMS:
-            table.faults.add(f"{table.where} mechanisms: unknown mechanism {name!r}: {near_miss(name, MECHANISMS)}")
+            table.errors.add(f"{table.location} mechanisms: unknown mechanism {name!r}: {near_miss(name, MECHANISMS)}")
     if names == ():
-        table.faults.add(f"{table.where} mechanisms is empty: list at least one, or omit the key")
+        table.errors.add(f"{table.location} mechanisms is empty: list at least one, or omit the key")
     return AuthenticationConfig(
-        users_file=table.text("users_file", ""),
+        users_file=table.string("users_file", ""),
         mechanisms=names,
         allow_cleartext=table.flag("allow_cleartext"),
         certificate_identity=table.choice("certificate_identity", IDENTITIES, COMMON_NAME),

@@ -9,7 +9,7 @@ from typing import Any, Final
 from jmsish.broker.common.header_match import Criteria
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.common.topic_trie import normalised
-from jmsish.broker.config.settings import LARGEST_LONG, near_miss
+from jmsish.broker.config.settings import MAX_LONG, near_miss
 from jmsish.codec.encoder import encode
 from jmsish.codec.message.selectors import Predicate, predicate
 from jmsish.errors import InvalidSelectorError
@@ -51,7 +51,7 @@ class Binding:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class BindingOptions:
     """Parsed binding arguments. Equivalent arguments compare equal."""
 
     criteria: Criteria | None = None
@@ -61,10 +61,10 @@ class Asked:
     selects: Predicate | None = field(default=None, compare=False)
 
 
-NOTHING_ASKED: Final = Asked()
+NO_OPTIONS: Final = BindingOptions()
 
 
-def understood(type: str, key: str, arguments: Mapping[str, Any] | None) -> tuple[str, Asked]:
+def parse_binding(type: str, key: str, arguments: Mapping[str, Any] | None) -> tuple[str, BindingOptions]:
     """Return the normalised key and parsed arguments of a binding for an exchange type.
 
     Invalid input raises ValueError, TypeError or InvalidSelectorError.
@@ -76,11 +76,11 @@ def understood(type: str, key: str, arguments: Mapping[str, Any] | None) -> tupl
     if type == TOPIC:
         key = normalised(key)
     if arguments is None and type != HEADERS:
-        return key, NOTHING_ASKED
+        return key, NO_OPTIONS
     return key, _parse_arguments(type, {} if arguments is None else arguments)
 
 
-def _parse_arguments(type: str, arguments: Mapping[str, Any]) -> Asked:
+def _parse_arguments(type: str, arguments: Mapping[str, Any]) -> BindingOptions:
     if not isinstance(arguments, Mapping):
         raise TypeError(f"the arguments of a binding must be a mapping, not {_type_name(arguments)}")
     for name in arguments:
@@ -96,18 +96,18 @@ def _parse_arguments(type: str, arguments: Mapping[str, Any]) -> Asked:
         for name in arguments:
             if name not in known:
                 raise ValueError(f"unknown argument {name!r} for a {type} exchange: {near_miss(name, known)}")
-    for name, value in sayable(arguments).items():
+    for name, value in with_ulongs(arguments).items():
         _check_encodable(name, "the name of an argument")
         _check_encodable(value, f"the argument {name!r}")
     if selector is None:
-        return Asked(criteria, None, exclusive)
-    return Asked(criteria, selector.text, exclusive, predicate(selector))
+        return BindingOptions(criteria, None, exclusive)
+    return BindingOptions(criteria, selector.text, exclusive, predicate(selector))
 
 
-def sayable(arguments: Mapping[str, Any]) -> dict[str, Any]:
+def with_ulongs(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Copy a mapping, converting integers that fit only an AMQP ulong to ULong."""
     return {
-        name: ULong(value) if type(value) is int and LARGEST_LONG < value <= 2 * LARGEST_LONG + 1 else value
+        name: ULong(value) if type(value) is int and MAX_LONG < value <= 2 * MAX_LONG + 1 else value
         for name, value in arguments.items()
     }
 

@@ -88,7 +88,7 @@ class Users:
     def __bool__(self) -> bool:
         return bool(self.users)
 
-    def certified(self, identity: str | None) -> str | None:
+    def user_for_certificate(self, identity: str | None) -> str | None:
         """Map a certificate identity to a user name.
 
         An unmapped identity is its own user name, unless that user requires a different certificate.

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from jmsish.broker.config.settings import LARGEST_LONG, is_number, near_miss
+from jmsish.broker.config.settings import MAX_LONG, is_number, near_miss
 from jmsish.errors import InvalidSelectorError
 
 
@@ -37,150 +37,153 @@ class ConfigurationError(ValueError):
         return ConfigurationError(self.errors, path)
 
 
-class Faults:
+class ErrorCollector:
     """Collects validation errors so that they can be reported together."""
 
     def __init__(self) -> None:
-        self.found: list[str] = []
+        self.messages: list[str] = []
 
     def add(self, message: str) -> None:
         """Record an error. The message must include its location."""
-        self.found.append(message)
+        self.messages.append(message)
 
     @contextmanager
-    def caught(self, where: str = "") -> Iterator[None]:
+    def collect(self, where: str = "") -> Iterator[None]:
         """Record a validation error raised in the block, prefixed with ``where`` if given."""
         try:
             yield
         except (ValueError, TypeError, InvalidSelectorError) as error:
             self.add(f"{where}: {error}" if where else str(error))
 
-    def check(self) -> None:
+    def raise_if_any(self) -> None:
         """Raise ConfigurationError if any errors were recorded."""
-        if self.found:
-            raise ConfigurationError(self.found)
+        if self.messages:
+            raise ConfigurationError(self.messages)
 
 
-class Table:
+class ConfigTable:
     """One configuration table. Reading an invalid value records an error and returns the default."""
 
-    __slots__ = ("faults", "table", "where")
+    __slots__ = ("errors", "values", "location")
 
-    def __init__(self, value: object, where: str, faults: Faults) -> None:
-        self.where = where
-        self.faults = faults
-        self.table: Mapping[str, Any] = {}
+    def __init__(self, value: object, where: str, faults: ErrorCollector) -> None:
+        self.location = where
+        self.errors = faults
+        self.values: Mapping[str, Any] = {}
         if not isinstance(value, Mapping):
             faults.add(f"{where} must be a table, not {type(value).__name__}")
             return
         for key in value:
             if not isinstance(key, str):
                 faults.add(f"{where}: a name must be a string, not {key!r}")
-        self.table = {key: value[key] for key in value if isinstance(key, str)}
+        self.values = {key: value[key] for key in value if isinstance(key, str)}
 
     def __contains__(self, key: str) -> bool:
-        return key in self.table
+        return key in self.values
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return a value without validating it."""
-        return self.table.get(key, default)
+        return self.values.get(key, default)
 
     def check_keys(self, known: Sequence[str]) -> None:
         """Record an error for each unknown key."""
-        for key in self.table:
+        for key in self.values:
             if key not in known:
-                self.faults.add(f"unknown key {key!r} in {self.where}: {near_miss(key, tuple(known))}")
+                self.errors.add(f"unknown key {key!r} in {self.location}: {near_miss(key, tuple(known))}")
 
-    def wrong(self, key: str, expected: str) -> None:
+    def report_invalid(self, key: str, expected: str) -> None:
         """Record that a key has an invalid value."""
-        self.faults.add(f"{self.where} {key} must be {expected}, not {_describe(key, self.table[key])}")
+        self.errors.add(f"{self.location} {key} must be {expected}, not {_describe(key, self.values[key])}")
 
     # --- values
 
     def flag(self, key: str, default: Any = False) -> Any:
         """Read a boolean. Strings such as ``"True"`` are invalid."""
-        value = self.table.get(key, default)
-        if key in self.table and not isinstance(value, bool):
-            self.wrong(key, "true or false")
+        value = self.values.get(key, default)
+        if key in self.values and not isinstance(value, bool):
+            self.report_invalid(key, "true or false")
             return default
         return value
 
-    def count(self, key: str, default: Any = 0, *, minimum: int = 0, maximum: int | None = None) -> Any:
+    def integer(self, key: str, default: Any = 0, *, minimum: int = 0, maximum: int | None = None) -> Any:
         """Read an integer within bounds. The default maximum is that of an AMQP long."""
-        value = self.table.get(key, default)
-        if key not in self.table:
+        value = self.values.get(key, default)
+        if key not in self.values:
             return default
         is_integer = isinstance(value, int) and not isinstance(value, bool)
-        if is_integer and minimum <= value <= (LARGEST_LONG if maximum is None else maximum):
+        if is_integer and minimum <= value <= (MAX_LONG if maximum is None else maximum):
             return value
         is_bounded = maximum is not None or (is_integer and value > minimum)
-        upper = LARGEST_LONG if maximum is None else maximum
-        self.wrong(
+        upper = MAX_LONG if maximum is None else maximum
+        self.report_invalid(
             key, f"a whole number from {minimum} to {upper}" if is_bounded else f"a whole number, {minimum} or more"
         )
         return default
 
     def seconds(self, key: str, default: float = 0.0) -> float:
         """Read a finite, non-negative number of seconds."""
-        value = self.table.get(key, default)
+        value = self.values.get(key, default)
         if not is_number(value) or value < 0:
-            self.wrong(key, "seconds, 0 or more")
+            self.report_invalid(key, "seconds, 0 or more")
             return default
         return float(value)
 
-    def text(self, key: str, default: Any = None) -> Any:
+    def string(self, key: str, default: Any = None) -> Any:
         """Read a string."""
-        value = self.table.get(key, default)
-        if key in self.table and not isinstance(value, str):
-            self.wrong(key, "a string")
+        value = self.values.get(key, default)
+        if key in self.values and not isinstance(value, str):
+            self.report_invalid(key, "a string")
             return default
         return value
 
     def choice(self, key: str, known: Sequence[str], default: Any = None) -> Any:
         """Read one of the known strings."""
-        value = self.table.get(key, default)
-        if key in self.table and value not in known:
-            self.wrong(key, f"one of {', '.join(known)}")
+        value = self.values.get(key, default)
+        if key in self.values and value not in known:
+            self.report_invalid(key, f"one of {', '.join(known)}")
             return default
         return value
 
-    def texts(self, key: str, default: Any = (), *, allow_single: bool = False) -> Any:
+    def strings(self, key: str, default: Any = (), *, allow_single: bool = False) -> Any:
         """Read a list of strings, or with ``allow_single`` also a single string."""
-        value = self.table.get(key)
-        if key not in self.table:
+        value = self.values.get(key)
+        if key not in self.values:
             return default
         if allow_single and isinstance(value, str):
             return (value,)
         if isinstance(value, (str, bytes)) or not isinstance(value, Sequence):
-            self.wrong(key, "a string, or a list of strings" if allow_single else "a list of strings")
+            self.report_invalid(key, "a string, or a list of strings" if allow_single else "a list of strings")
             return default
         for item in value:
             if not isinstance(item, str):
-                self.faults.add(f"{self.where} {key} must be a list of strings, but contains {_describe(key, item)}")
+                self.errors.add(f"{self.location} {key} must be a list of strings, but contains {_describe(key, item)}")
         return tuple(item for item in value if isinstance(item, str))
 
     # --- tables
 
-    def table_of(self, key: str) -> Table:
+    def subtable(self, key: str) -> ConfigTable:
         """Return the subtable ``[key]``, which is empty if absent."""
-        return Table(self.table.get(key, {}), f"{self._prefix}{key}]", self.faults)
+        return ConfigTable(self.values.get(key, {}), f"{self._prefix}{key}]", self.errors)
 
-    def tables_of(self, key: str) -> dict[str, Table]:
+    def subtables(self, key: str) -> dict[str, ConfigTable]:
         """Return the subtables ``[key.NAME]`` by name."""
-        outer = self.table_of(key)
-        return {name: Table(value, f"{self._prefix}{key}.{name}]", self.faults) for name, value in outer.table.items()}
+        outer = self.subtable(key)
+        return {
+            name: ConfigTable(value, f"{self._prefix}{key}.{name}]", self.errors)
+            for name, value in outer.values.items()
+        }
 
-    def list_of(self, key: str) -> list[Table]:
+    def table_array(self, key: str) -> list[ConfigTable]:
         """Return the array of tables ``[[key]]``. Errors number them from 1."""
-        value = self.table.get(key, ())
+        value = self.values.get(key, ())
         if isinstance(value, (str, bytes)) or not isinstance(value, Sequence):
-            self.faults.add(f"[[{key}]] must be a list of tables, not {type(value).__name__}")
+            self.errors.add(f"[[{key}]] must be a list of tables, not {type(value).__name__}")
             return []
-        return [Table(item, f"[[{key}]] {number}", self.faults) for number, item in enumerate(value, 1)]
+        return [ConfigTable(item, f"[[{key}]] {number}", self.errors) for number, item in enumerate(value, 1)]
 
     @property
     def _prefix(self) -> str:
-        return f"{self.where[:-1]}." if self.where.startswith("[") else "["
+        return f"{self.location[:-1]}." if self.location.startswith("[") else "["
 
 
 def _describe(key: str, value: object) -> str:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from jmsish.broker.common.names import MANAGEMENT, check_text
-from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, TYPES, Binding, understood
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, TYPES, Binding, parse_binding
+from jmsish.broker.config.errors import ConfigTable
 from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings, near_miss
 
 AMQ_TOPIC: Final = "amq.topic"
@@ -31,48 +31,50 @@ class ExchangeConfig:
     settings: Mapping[str, Any] = field(default_factory=dict)
 
 
-def exchanges_of(config: Table) -> dict[str, ExchangeConfig]:
+def read_exchanges(config: ConfigTable) -> dict[str, ExchangeConfig]:
     """Parse the ``[exchanges]`` section."""
-    tables = config.tables_of("exchanges")
+    tables = config.subtables("exchanges")
     return {name: _read_exchange(name, table, {*tables, *PREDECLARED}) for name, table in tables.items()}
 
 
-def _read_exchange(name: str, table: Table, known: Iterable[str]) -> ExchangeConfig:
+def _read_exchange(name: str, table: ConfigTable, known: Iterable[str]) -> ExchangeConfig:
     table.check_keys(EXCHANGE_KEYS)
-    where, errors, type = table.where, table.faults, table.get("type")
+    where, errors, type = table.location, table.errors, table.get("type")
     if name not in PREDECLARED:
-        with errors.caught(where):
+        with errors.collect(where):
             check_name(name)
     elif type is not None and type != PREDECLARED[name]:
         errors.add(f"{where}: its type is {PREDECLARED[name]!r}, not {type!r}")
-    with errors.caught():
+    with errors.collect():
         check_type(type, where)
     settings = {}
     for key in EXCHANGE_SETTING_NAMES:
         if key in table:
-            with errors.caught():
+            with errors.collect():
                 ExchangeSettings.from_mapping({key: table.get(key)}, where)  # one at a time, to report every error
                 settings[key] = table.get(key)
     if name in PREDECLARED and (settings.get("auto_delete") or not settings.get("durable", True)):
         errors.add(f"{where} is predeclared: it must be durable and cannot be auto-deleted")
     if settings.get("alternate") is not None:
-        with errors.caught():
+        with errors.collect():
             _check_known(settings["alternate"], known, "exchange", f"{where} alternate")
         if settings["alternate"] == name:
             errors.add(f"{where} alternate: an exchange cannot be its own alternate")
     return ExchangeConfig(type if isinstance(type, str) else "", settings)
 
 
-def bindings_of(config: Table, exchanges: Mapping[str, ExchangeConfig], queues: Iterable[str]) -> tuple[Binding, ...]:
+def read_bindings(
+    config: ConfigTable, exchanges: Mapping[str, ExchangeConfig], queues: Iterable[str]
+) -> tuple[Binding, ...]:
     """Parse ``[[bindings]]``. Both ends of a binding must be configured or predeclared."""
     types = {**PREDECLARED, **{name: exchange.type for name, exchange in exchanges.items()}}
     names = {QUEUE: set(queues), EXCHANGE: set(types)}
     bindings: list[Binding] = []
-    for table in config.list_of("bindings"):
-        with table.faults.caught():
+    for table in config.table_array("bindings"):
+        with table.errors.collect():
             binding = _read_binding(table, names, types)
             if binding is not None and binding not in bindings:
-                _check_unique(binding, bindings, table.where)
+                _check_unique(binding, bindings, table.location)
                 bindings.append(binding)
     return tuple(bindings)
 
@@ -83,9 +85,9 @@ def _check_unique(binding: Binding, bindings: Iterable[Binding], where: str) -> 
         raise ValueError(f"{where}: {binding.queue!r} already has a binding with this key and different arguments")
 
 
-def _read_binding(table: Table, names: Mapping[str, set[str]], types: Mapping[str, str]) -> Binding | None:
-    where, errors = table.where, table.faults
-    error_count = len(errors.found)
+def _read_binding(table: ConfigTable, names: Mapping[str, set[str]], types: Mapping[str, str]) -> Binding | None:
+    where, errors = table.location, table.errors
+    error_count = len(errors.messages)
     table.check_keys(BINDING_KEYS)
     for key in ("exchange", "queue"):
         if key not in table:
@@ -95,16 +97,16 @@ def _read_binding(table: Table, names: Mapping[str, set[str]], types: Mapping[st
         errors.add(f"{where}: kind must be {QUEUE!r} or {EXCHANGE!r}, not {kind!r}")
     for key, node_type in (("exchange", EXCHANGE), ("queue", kind)):
         if key in table and isinstance(node_type, str) and node_type in names:
-            with errors.caught():
+            with errors.collect():
                 _check_known(table.get(key), names[node_type], node_type, where)
-    if len(errors.found) > error_count:
+    if len(errors.messages) > error_count:
         return None
     exchange, arguments = table.get("exchange"), table.get("arguments")
     if not types[exchange]:
         return None  # the invalid type has already been reported
     binding = None
-    with errors.caught(where):
-        key, _ = understood(types[exchange], table.get("key", ""), arguments)
+    with errors.collect(where):
+        key, _ = parse_binding(types[exchange], table.get("key", ""), arguments)
         binding = Binding(exchange, table.get("queue"), key, None if arguments is None else dict(arguments), kind)
     return binding
 

@@ -25,7 +25,7 @@ _RANKS: Final = {ONE: 1, ANY: 2}
 _END: Final = 3
 
 
-class Hostnames:
+class HostnameIndex:
     """Finds a virtual host by name, alias or pattern."""
 
     def __init__(self, names: Mapping[str, Sequence[str]]) -> None:
@@ -37,7 +37,7 @@ class Hostnames:
             raise ValueError(message)
 
     @classmethod
-    def faults(cls, names: Mapping[str, Sequence[str]]) -> list[str]:
+    def validate(cls, names: Mapping[str, Sequence[str]]) -> list[str]:
         """Return an error message for each invalid or conflicting name."""
         return cls({})._add_all(names)
 

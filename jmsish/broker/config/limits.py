@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.errors import ConfigTable
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.engine.limits import Limits
 
-LARGEST_UINT: Final = (1 << 32) - 1
+MAX_UINT: Final = (1 << 32) - 1
 MAX_CHANNEL: Final = (1 << 16) - 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Caps:
+class LimitsConfig:
     """Connection limits and timeouts. 0 disables a limit, except for the last three."""
 
     handshake_timeout: float = 15.0
@@ -50,27 +50,27 @@ class Caps:
     max_name_length: int = 8192
     """Longest link name, in bytes. Container ids are already bounded by the 512-byte open frame."""
 
-    def of_engine(self) -> Limits:
+    def engine_limits(self) -> Limits:
         """Return the limits for the engine, which also counts rejected links until they are detached."""
-        links = 2 * self.max_links if self.max_links else LARGEST_UINT
+        links = 2 * self.max_links if self.max_links else MAX_UINT
         return Limits(frame_timeout=self.frame_timeout or None, max_links=links, max_unfinished=self.max_unfinished)
 
 
-def read_limits(config: Table) -> Caps:
+def read_limits(config: ConfigTable) -> LimitsConfig:
     """Parse the ``[limits]`` section."""
-    table = config.table_of("limits")
+    table = config.subtable("limits")
     timeouts = ("handshake_timeout", "opening_timeout", "frame_timeout", "idle_timeout", "stall_timeout")
     counts = ("max_opening", "max_opening_per_host", "max_links", "max_unsettled", "max_unfinished",
               "max_transactions")  # fmt: skip
     table.check_keys((*timeouts, *counts, "max_frame_size", "max_sessions", "max_name_length"))
-    defaults = Caps()
+    defaults = LimitsConfig()
     values: dict[str, Any] = {name: table.seconds(name, getattr(defaults, name)) for name in timeouts}
-    values |= {name: table.count(name, getattr(defaults, name)) for name in counts}
-    return Caps(
+    values |= {name: table.integer(name, getattr(defaults, name)) for name in counts}
+    return LimitsConfig(
         **values,
-        max_frame_size=table.count(
-            "max_frame_size", defaults.max_frame_size, minimum=MIN_MAX_FRAME_SIZE, maximum=LARGEST_UINT
+        max_frame_size=table.integer(
+            "max_frame_size", defaults.max_frame_size, minimum=MIN_MAX_FRAME_SIZE, maximum=MAX_UINT
         ),
-        max_sessions=table.count("max_sessions", defaults.max_sessions, minimum=1, maximum=MAX_CHANNEL + 1),
-        max_name_length=table.count("max_name_length", defaults.max_name_length, minimum=64),
+        max_sessions=table.integer("max_sessions", defaults.max_sessions, minimum=1, maximum=MAX_CHANNEL + 1),
+        max_name_length=table.integer("max_name_length", defaults.max_name_length, minimum=64),
     )

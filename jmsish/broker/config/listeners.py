@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.errors import ConfigTable
 from jmsish.broker.config.router import ROLES, RouterConfig, check_listener_role
 
 TLS_KEYS: Final = ("certificate", "key", "key_password", "client_ca", "require_client_certificate")
@@ -60,26 +60,26 @@ def check_origin(origin: str) -> None:
         raise ValueError(f"{origin!r} is not a valid origin: use lower case and no path, as in https://app.example")
 
 
-def read_listeners(config: Table, router: RouterConfig) -> tuple[ListenerConfig, ...]:
+def read_listeners(config: ConfigTable, router: RouterConfig) -> tuple[ListenerConfig, ...]:
     """Parse the ``[[listeners]]`` section."""
-    return tuple(_read_listener(table, router) for table in config.list_of("listeners"))
+    return tuple(_read_listener(table, router) for table in config.table_array("listeners"))
 
 
-def _read_listener(table: Table, router: RouterConfig) -> ListenerConfig:
+def _read_listener(table: ConfigTable, router: RouterConfig) -> ListenerConfig:
     table.check_keys(LISTENER_KEYS)
     role = table.choice("role", ROLES, "normal")
     check_listener_role(table, role, router)
-    host = table.text("host", "127.0.0.1")
+    host = table.string("host", "127.0.0.1")
     port = table.get("port", 5672)
     if isinstance(port, bool) or not isinstance(port, int) or not 0 <= port <= 65535:
-        table.wrong("port", "a number from 0 to 65535")
+        table.report_invalid("port", "a number from 0 to 65535")
         port = 5672
     protocol = table.choice("protocol", PROTOCOLS, "amqp")
-    origins = table.texts("origins")
+    origins = table.strings("origins")
     if origins and protocol != "ws":
-        table.faults.add(f"{table.where} origins requires protocol 'ws'")
+        table.errors.add(f"{table.location} origins requires protocol 'ws'")
     for origin in origins:
-        with table.faults.caught(table.where):
+        with table.errors.collect(table.location):
             check_origin(origin)
     return ListenerConfig(
         host,
@@ -92,14 +92,14 @@ def _read_listener(table: Table, router: RouterConfig) -> ListenerConfig:
     )
 
 
-def _read_tls(table: Table) -> dict[str, Any]:
-    values = {key: table.text(key) for key in ("certificate", "key", "key_password", "client_ca")}
+def _read_tls(table: ConfigTable) -> dict[str, Any]:
+    values = {key: table.string(key) for key in ("certificate", "key", "key_password", "client_ca")}
     for key in ("certificate", "key"):
-        with table.faults.caught(table.where):
+        with table.errors.collect(table.location):
             check_pem_path(key, values[key])
     values["require_client_certificate"] = table.flag("require_client_certificate")
     if values["certificate"] is None and any(values.values()):
-        table.faults.add(f"{table.where}: {', '.join(TLS_KEYS[1:])} require certificate")
+        table.errors.add(f"{table.location}: {', '.join(TLS_KEYS[1:])} require certificate")
     elif values["require_client_certificate"] and values["client_ca"] is None:
-        table.faults.add(f"{table.where} require_client_certificate needs client_ca")
+        table.errors.add(f"{table.location} require_client_certificate needs client_ca")
     return values

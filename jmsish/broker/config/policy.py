@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.errors import ConfigTable
 from jmsish.broker.config.settings import DEFAULT, MAX_CONNECTIONS
 
-GLOBAL_KEYS: Final = (
+POLICY_KEYS: Final = (
     "max_message_size",
     "on_oversize",
     "max_connections",
@@ -19,31 +19,31 @@ GLOBAL_KEYS: Final = (
     "auto_create",
 )
 ON_OVERSIZE: Final = ("connection", "link")
-LARGEST_SIZE: Final = (1 << 64) - 1
+MAX_ULONG: Final = (1 << 64) - 1
 """max-message-size is a ulong (AMQP 1.0, 2.7.3)."""
 MAX_TRANSACTION_SIZE: Final = 100_000
 """Bounds a transaction's memory and the time its discharge blocks other work (about 50 ms at this size)."""
 
 
-def read_policy(config: Table) -> dict[str, Any]:
+def read_policy(config: ConfigTable) -> dict[str, Any]:
     """Parse the ``[policy]`` section into BrokerConfig fields."""
-    table = config.table_of("policy")
-    table.check_keys(GLOBAL_KEYS)
-    return read_global(table)
+    table = config.subtable("policy")
+    table.check_keys(POLICY_KEYS)
+    return read_policy_values(table)
 
 
-def read_global(table: Table) -> dict[str, Any]:
+def read_policy_values(table: ConfigTable) -> dict[str, Any]:
     """Read the values of a policy table, without checking for unknown keys."""
     if table.get("default_vhost") == "":
-        table.wrong("default_vhost", "the name of a virtual host")
+        table.report_invalid("default_vhost", "the name of a virtual host")
     return {
-        "max_message_size": table.count("max_message_size", 0, maximum=LARGEST_SIZE),
+        "max_message_size": table.integer("max_message_size", 0, maximum=MAX_ULONG),
         "on_oversize": table.choice("on_oversize", ON_OVERSIZE, "connection"),
-        "max_connections": table.count("max_connections", MAX_CONNECTIONS),
-        "max_queues": table.count("max_queues", 0),
-        "default_vhost": table.text("default_vhost", DEFAULT),
+        "max_connections": table.integer("max_connections", MAX_CONNECTIONS),
+        "max_queues": table.integer("max_queues", 0),
+        "default_vhost": table.string("default_vhost", DEFAULT),
         "transaction_timeout": table.seconds("transaction_timeout"),
         "transaction_idle_timeout": table.seconds("transaction_idle_timeout"),
-        "max_transaction_size": table.count("max_transaction_size", MAX_TRANSACTION_SIZE),
+        "max_transaction_size": table.integer("max_transaction_size", MAX_TRANSACTION_SIZE),
         "auto_create": table.flag("auto_create", True),
     }

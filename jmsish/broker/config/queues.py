@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 from jmsish.broker.common.names import check_queue_name
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.errors import ConfigTable
 from jmsish.broker.config.settings import QueueSettings
 
 
-def read_queues(config: Table) -> dict[str, QueueSettings]:
+def read_queues(config: ConfigTable) -> dict[str, QueueSettings]:
     """Parse the ``[queues]`` section."""
     queues = {}
-    for name, table in config.tables_of("queues").items():
-        with table.faults.caught():
-            check_queue_name(name, table.where)
+    for name, table in config.subtables("queues").items():
+        with table.errors.collect():
+            check_queue_name(name, table.location)
         valid = {}
-        for key, value in table.table.items():
-            with table.faults.caught():
-                QueueSettings.from_mapping({key: value}, table.where)  # one at a time, to report every error
+        for key, value in table.values.items():
+            with table.errors.collect():
+                QueueSettings.from_mapping({key: value}, table.location)  # one at a time, to report every error
                 valid[key] = value
-        with table.faults.caught():
-            queues[name] = QueueSettings.from_mapping(valid, table.where)
+        with table.errors.collect():
+            queues[name] = QueueSettings.from_mapping(valid, table.location)
     return queues

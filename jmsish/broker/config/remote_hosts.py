@@ -29,24 +29,24 @@ class RemoteHosts:
     def read(cls, texts: Iterable[str]) -> RemoteHosts:
         """Parse ``remote_hosts`` entries; raise ValueError for an invalid one."""
         entries = tuple(texts)
-        ranges = [ip_range for text in entries if text != ANY_HOST for ip_range in ranges_of(text)]
+        ranges = [ip_range for text in entries if text != ANY_HOST for ip_range in parse_ranges(text)]
         return cls(entries, tuple(ranges), ANY_HOST in entries)
 
     def __contains__(self, host: str) -> bool:
         """Test a host. One that is not an IP address matches only ``*``."""
         if self.everywhere:
             return True
-        address = address_of(host)
+        address = parse_ip(host)
         if address is None:
             return False
         version, number = address.version, int(address)
         return any(version == family and low <= number <= high for family, low, high in self.ranges)
 
 
-def ranges_of(text: str) -> list[Range]:
+def parse_ranges(text: str) -> list[Range]:
     """Parse an address, range, network or ``localhost``; raise ValueError if it is invalid."""
     if text.strip().lower() == LOCALHOST:
-        return [*ranges_of("127.0.0.0/8"), *ranges_of("::1")]
+        return [*parse_ranges("127.0.0.0/8"), *parse_ranges("::1")]
     low, dash, high = (part.strip() for part in text.partition("-"))
     if dash:
         first, last = _require_address(low, text), _require_address(high, text)
@@ -61,7 +61,7 @@ def ranges_of(text: str) -> list[Range]:
         except ValueError as error:
             raise ValueError(f"{text!r} is not a valid network: {error}") from None
         # Treat an IPv4-mapped network (::ffff:10.0.0.0/104) as IPv4.
-        lowest, highest = address_of(str(network[0])), address_of(str(network[-1]))
+        lowest, highest = parse_ip(str(network[0])), parse_ip(str(network[-1]))
         assert lowest is not None and highest is not None
         if lowest.version == highest.version:
             return [(lowest.version, int(lowest), int(highest))]
@@ -71,7 +71,7 @@ def ranges_of(text: str) -> list[Range]:
 
 
 def _require_address(text: str, entry: str) -> Address:
-    address = address_of(text)
+    address = parse_ip(text)
     if address is None:
         raise ValueError(
             f"{entry!r} is not a valid remote host: expected an address (10.0.0.1, ::1), a range "
@@ -80,7 +80,7 @@ def _require_address(text: str, entry: str) -> Address:
     return address
 
 
-def address_of(host: str) -> Address | None:
+def parse_ip(host: str) -> Address | None:
     """Return the IP address, with IPv4-mapped addresses converted to IPv4, or None if it is not one."""
     try:
         address = ip_address(host.strip("[]").partition("%")[0])
@@ -95,15 +95,15 @@ def host_said(text: str) -> str:
     """Return the canonical form of an IP address or ``localhost``; raise ValueError for other names."""
     if text.strip().lower() == LOCALHOST:
         return INSIDE
-    address = address_of(text.strip())
+    address = parse_ip(text.strip())
     if address is None:
         raise ValueError(f"{text!r} is not an IP address (10.0.0.1, ::1) or {LOCALHOST!r}: names are not looked up")
     return str(address)
 
 
-def is_this_machine(host: str) -> bool:
+def is_loopback_host(host: str) -> bool:
     """Return whether the host is a loopback address or ``localhost``."""
-    address = address_of(host)
+    address = parse_ip(host)
     return host.lower() == LOCALHOST if address is None else address.is_loopback
 
 
@@ -112,5 +112,5 @@ def host_of(peer: str) -> str:
     if peer.startswith("vm://") or not peer:
         return INSIDE
     host = peer if peer.endswith("]") or ":" not in peer else peer.rpartition(":")[0]
-    address = address_of(host)
+    address = parse_ip(host)
     return host if address is None else str(address)

@@ -9,9 +9,9 @@ from typing import Any, Final
 from jmsish.broker.config.authentication import AuthenticationConfig, read_authentication
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User
-from jmsish.broker.config.errors import Faults, Table
-from jmsish.broker.config.exchanges import ExchangeConfig, bindings_of, exchanges_of
-from jmsish.broker.config.limits import Caps, read_limits
+from jmsish.broker.config.errors import ConfigTable, ErrorCollector
+from jmsish.broker.config.exchanges import ExchangeConfig, read_bindings, read_exchanges
+from jmsish.broker.config.limits import LimitsConfig, read_limits
 from jmsish.broker.config.listeners import ListenerConfig, read_listeners
 from jmsish.broker.config.policy import MAX_TRANSACTION_SIZE, read_policy
 from jmsish.broker.config.queues import read_queues
@@ -78,14 +78,14 @@ class BrokerConfig:
     exchanges: Mapping[str, ExchangeConfig] = field(default_factory=dict)
     bindings: tuple[Binding, ...] = ()
     listeners: tuple[ListenerConfig, ...] = ()
-    caps: Caps = Caps()
+    caps: LimitsConfig = LimitsConfig()
     router: RouterConfig = RouterConfig("", "standalone")
     connectors: tuple[ConnectorConfig, ...] = ()
     link_routes: tuple[LinkRouteConfig, ...] = ()
     multicast: tuple[str, ...] = ()
 
     @property
-    def limits(self) -> Caps:
+    def limits(self) -> LimitsConfig:
         """The ``[limits]`` section."""
         return self.caps
 
@@ -106,11 +106,11 @@ class BrokerConfig:
             return cls()
         if isinstance(config, BrokerConfig):
             return config
-        errors = Faults()
-        root = Table(config, "the configuration", errors)
+        errors = ErrorCollector()
+        root = ConfigTable(config, "the configuration", errors)
         root.check_keys(SECTIONS)
         queues = read_queues(root)
-        exchanges = exchanges_of(root)
+        exchanges = read_exchanges(root)
         router = read_router(root)
         connectors = read_connectors(root, router)
         parsed = cls(
@@ -120,7 +120,7 @@ class BrokerConfig:
             vhosts=read_vhosts(root),
             queues=queues,
             exchanges=exchanges,
-            bindings=bindings_of(root, exchanges, queues),
+            bindings=read_bindings(root, exchanges, queues),
             listeners=read_listeners(root, router),
             caps=read_limits(root),
             router=router,
@@ -134,8 +134,5 @@ class BrokerConfig:
             errors.add("[authentication] mechanisms: ANONYMOUS cannot be used when users are configured")
         if 0 < parsed.max_queues < len(queues):
             errors.add(f"[policy] max_queues is {parsed.max_queues}, but [queues] has {len(queues)}")
-        errors.check()
+        errors.raise_if_any()
         return parsed
-
-    def declare_exchanges(self, exchanges: Any) -> None:
-        exchanges.declare_configured(self)

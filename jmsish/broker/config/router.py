@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import urlsplit
 
-from jmsish.broker.config.errors import Table
+from jmsish.broker.config.errors import ConfigTable
 
 MODES: Final = ("standalone", "interior", "edge")
 ROLES: Final = ("normal", "inter-router", "edge")
@@ -51,23 +51,23 @@ class LinkRouteConfig:
     connector: str
 
 
-def read_router(config: Table) -> RouterConfig:
+def read_router(config: ConfigTable) -> RouterConfig:
     """Parse the ``[router]`` section. Without it, the node is a standalone broker."""
     if "router" not in config:
         return RouterConfig("", "standalone")
-    table = config.table_of("router")
+    table = config.subtable("router")
     table.check_keys(("id", "mode"))
     mode = table.choice("mode", MODES, "standalone")
-    router_id = table.text("id", "")
+    router_id = table.string("id", "")
     if mode != "standalone" and not router_id and isinstance(table.get("id", ""), str):
-        table.faults.add(f"{table.where} id is missing: mode {mode!r} requires a unique router id")
-    error = id_fault(router_id)
+        table.errors.add(f"{table.location} id is missing: mode {mode!r} requires a unique router id")
+    error = router_id_error(router_id)
     if error is not None:
-        table.wrong("id", error)
+        table.report_invalid("id", error)
     return RouterConfig(router_id, mode)
 
 
-def id_fault(router_id: str) -> str | None:
+def router_id_error(router_id: str) -> str | None:
     """Return the requirement that an id violates, or None. Slashes are reserved for ``router/connector``."""
     if len(router_id.encode("utf-8", "replace")) > ID_LIMIT:
         return f"a name of at most {ID_LIMIT} bytes"
@@ -76,27 +76,27 @@ def id_fault(router_id: str) -> str | None:
     return None
 
 
-def read_connectors(config: Table, router: RouterConfig) -> tuple[ConnectorConfig, ...]:
+def read_connectors(config: ConfigTable, router: RouterConfig) -> tuple[ConnectorConfig, ...]:
     """Parse the ``[[connectors]]`` section."""
     connectors: dict[str, ConnectorConfig] = {}
-    for number, table in enumerate(config.list_of("connectors"), 1):
+    for number, table in enumerate(config.table_array("connectors"), 1):
         table.check_keys(("url", "role", "name"))
         role = table.choice("role", ROLES, "normal")
-        url = table.text("url", "")
-        name = table.text("name", f"connector-{number}")
-        error = connector_fault(url, role, router) if url else "url is missing: expected amqp://host:port"
+        url = table.string("url", "")
+        name = table.string("name", f"connector-{number}")
+        error = connector_error(url, role, router) if url else "url is missing: expected amqp://host:port"
         if error is not None:
-            table.faults.add(f"{table.where} {error}")
-        name_error = name_fault(name)
+            table.errors.add(f"{table.location} {error}")
+        name_error = connector_name_error(name)
         if name_error is not None:
-            table.faults.add(f"{table.where} {name_error}")
+            table.errors.add(f"{table.location} {name_error}")
         if name in connectors:
-            table.faults.add(f"{table.where} name {name!r} is already used by another connector")
+            table.errors.add(f"{table.location} name {name!r} is already used by another connector")
         connectors[name] = ConnectorConfig(url, role, name)
     return tuple(connectors.values())
 
 
-def name_fault(name: str) -> str | None:
+def connector_name_error(name: str) -> str | None:
     """Return why a connector name is invalid, or None. Link routes advertise the name to other routers."""
     if not name or not name.isprintable():
         return f"name must be a non-empty string without control characters, not {name!r}"
@@ -105,11 +105,11 @@ def name_fault(name: str) -> str | None:
     return None
 
 
-def connector_fault(url: str, role: str, router: RouterConfig) -> str | None:
+def connector_error(url: str, role: str, router: RouterConfig) -> str | None:
     """Return why a connector's URL or role is invalid, or None."""
     if role not in ROLES:
         return f"role must be one of {', '.join(ROLES)}, not {role!r}"
-    redacted = shown_url(url)
+    redacted = redact_url(url)
     try:
         parts = urlsplit(url)
         parts.port  # noqa: B018 - raises if the port is invalid
@@ -128,7 +128,7 @@ def connector_fault(url: str, role: str, router: RouterConfig) -> str | None:
     return None
 
 
-def shown_url(url: str) -> str:
+def redact_url(url: str) -> str:
     """Remove anything that could be a password, even from a malformed URL.
 
     That is the text before the last ``@``, the options, and a port that is not a number.
@@ -139,40 +139,40 @@ def shown_url(url: str) -> str:
     return re.sub(r"(//(?:\[[^\]]*\]|[^/:]+)):(?!\d{1,5}(?:/|$)).*", r"\1:…", redacted, flags=re.DOTALL)
 
 
-def check_listener_role(table: Table, role: str, router: RouterConfig) -> None:
+def check_listener_role(table: ConfigTable, role: str, router: RouterConfig) -> None:
     """Record an error unless this node may have a listener with the role."""
     if role != "normal" and router.mode != "interior":
-        table.faults.add(f"{table.where} role {role!r} requires an interior router")
+        table.errors.add(f"{table.location} role {role!r} requires an interior router")
 
 
-def read_link_routes(config: Table, connectors: tuple[ConnectorConfig, ...]) -> tuple[LinkRouteConfig, ...]:
+def read_link_routes(config: ConfigTable, connectors: tuple[ConnectorConfig, ...]) -> tuple[LinkRouteConfig, ...]:
     """Parse ``[[link_routes]]``. A route may name a connector that the application creates later."""
     by_name = {connector.name: connector for connector in connectors}
     routes: dict[str, LinkRouteConfig] = {}
-    for table in config.list_of("link_routes"):
+    for table in config.table_array("link_routes"):
         table.check_keys(("prefix", "connector"))
-        prefix, connector = table.text("prefix", ""), table.text("connector", "")
+        prefix, connector = table.string("prefix", ""), table.string("connector", "")
         if not prefix:
-            table.faults.add(f"{table.where} prefix is missing: give the address prefix to route")
+            table.errors.add(f"{table.location} prefix is missing: give the address prefix to route")
         elif len(prefix.encode("utf-8", "replace")) > ADDRESS_LIMIT:
-            table.faults.add(f"{table.where} prefix must be at most {ADDRESS_LIMIT} bytes")
+            table.errors.add(f"{table.location} prefix must be at most {ADDRESS_LIMIT} bytes")
         elif prefix in routes:
-            table.faults.add(f"{table.where} prefix {prefix!r} is already used by another link route")
+            table.errors.add(f"{table.location} prefix {prefix!r} is already used by another link route")
         if not connector:
-            table.faults.add(f"{table.where} connector is missing: name the connector to the broker")
+            table.errors.add(f"{table.location} connector is missing: name the connector to the broker")
         elif connector in by_name and by_name[connector].role != "normal":
-            table.faults.add(
-                f"{table.where} connector {connector!r} leads to a router: a link route requires role 'normal'"
+            table.errors.add(
+                f"{table.location} connector {connector!r} leads to a router: a link route requires role 'normal'"
             )
         routes.setdefault(prefix, LinkRouteConfig(prefix, connector))
     return tuple(routes.values())
 
 
-def read_multicast(config: Table) -> tuple[str, ...]:
+def read_multicast(config: ConfigTable) -> tuple[str, ...]:
     """Parse the multicast prefixes of the ``[addresses]`` section."""
-    table = config.table_of("addresses")
+    table = config.subtable("addresses")
     table.check_keys(("multicast",))
-    prefixes: tuple[str, ...] = table.texts("multicast")
+    prefixes: tuple[str, ...] = table.strings("multicast")
     if "" in prefixes:
-        table.faults.add(f"{table.where} multicast has an empty prefix, which would match every address")
+        table.errors.add(f"{table.location} multicast has an empty prefix, which would match every address")
     return prefixes

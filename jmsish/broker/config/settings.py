@@ -11,16 +11,16 @@ from sys import float_info
 from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar
 
 from jmsish.broker.common.names import check_queue_name
-from jmsish.broker.config.acl import Access
+from jmsish.broker.config.acl import AccessList
 from jmsish.broker.config.remote_hosts import RemoteHosts
 
 DEFAULT_DEAD_LETTER = "DLQ"
 OVERFLOWS = ("reject", "drop-head", "block")
 UNROUTABLE = ("discard", "reject", "release")
-A_YEAR = 366 * 86_400.0
+ONE_YEAR = 366 * 86_400.0
 """The cap on the redelivery delay if none is configured."""
 MAX_FLOAT = float_info.max
-LARGEST_LONG = (1 << 63) - 1
+MAX_LONG = (1 << 63) - 1
 """The upper bound of counts, which management reports as AMQP longs."""
 
 _T = TypeVar("_T")
@@ -180,7 +180,7 @@ class QueueSettings:
         delay = float(self.redelivery_delay)
         if not delay:
             return 0.0
-        maximum = float(self.max_redelivery_delay) or A_YEAR
+        maximum = float(self.max_redelivery_delay) or ONE_YEAR
         exponent = max(attempts - 1, 0)
         # Compare logarithms, because the power could overflow a float.
         if delay >= maximum or exponent * log(self.redelivery_multiplier) >= log(maximum / delay):
@@ -277,8 +277,8 @@ def _check_count(name: str, value: object) -> None:
         raise TypeError(f"{name} must be a whole number, not {value!r}")
     if value < 0:
         raise ValueError(f"{name} must be 0 (no limit) or more, not {value}")
-    if value > LARGEST_LONG:
-        raise ValueError(f"{name} must be {LARGEST_LONG} at most, not {value}")
+    if value > MAX_LONG:
+        raise ValueError(f"{name} must be {MAX_LONG} at most, not {value}")
 
 
 def _check_number(name: str, value: Any, minimum: int, expected: str) -> None:
@@ -298,7 +298,7 @@ EXCHANGE_SETTING_NAMES = tuple(field.name for field in fields(ExchangeSettings))
 
 DEFAULT: Final = "$default"
 """The name of the fallback virtual host and of the fallback group."""
-EVERYBODY: Final = "*"
+WILDCARD: Final = "*"
 """In a group's ``users``, matches every user that no group lists by name."""
 MAX_CONNECTIONS: Final = 65_535
 UNLIMITED: Final = 2_147_483_647
@@ -320,8 +320,8 @@ class GroupSettings:
     max_session_window: int = 0
     max_senders: int = UNLIMITED
     max_receivers: int = UNLIMITED
-    sources: Access = Access()
-    targets: Access = Access()
+    sources: AccessList = AccessList()
+    targets: AccessList = AccessList()
     allow_anonymous_sender: bool = False
     allow_dynamic_source: bool = False
     allow_user_id_proxy: bool = False
@@ -333,7 +333,7 @@ class GroupSettings:
     may_manage: bool | None = None
     """None allows management only if the address lists include the management node."""
 
-    def described(self) -> dict[str, Any]:
+    def to_mapping(self) -> dict[str, Any]:
         """Return the settings in configuration format."""
         values: dict[str, Any] = {"users": list(self.users), "remote_hosts": list(self.remote_hosts.texts)}
         for name, access in (("source", self.sources), ("target", self.targets)):
@@ -348,8 +348,8 @@ class GroupSettings:
 
 OPEN_GROUP: Final = GroupSettings(
     remote_hosts=RemoteHosts.read(["*"]),
-    sources=Access(("*",)),
-    targets=Access(("*",)),
+    sources=AccessList(("*",)),
+    targets=AccessList(("*",)),
     allow_anonymous_sender=True,
     allow_dynamic_source=True,
     allow_user_id_proxy=True,
@@ -380,15 +380,15 @@ class VhostSettings:
         """
         wildcard_group = None
         for name, group in self.groups.items():
-            if user in group.users and user != EVERYBODY:
+            if user in group.users and user != WILDCARD:
                 return name
-            if EVERYBODY in group.users:
+            if WILDCARD in group.users:
                 wildcard_group = name
         if wildcard_group is None and self.allow_unknown_user:
             return DEFAULT
         return wildcard_group
 
-    def described(self) -> dict[str, Any]:
+    def to_mapping(self) -> dict[str, Any]:
         """Return the settings in configuration format, without the groups."""
         values: dict[str, Any] = {"aliases": list(self.aliases)}
         scalars = (slot for slot in self.__slots__ if slot not in ("aliases", "groups"))
@@ -400,7 +400,7 @@ OPEN_VHOST: Final = VhostSettings(allow_unknown_user=True, groups={DEFAULT: OPEN
 """Used if no virtual host is configured, so that a broker works without configuration."""
 
 
-def memberships(groups: Mapping[str, GroupSettings]) -> Iterator[tuple[str, str, str]]:
+def duplicate_members(groups: Mapping[str, GroupSettings]) -> Iterator[tuple[str, str, str]]:
     """Yield (user, first group, second group) for each user listed in two groups."""
     known: dict[str, str] = {}
     for name, group in groups.items():

@@ -16,7 +16,7 @@ from secrets import token_bytes
 from typing import Final
 
 from jmsish.broker.config.credentials import SALT_LENGTH, User
-from jmsish.broker.config.errors import Faults, Table
+from jmsish.broker.config.errors import ConfigTable, ErrorCollector
 from jmsish.broker.config.users import SCRAM_KEYS, read_users
 from jmsish.sasl.scram import DEFAULT_ITERATIONS, LONGEST_TEXT, MOST_ITERATIONS, ScramKey, normalise
 
@@ -42,9 +42,9 @@ def parse_users(text: str) -> dict[str, User]:
         tables = tomllib.loads(text.removeprefix("\ufeff"))  # some editors add a byte order mark
     except tomllib.TOMLDecodeError as error:
         raise ValueError(f"invalid TOML: {error}") from None
-    errors = Faults()
-    users = read_users(Table({"users": tables}, "the file", errors))
-    errors.check()
+    errors = ErrorCollector()
+    users = read_users(ConfigTable({"users": tables}, "the file", errors))
+    errors.raise_if_any()
     return users
 
 

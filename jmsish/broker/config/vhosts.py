@@ -5,22 +5,22 @@ from __future__ import annotations
 from typing import Final
 
 from jmsish.broker.common.names import check_text
-from jmsish.broker.config.acl import Access, check_item, check_pattern
-from jmsish.broker.config.errors import Table
-from jmsish.broker.config.hostnames import Hostnames
-from jmsish.broker.config.policy import LARGEST_SIZE
-from jmsish.broker.config.remote_hosts import RemoteHosts, ranges_of
+from jmsish.broker.config.acl import AccessList, check_item, check_pattern
+from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.hostnames import HostnameIndex
+from jmsish.broker.config.policy import MAX_ULONG
+from jmsish.broker.config.remote_hosts import RemoteHosts, parse_ranges
 from jmsish.broker.config.settings import (
     DEFAULT,
-    EVERYBODY,
     IMPLIED_GROUP,
-    LARGEST_LONG,
     MAX_CONNECTIONS,
+    MAX_LONG,
     RIGHTS,
     UNLIMITED,
+    WILDCARD,
     GroupSettings,
     VhostSettings,
-    memberships,
+    duplicate_members,
 )
 
 VHOST_KEYS: Final = (
@@ -39,64 +39,64 @@ MAX_FRAME_SIZE: Final = (1 << 32) - 1
 MAX_SESSIONS: Final = 1 << 16
 
 
-def read_vhosts(config: Table) -> dict[str, VhostSettings]:
+def read_vhosts(config: ConfigTable) -> dict[str, VhostSettings]:
     """Parse the ``[vhosts]`` section."""
-    tables = config.tables_of("vhosts")
+    tables = config.subtables("vhosts")
     for name in filter(None, tables):  # the hostname check below reports an empty name
-        with config.faults.caught():
+        with config.errors.collect():
             check_text(name, "[vhosts]: a virtual host")
     vhosts = {name: read_vhost(table) for name, table in tables.items()}
-    config.faults.found += Hostnames.faults({name: vhost.aliases for name, vhost in vhosts.items()})
+    config.errors.messages += HostnameIndex.validate({name: vhost.aliases for name, vhost in vhosts.items()})
     return vhosts
 
 
-def read_vhost(table: Table) -> VhostSettings:
+def read_vhost(table: ConfigTable) -> VhostSettings:
     """Parse one ``[vhosts.NAME]`` table."""
     table.check_keys(VHOST_KEYS)
-    tables = table.tables_of("groups")
+    tables = table.subtables("groups")
     groups = {name: read_group(group) for name, group in tables.items()}
     for name in groups:
-        with table.faults.caught():
-            check_text(name, f"{table.where}: a group")
-    for user, first, second in memberships(groups):
-        member = "the wildcard '*'" if user == EVERYBODY else f"the user {user!r}"
-        where = f"{tables[second].where} users"
-        table.faults.add(f"{where}: {member} must be in one group only, but is in {first!r} and {second!r}")
+        with table.errors.collect():
+            check_text(name, f"{table.location}: a group")
+    for user, first, second in duplicate_members(groups):
+        member = "the wildcard '*'" if user == WILDCARD else f"the user {user!r}"
+        where = f"{tables[second].location} users"
+        table.errors.add(f"{where}: {member} must be in one group only, but is in {first!r} and {second!r}")
     allow_unknown_user = table.flag("allow_unknown_user")
     if allow_unknown_user and DEFAULT not in groups:
         groups[DEFAULT] = IMPLIED_GROUP
     return VhostSettings(
-        aliases=table.texts("aliases"),
-        max_message_size=table.count("max_message_size", None, maximum=LARGEST_SIZE),
-        max_connections=table.count("max_connections", MAX_CONNECTIONS, maximum=LARGEST_LONG),
-        max_connections_per_user=table.count("max_connections_per_user", MAX_CONNECTIONS, maximum=LARGEST_LONG),
-        max_connections_per_host=table.count("max_connections_per_host", MAX_CONNECTIONS, maximum=LARGEST_LONG),
+        aliases=table.strings("aliases"),
+        max_message_size=table.integer("max_message_size", None, maximum=MAX_ULONG),
+        max_connections=table.integer("max_connections", MAX_CONNECTIONS, maximum=MAX_LONG),
+        max_connections_per_user=table.integer("max_connections_per_user", MAX_CONNECTIONS, maximum=MAX_LONG),
+        max_connections_per_host=table.integer("max_connections_per_host", MAX_CONNECTIONS, maximum=MAX_LONG),
         allow_unknown_user=allow_unknown_user,
         groups=groups,
     )
 
 
-def read_group(table: Table) -> GroupSettings:
+def read_group(table: ConfigTable) -> GroupSettings:
     """Parse one ``[vhosts.NAME.groups.NAME]`` table."""
     table.check_keys(GROUP_KEYS)
-    frame_size = table.count("max_frame_size", 0, maximum=MAX_FRAME_SIZE)
+    frame_size = table.integer("max_frame_size", 0, maximum=MAX_FRAME_SIZE)
     if 0 < frame_size < MIN_FRAME_SIZE:
-        table.wrong("max_frame_size", f"0, or at least {MIN_FRAME_SIZE} bytes")
+        table.report_invalid("max_frame_size", f"0, or at least {MIN_FRAME_SIZE} bytes")
         frame_size = 0
-    users = table.texts("users")
+    users = table.strings("users")
     if "" in users:
-        table.faults.add(f"{table.where} users contains an empty name")
+        table.errors.add(f"{table.location} users contains an empty name")
     return GroupSettings(
         users=users,
         remote_hosts=_read_remote_hosts(table),
-        max_message_size=table.count("max_message_size", None, maximum=LARGEST_SIZE),
-        max_connections_per_user=table.count("max_connections_per_user", None, maximum=LARGEST_LONG),
-        max_connections_per_host=table.count("max_connections_per_host", None, maximum=LARGEST_LONG),
+        max_message_size=table.integer("max_message_size", None, maximum=MAX_ULONG),
+        max_connections_per_user=table.integer("max_connections_per_user", None, maximum=MAX_LONG),
+        max_connections_per_host=table.integer("max_connections_per_host", None, maximum=MAX_LONG),
         max_frame_size=frame_size,
-        max_sessions=table.count("max_sessions", 0, maximum=MAX_SESSIONS),
-        max_session_window=table.count("max_session_window", 0, maximum=LARGEST_LONG),
-        max_senders=table.count("max_senders", UNLIMITED, maximum=LARGEST_LONG),
-        max_receivers=table.count("max_receivers", UNLIMITED, maximum=LARGEST_LONG),
+        max_sessions=table.integer("max_sessions", 0, maximum=MAX_SESSIONS),
+        max_session_window=table.integer("max_session_window", 0, maximum=MAX_LONG),
+        max_senders=table.integer("max_senders", UNLIMITED, maximum=MAX_LONG),
+        max_receivers=table.integer("max_receivers", UNLIMITED, maximum=MAX_LONG),
         sources=_read_access(table, "source"),
         targets=_read_access(table, "target"),
         allow_anonymous_sender=table.flag("allow_anonymous_sender"),
@@ -111,23 +111,23 @@ def read_group(table: Table) -> GroupSettings:
     )
 
 
-def _read_remote_hosts(table: Table) -> RemoteHosts:
+def _read_remote_hosts(table: ConfigTable) -> RemoteHosts:
     valid = []
-    for text in table.texts("remote_hosts"):
-        with table.faults.caught(f"{table.where} remote_hosts"):
-            if text != EVERYBODY:
-                ranges_of(text)
+    for text in table.strings("remote_hosts"):
+        with table.errors.collect(f"{table.location} remote_hosts"):
+            if text != WILDCARD:
+                parse_ranges(text)
             valid.append(text)
     return RemoteHosts.read(valid)
 
 
-def _read_access(table: Table, role: str) -> Access:
+def _read_access(table: ConfigTable, role: str) -> AccessList:
     list_key, pattern_key = f"{role}s", f"{role}_pattern"
     if list_key in table and pattern_key in table:
-        table.faults.add(f"{table.where}: {list_key} and {pattern_key} are mutually exclusive; use one of them")
-    items, patterns = table.texts(list_key), table.texts(pattern_key, allow_single=True)
+        table.errors.add(f"{table.location}: {list_key} and {pattern_key} are mutually exclusive; use one of them")
+    items, patterns = table.strings(list_key), table.strings(pattern_key, allow_single=True)
     for key, check, texts in ((list_key, check_item, items), (pattern_key, check_pattern, patterns)):
         for text in texts:
-            with table.faults.caught(f"{table.where} {key}"):
+            with table.errors.collect(f"{table.location} {key}"):
                 check(text)
-    return Access(patterns=patterns) if pattern_key in table else Access(items=items)
+    return AccessList(patterns=patterns) if pattern_key in table else AccessList(items=items)

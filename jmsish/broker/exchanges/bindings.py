@@ -6,15 +6,9 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.config.bindings import (
-    DIRECT,
-    FANOUT,
-    HEADERS,
     QUEUE,
-    SELECTOR,
-    TOPIC,
-    TYPES,
-    Asked,
     Binding,
+    BindingOptions,
 )
 from jmsish.broker.queues.entries import Arrival
 from jmsish.codec.message.selectors import Predicate
@@ -24,52 +18,54 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 
-Accepts = Callable[[bytes, int, object], bool]
+MessageFilter = Callable[[bytes, int, object], bool]
 """A binding's filter, called with the encoded message, its delivery count and the sending connection."""
 
 
-def identity(target: Queue | Exchange | Binding) -> str:
+def target_id(target: Queue | Exchange | Binding) -> str:
     """Return ``kind:name``, because a queue and an exchange may share a name (QPID-8572)."""
     if isinstance(target, Binding):
         return f"{target.kind}:{target.queue}"
     return f"{target.kind}:{target.name}"
 
 
-class Bound:
+class ActiveBinding:
     """A binding with its resolved target, message filter and match counter."""
 
-    __slots__ = ("accepts", "alone", "asked", "binding", "counted", "exchange", "queue", "target")
+    __slots__ = ("accepts", "sole_match", "options", "binding", "counted", "exchange", "queue", "target")
 
-    def __init__(self, binding: Binding, target: Queue | Exchange, options: Asked, accepts: Accepts | None) -> None:
+    def __init__(
+        self, binding: Binding, target: Queue | Exchange, options: BindingOptions, accepts: MessageFilter | None
+    ) -> None:
         self.binding = binding
-        self.target = identity(target)
+        self.target = target_id(target)
         self.queue: Queue | None = None
         self.exchange: Exchange | None = None
         if target.kind == QUEUE:
             self.queue = target  # type: ignore[assignment]
         else:
             self.exchange = target  # type: ignore[assignment]
-        self.asked = options
+        self.options = options
         self.accepts = _combine_filters(accepts, options.selects)
         """None accepts every message that the table matches."""
         self.counted = 0
         """Matched messages, excluding hits that a Match has not flushed yet."""
-        self.alone: Match | None = None
+        self.sole_match: Match | None = None
         """The Match shared by all keys that match only this binding; created on first use."""
 
     @property
     def matched(self) -> int:
         """The number of matched messages. It is exact once the table has flushed its hits."""
-        if self.alone is None or self.accepts is not None or self.queue is None:
+        if self.sole_match is None or self.accepts is not None or self.queue is None:
             return self.counted  # filtered and exchange-to-exchange bindings count each message directly
-        return self.counted + self.alone.hits
+        return self.counted + self.sole_match.hits
 
     def retire(self) -> None:
         """Finalise the counter when the binding is removed."""
-        self.counted, self.alone = self.matched, None
+        self.counted, self.sole_match = self.matched, None
 
 
-def _combine_filters(accepts: Accepts | None, selects: Predicate | None) -> Accepts | None:
+def _combine_filters(accepts: MessageFilter | None, selects: Predicate | None) -> MessageFilter | None:
     if selects is None:
         return accepts
     if accepts is None:
@@ -77,7 +73,7 @@ def _combine_filters(accepts: Accepts | None, selects: Predicate | None) -> Acce
     return lambda payload, count, origin: selects(payload, count) and accepts(payload, count, origin)
 
 
-class Routed:
+class TargetQueues:
     """The target queues of a message, with the same enqueue interface as a single queue."""
 
     __slots__ = ("queues",)
@@ -112,67 +108,66 @@ class Routed:
         return None
 
 
-NOWHERE: Final = Routed(())
+NO_TARGETS: Final = TargetQueues(())
 
 
 class Match:
     """The bindings of one table that match a key, grouped for fast routing."""
 
-    __slots__ = ("_plain", "bounds", "choosy", "hits", "is_easy", "lasting", "leads_on", "routed")
+    __slots__ = ("_unfiltered", "bindings", "filtered", "hits", "is_static", "skips_flush", "has_exchanges", "targets")
 
-    def __init__(self, bindings: tuple[Bound, ...]) -> None:
-        self.bounds = bindings
+    def __init__(self, bindings: tuple[ActiveBinding, ...]) -> None:
+        self.bindings = bindings
         self.hits = 0
         """Messages not yet added to the unfiltered bindings' counters; this keeps counting O(1) per message."""
-        self.lasting = len(bindings) < 2
+        self.skips_flush = len(bindings) < 2
         """Whether hits never need flushing, because a sole binding reads them directly."""
-        self._plain = tuple(binding for binding in bindings if binding.accepts is None and binding.queue is not None)
-        self.choosy = tuple(
+        self._unfiltered = tuple(
+            binding for binding in bindings if binding.accepts is None and binding.queue is not None
+        )
+        self.filtered = tuple(
             (binding, binding.accepts, binding.queue)
             for binding in bindings
             if binding.accepts is not None and binding.queue is not None
         )
-        self.leads_on = any(binding.exchange is not None for binding in bindings)
+        self.has_exchanges = any(binding.exchange is not None for binding in bindings)
         # One copy for a queue, however many of its bindings match.
-        self.routed = Routed(
-            tuple(dict.fromkeys(binding.queue for binding in self._plain if binding.queue is not None))
+        self.targets = TargetQueues(
+            tuple(dict.fromkeys(binding.queue for binding in self._unfiltered if binding.queue is not None))
         )
-        self.is_easy = bool(self.routed.queues) and not self.choosy and not self.leads_on
+        self.is_static = bool(self.targets.queues) and not self.filtered and not self.has_exchanges
         """Whether every message goes to the same queues, without filters or further exchanges."""
 
     @classmethod
-    def of(cls, bindings: Iterable[Bound]) -> Match:
+    def of(cls, bindings: Iterable[ActiveBinding]) -> Match:
         """Return the match for a set of distinct bindings."""
         matched = tuple(bindings)
         if len(matched) == 1:
             # The common case: all keys that lead to this one binding share a Match.
             (binding,) = matched
-            match = binding.alone
+            match = binding.sole_match
             if match is None:
-                match = binding.alone = cls(matched)
+                match = binding.sole_match = cls(matched)
             return match
         return cls(matched) if matched else NO_MATCH
 
-    def count(self) -> int:
+    def flush_hits(self) -> int:
         """Add the hits to the bindings' counters and return the amount of work done."""
         hits, self.hits = self.hits, 0
         if not hits:
             return 1
-        for binding in self._plain:
+        for binding in self._unfiltered:
             binding.counted += hits
-        return 1 + len(self._plain)
+        return 1 + len(self._unfiltered)
 
-    def chosen(self, payload: bytes, count: int, origin: object) -> Routed:
+    def select(self, payload: bytes, count: int, origin: object) -> TargetQueues:
         """Return the target queues after applying the bindings' filters."""
-        queues = dict.fromkeys(self.routed.queues)
-        for binding, accepts, queue in self.choosy:
+        queues = dict.fromkeys(self.targets.queues)
+        for binding, accepts, queue in self.filtered:
             if accepts(payload, count, origin):
                 binding.counted += 1
                 queues[queue] = None
-        return Routed(tuple(queues))
+        return TargetQueues(tuple(queues))
 
 
 NO_MATCH: Final = Match(())
-
-
-__all__ = ["Binding", "DIRECT", "FANOUT", "HEADERS", "SELECTOR", "TOPIC", "TYPES"]

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from jmsish.broker.config.bindings import EXCHANGE, QUEUE, Binding, sayable, understood
-from jmsish.broker.exchanges.bindings import Accepts, Bound, identity
+from jmsish.broker.config.bindings import EXCHANGE, QUEUE, Binding, parse_binding, with_ulongs
+from jmsish.broker.exchanges.bindings import ActiveBinding, MessageFilter, target_id
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.queues.queue import Queue
 
-Mark = tuple[Any, ...]
+Savepoint = tuple[Any, ...]
 """A state that a change set can be rolled back to."""
-Item = Binding | Sequence[Any]
+BindingSpec = Binding | Sequence[Any]
 """A Binding, ``(queue, key)`` or ``(queue, key, arguments)``."""
 
 
-class Changes:
+class ChangeSet:
     """Uncommitted binding changes for one exchange. ``table`` shows their result.
 
     The caller must prevent other changes to the exchange until the commit, for example with a freeze.
@@ -30,8 +30,8 @@ class Changes:
     def __init__(self, exchange: Exchange) -> None:
         self.exchange = exchange
         self._base = self.table = exchange.table
-        self._added: list[Bound] = []
-        self._removed: list[Bound] = []
+        self._added: list[ActiveBinding] = []
+        self._removed: list[ActiveBinding] = []
         self._targets: dict[str, None] = {}
 
     # --- changes by target object
@@ -40,7 +40,7 @@ class Changes:
         self,
         target: Queue | Exchange,
         key: str = "",
-        accepts: Accepts | None = None,
+        accepts: MessageFilter | None = None,
         arguments: Mapping[str, Any] | None = None,
         *,
         replace: bool = False,
@@ -53,14 +53,14 @@ class Changes:
             InvalidDestinationError: The exchange or target was deleted.
         """
         exchange = self.exchange
-        key, options = understood(exchange.type, key, arguments)
+        key, options = parse_binding(exchange.type, key, arguments)
         for node in (exchange, target):
             if node.deleted:
                 raise InvalidDestinationError(f"the {node.kind} {node.name!r} was deleted")
-        existing = self.table.find(identity(target), key)
-        changed = options.exclusive and self._remove_others(key, identity(target))
+        existing = self.table.find(target_id(target), key)
+        changed = options.exclusive and self._remove_others(key, target_id(target))
         if existing is not None:
-            if existing.asked == options:
+            if existing.options == options:
                 return changed
             if not replace:
                 raise ValueError(
@@ -68,9 +68,9 @@ class Changes:
                     "different arguments: unbind it first, or pass replace=True"
                 )
             self._remove(existing)
-        copy = None if arguments is None else sayable(arguments)
+        copy = None if arguments is None else with_ulongs(arguments)
         binding = Binding(exchange.name, target.name, key, copy, target.kind)
-        active = Bound(binding, target, options, accepts)
+        active = ActiveBinding(binding, target, options, accepts)
         self.table = self.table.bind(active)
         self._added.append(active)
         self._targets[active.target] = None
@@ -78,19 +78,19 @@ class Changes:
 
     def _remove_others(self, key: str, target: str) -> bool:
         """Remove other targets' bindings with this key, to make way for an exclusive binding."""
-        others = [active for active in self.table.at(key) if active.target != target]
+        others = [active for active in self.table.for_key(key) if active.target != target]
         for active in others:
             self._remove(active)
         return bool(others)
 
-    def _remove(self, active: Bound) -> None:
+    def _remove(self, active: ActiveBinding) -> None:
         self.table = self.table.unbind(active)
         self._removed.append(active)
         self._targets[active.target] = None
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
         """Remove a binding and return whether it existed. Equivalent patterns match."""
-        active = self.table.find(identity(target), self.exchange.normal(key))
+        active = self.table.find(target_id(target), self.exchange.normalise_key(key))
         if active is None:
             return False
         self._remove(active)
@@ -98,19 +98,19 @@ class Changes:
 
     def unbind_all(self, target: str) -> None:
         """Remove all bindings of a target id."""
-        bindings = self.table.of(target)
+        bindings = self.table.for_target(target)
         if bindings:
             self.table = self.table.unbind_all(bindings)
             self._removed += bindings
             self._targets[target] = None
 
-    def unbind_gone(self, target: str) -> bool:
+    def unbind_deleted(self, target: str) -> bool:
         """Remove the bindings of a deleted target and return whether any of them was uncommitted.
 
         A new target with the same name keeps its bindings.
         """
         added = False
-        for active in self.table.of(target):
+        for active in self.table.for_target(target):
             if (active.queue or active.exchange).deleted:  # type: ignore[union-attr]
                 added = added or active in self._added
                 self._remove(active)
@@ -118,18 +118,18 @@ class Changes:
 
     # --- savepoints
 
-    def mark(self) -> Mark:
+    def savepoint(self) -> Savepoint:
         """Capture the current state."""
         return self.table, len(self._added), len(self._removed), dict(self._targets)
 
-    def back_to(self, savepoint: Mark) -> None:
+    def roll_back_to(self, savepoint: Savepoint) -> None:
         """Discard the changes made since a savepoint."""
         self.table, added, removed, self._targets = savepoint
         del self._added[added:], self._removed[removed:]
 
     # --- changes by target name
 
-    def add(self, item: Item, *, replace: bool = False) -> bool:
+    def add(self, item: BindingSpec, *, replace: bool = False) -> bool:
         """Stage a binding, identifying it in any error."""
         try:
             name, key, arguments, kind = self._unpack(item)
@@ -139,7 +139,7 @@ class Changes:
         except (ValueError, TypeError, InvalidDestinationError) as error:
             raise type(error)(f"{_describe(item)}: {error}") from None
 
-    def remove(self, item: Item) -> None:
+    def remove(self, item: BindingSpec) -> None:
         """Stage the removal of a binding; raise ValueError if it does not exist."""
         try:
             name, key, _, kind = self._unpack(item)
@@ -148,7 +148,7 @@ class Changes:
         except (ValueError, TypeError, InvalidDestinationError) as error:
             raise type(error)(f"{_describe(item)}: {error}") from None
 
-    def _unpack(self, item: Item) -> tuple[str, str, Mapping[str, Any] | None, str]:
+    def _unpack(self, item: BindingSpec) -> tuple[str, str, Mapping[str, Any] | None, str]:
         if isinstance(item, Binding):
             if item.exchange != self.exchange.name:
                 raise ValueError(f"it is a binding of {item.exchange!r}, not of {self.exchange.name!r}")
@@ -160,10 +160,10 @@ class Changes:
     def _target(self, name: str, kind: str) -> Queue | Exchange:
         if kind not in (QUEUE, EXCHANGE):
             raise ValueError(f"the kind of a binding must be {QUEUE!r} or {EXCHANGE!r}, not {kind!r}")
-        registry = self.exchange.home
-        return registry.named(name) if kind == EXCHANGE else registry.queue(name)
+        registry = self.exchange.registry
+        return registry.require(name) if kind == EXCHANGE else registry.queue(name)
 
-    def put_in_force(self) -> None:
+    def commit(self) -> None:
         """Install the new table and send the exchange's initial value, if any, to new bindings."""
         exchange, base, table = self.exchange, self._base, self.table
         if exchange.table is not base:
@@ -172,7 +172,7 @@ class Changes:
             return
         exchange.table = table
         base.retire()
-        exchange.home.bound(exchange, self._targets)
+        exchange.registry.reindex(exchange, self._targets)
         if exchange.last is not None:
             for active in self._added:
                 if table.find(active.target, active.binding.key) is active:
@@ -181,7 +181,7 @@ class Changes:
             active.retire()
         self._base, self._added, self._removed, self._targets = table, [], [], {}
         if not table.size:
-            exchange.home.perhaps_unused(exchange)
+            exchange.registry.delete_if_unused(exchange)
 
 
 def _describe(item: object) -> str:

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from jmsish.broker.common.topic_trie import normalised
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, HEADERS, TOPIC
 from jmsish.broker.config.settings import ExchangeSettings
-from jmsish.broker.exchanges.bindings import NOWHERE, Accepts, Bound, Routed
-from jmsish.broker.exchanges.changeset import Changes, Item
+from jmsish.broker.exchanges.bindings import NO_TARGETS, ActiveBinding, MessageFilter, TargetQueues
+from jmsish.broker.exchanges.changeset import BindingSpec, ChangeSet
 from jmsish.broker.exchanges.gates import Gate, GateClosed, Waiter
-from jmsish.broker.exchanges.routing import Way
-from jmsish.broker.exchanges.tables import TABLES, Table
+from jmsish.broker.exchanges.routing import Traversal
+from jmsish.broker.exchanges.tables import TABLES, BindingTable
 from jmsish.broker.queues.entries import Arrival
 from jmsish.broker.queues.queue import Queue
 from jmsish.errors import InvalidDestinationError
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.registry import Exchanges
+    from jmsish.broker.exchanges.registry import ExchangeRegistry
 
 DISCARD: Final = "discard"
 REJECT: Final = "reject"
@@ -36,20 +36,20 @@ class Exchange:
     """A direct, topic, fanout or headers exchange."""
 
     __slots__ = (
-        "alternate", "alternate_of", "deleted", "dropped", "gate", "home", "last", "name", "octets", "owner",
+        "alternate", "alternate_of", "deleted", "dropped", "gate", "registry", "last", "name", "octets", "owner",
         "publishers", "rejected", "released", "routed", "sequence", "settings", "simple", "table", "type", "unroutable",
     )  # fmt: skip
     kind: Final = EXCHANGE
 
     def __init__(
-        self, name: str, type: str, settings: ExchangeSettings, registry: Exchanges, owner: object = None
+        self, name: str, type: str, settings: ExchangeSettings, registry: ExchangeRegistry, owner: object = None
     ) -> None:
         self.name = name
         self.type = type
-        self.home = registry
+        self.registry = registry
         self.owner = owner
         """The connection a temporary topic belongs to."""
-        self.table: Table = TABLES[type]()
+        self.table: BindingTable = TABLES[type]()
         self.gate = Gate(name)
         """Holds back messages and binding changes while the exchange is frozen."""
         self.deleted = False
@@ -63,11 +63,11 @@ class Exchange:
         """The last sequence number assigned."""
         self.last: tuple[str, Arrival] | None = None
         """The last key and message, kept if ``initial_value`` is set."""
-        self.change(settings)
+        self.apply_settings(settings)
 
-    def change(self, settings: ExchangeSettings) -> None:
+    def apply_settings(self, settings: ExchangeSettings) -> None:
         """Apply settings. An invalid alternate raises ValueError or InvalidDestinationError and changes nothing."""
-        alternate = None if settings.alternate is None else self.home.named(settings.alternate)
+        alternate = None if settings.alternate is None else self.registry.require(settings.alternate)
         if alternate is self:
             raise ValueError(f"the exchange {self.name!r} cannot be its own alternate")
         previous = self.alternate
@@ -81,7 +81,7 @@ class Exchange:
         if not settings.initial_value:
             self.last = None
         if previous is not None and previous is not alternate:
-            previous.serve_no_more(self)
+            previous.release_alternate(self)
 
     # --- routing
 
@@ -92,7 +92,7 @@ class Exchange:
 
     def route(
         self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None
-    ) -> Routed:  # hot path
+    ) -> TargetQueues:  # hot path
         """Return the queues for a message, and count it. ``unroutable`` overrides the exchange's setting.
 
         Raise GateClosed if any exchange on the route is frozen. Nothing is counted then, and the caller retries
@@ -104,28 +104,28 @@ class Exchange:
         match = table.cache.get(key)
         if match is None:
             match = table.match(key, payload)
-        if match.is_easy and self.simple:
+        if match.is_static and self.simple:
             self.octets += len(payload)
             self.routed += 1
             match.hits += 1
-            return match.routed
-        if match.leads_on or not self.simple:
-            traversal = Way(key, payload, count, origin)
+            return match.targets
+        if match.has_exchanges or not self.simple:
+            traversal = Traversal(key, payload, count, origin)
             traversal.follow(self)
             routed = traversal.end()
         else:
             self.octets += len(payload)
             match.hits += 1
-            routed = match.chosen(payload, count, origin) if match.choosy else match.routed
+            routed = match.select(payload, count, origin) if match.filtered else match.targets
         if routed.queues:
             self.routed += 1
         elif unroutable is None and self.unroutable == DISCARD:
             self.dropped += 1
         else:
-            self.lose(unroutable or self.unroutable)
+            self.count_unroutable(unroutable or self.unroutable)
         return routed
 
-    def lose(self, outcome: str) -> None:
+    def count_unroutable(self, outcome: str) -> None:
         """Count a message that reached no queue."""
         if outcome == DISCARD:
             self.dropped += 1
@@ -134,19 +134,19 @@ class Exchange:
         else:
             self.released += 1
 
-    def refuse(self) -> None:
+    def count_overflow(self) -> None:
         """Recount a routed message as rejected, because one of its queues is full."""
         self.routed -= 1
         self.rejected += 1
 
-    def count(self, reached: bool) -> None:
+    def count_forwarded(self, reached: bool) -> None:
         """Count a message from another exchange. A dead end here is not reported to the sender."""
         if reached:
             self.routed += 1
         else:
             self.dropped += 1
 
-    def reach(self, key: str) -> tuple[Queue, ...] | None:
+    def reachable_queues(self, key: str) -> tuple[Queue, ...] | None:
         """Return all queues that a key can reach, or None if that depends on message headers."""
         queues: dict[Queue, None] = {}
         seen: dict[Exchange, None] = {self: None}
@@ -156,7 +156,7 @@ class Exchange:
             if exchange.type == HEADERS:
                 return None
             onward = [exchange.alternate]
-            for binding in exchange.table.match(key, b"").bounds:
+            for binding in exchange.table.match(key, b"").bindings:
                 if binding.queue is not None:
                     queues[binding.queue] = None
                 onward.append(binding.exchange)
@@ -166,40 +166,40 @@ class Exchange:
                     pending.append(target)
         return tuple(queues)
 
-    def send_initial(self, binding: Bound, previous: Table) -> None:
+    def send_initial(self, binding: ActiveBinding, previous: BindingTable) -> None:
         """Send the last message to a new binding if it matches, unless an older binding already delivered it."""
         assert self.last is not None
         key, arrival = self.last
         payload = arrival.payload
         count = 0 if arrival.history is None else arrival.history.count
-        if binding not in self.table.match(key, payload).bounds:
+        if binding not in self.table.match(key, payload).bindings:
             return
         if binding.accepts is not None and not binding.accepts(payload, count, None):
             return
         if any(
             existing.target == binding.target and (existing.accepts is None or existing.accepts(payload, count, None))
-            for existing in previous.match(key, payload).bounds
+            for existing in previous.match(key, payload).bindings
         ):
             return
         binding.counted += 1
         if binding.exchange is not None:
-            Initial(binding.exchange, key, arrival, count).go()
+            InitialValueDelivery(binding.exchange, key, arrival, count).resume()
         elif binding.queue is not None and binding.queue.capacity_error(1, len(payload)) is None:
             binding.queue.add(arrival.copy())
 
     # --- bindings
 
-    def normal(self, key: str) -> str:
+    def normalise_key(self, key: str) -> str:
         """Normalise a binding key; raise ValueError or TypeError if it is invalid."""
         if not isinstance(key, str):
             raise TypeError(f"the key of a binding must be a str, not {type(key).__name__}")
         return normalised(key) if self.type == TOPIC else key
 
-    def changes(self) -> Changes:
+    def changes(self) -> ChangeSet:
         """Start a set of binding changes."""
-        return Changes(self)
+        return ChangeSet(self)
 
-    def _changes_if_open(self) -> Changes:
+    def _changes_if_open(self) -> ChangeSet:
         if self.gate.closed:
             raise GateClosed(self.gate, self)
         return self.changes()
@@ -208,7 +208,7 @@ class Exchange:
         self,
         target: Queue | Exchange,
         key: str = "",
-        accepts: Accepts | None = None,
+        accepts: MessageFilter | None = None,
         arguments: Mapping[str, Any] | None = None,
         *,
         replace: bool = False,
@@ -219,65 +219,65 @@ class Exchange:
         """
         changes = self._changes_if_open()
         changed = changes.bind(target, key, accepts, arguments, replace=replace)
-        changes.put_in_force()
+        changes.commit()
         return changed
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
         """Remove a binding and return whether it existed. Equivalent patterns match."""
         changes = self._changes_if_open()
         changed = changes.unbind(target, key)
-        changes.put_in_force()
+        changes.commit()
         return changed
 
-    def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
+    def rebind(self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = ()) -> None:
         """Remove and add bindings atomically. If any item is invalid, nothing changes."""
         changes = self._changes_if_open()
         for item in remove:
             changes.remove(item)
         for item in add:
             changes.add(item)
-        changes.put_in_force()
+        changes.commit()
 
     def unbind_all(self, target: str) -> None:
         """Remove the bindings of a deleted target, now or when the current freeze ends."""
         hold = self.gate.hold
         if hold is not None:
-            hold.target_gone(target)
+            hold.on_target_deleted(target)
             return
-        changes = Changes(self)
+        changes = ChangeSet(self)
         changes.unbind_all(target)
-        changes.put_in_force()
+        changes.commit()
 
-    def bound(self, target: str, key: str) -> Bound:
+    def require_binding(self, target: str, key: str) -> ActiveBinding:
         """Return a binding with its counter up to date; raise InvalidDestinationError if it does not exist."""
-        binding = self.table.find(target, self.normal(key))
+        binding = self.table.find(target, self.normalise_key(key))
         if binding is None:
             kind, _, name = target.partition(":")
             raise InvalidDestinationError(f"{self.name!r} has no binding of the {kind} {name!r} with the key {key!r}")
-        self.table.count()
+        self.table.flush_hits()
         return binding
 
-    def is_durable(self, binding: Bound) -> bool:
+    def is_durable(self, binding: ActiveBinding) -> bool:
         """Return whether both ends of a binding are durable."""
         target = binding.queue or binding.exchange
         return self.settings.durable and target is not None and target.settings.durable
 
     # --- usage tracking for auto-delete
 
-    def join(self, publisher: Publisher) -> None:
+    def add_publisher(self, publisher: Publisher) -> None:
         """Register a sending link."""
         self.publishers[publisher] = None
 
-    def leave(self, publisher: Publisher) -> None:
+    def remove_publisher(self, publisher: Publisher) -> None:
         """Unregister a sending link."""
         if self.publishers.pop(publisher, self) is None and not self.publishers:
-            self.home.perhaps_unused(self)
+            self.registry.delete_if_unused(self)
 
-    def serve_no_more(self, other: Exchange) -> None:
+    def release_alternate(self, other: Exchange) -> None:
         """Stop being the alternate of another exchange."""
         self.alternate_of.pop(other, None)
         if not self.alternate_of:
-            self.home.perhaps_unused(self)
+            self.registry.delete_if_unused(self)
 
     @property
     def is_used(self) -> bool:
@@ -285,7 +285,7 @@ class Exchange:
         return bool(self.table.size or self.publishers or self.alternate_of or self.gate.closed)
 
 
-class Initial(Waiter):
+class InitialValueDelivery(Waiter):
     """Delivers an exchange's last message to a newly bound exchange, waiting if that is frozen."""
 
     __slots__ = ("_arrival", "_count", "_exchange", "_key")
@@ -297,35 +297,37 @@ class Initial(Waiter):
         self._arrival = arrival
         self._count = count
 
-    def go(self) -> None:
+    def resume(self) -> None:
         """Enqueue in all target queues or none. There is no sender to report a failure to."""
         arrival = self._arrival
         try:
             routed = self._exchange.route(self._key, arrival.payload, self._count, None, DISCARD)
         except GateClosed as closed:
-            closed.gate.come(self)
+            closed.gate.enter(self)
             return
         if routed.capacity_error(1, len(arrival.payload)) is None:
             routed.add(arrival)
 
 
-class Nameless(Exchange):
+class NamelessExchange(Exchange):
     """The default exchange, which routes to the queue named by the key and has no other bindings."""
 
     __slots__ = ()
 
-    def route(self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None) -> Routed:
+    def route(
+        self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None
+    ) -> TargetQueues:
         self.octets += len(payload)
-        queue = self.home.queues.get(key)
+        queue = self.registry.queues.get(key)
         if queue is None:
-            self.lose(unroutable or self.unroutable)
-            return NOWHERE
+            self.count_unroutable(unroutable or self.unroutable)
+            return NO_TARGETS
         self.routed += 1
-        return Routed((queue,))
+        return TargetQueues((queue,))
 
-    def reach(self, key: str) -> tuple[Queue, ...] | None:
-        queue = self.home.queues.get(key)
+    def reachable_queues(self, key: str) -> tuple[Queue, ...] | None:
+        queue = self.registry.queues.get(key)
         return () if queue is None else (queue,)
 
-    def changes(self) -> Changes:
+    def changes(self) -> ChangeSet:
         raise ValueError("cannot change the bindings of the nameless exchange: every queue is bound by its own name")

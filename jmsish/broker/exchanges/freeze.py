@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
-from jmsish.broker.exchanges.gates import CALLED, FREEZER, WRITER, Gate, GateClosed, Waiter
-from jmsish.broker.exchanges.routing import Way
+from jmsish.broker.exchanges.gates import DRAINING, FREEZER, WRITER, Gate, GateClosed, Waiter
+from jmsish.broker.exchanges.routing import Traversal
 from jmsish.broker.queues.parser import subject_of
 from jmsish.errors import (
     FreezeExpiredError,
@@ -27,57 +27,57 @@ from jmsish.errors import (
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
-    from jmsish.broker.exchanges.changeset import Changes, Mark
+    from jmsish.broker.exchanges.changeset import ChangeSet, Savepoint
     from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.exchanges.registry import Exchanges
+    from jmsish.broker.exchanges.registry import ExchangeRegistry
 
 
-WAITING, HOLDING, OVER = range(3)
+WAITING, HOLDING, ENDED = range(3)
 
 
 class Hold:
     """One frozen exchange, with its nesting depth and staged changes."""
 
-    __slots__ = ("_changes", "checked", "depth", "exchange", "freeze", "gone", "lost")
+    __slots__ = ("_changes", "check_scheduled", "depth", "exchange", "freeze", "deleted_targets", "missing_target")
 
     def __init__(self, exchange: Exchange, freeze: Freeze) -> None:
         self.exchange = exchange
         self.freeze = freeze
         self.depth = 1
-        self._changes: Changes | None = None
-        self.gone: dict[str, None] = {}
+        self._changes: ChangeSet | None = None
+        self.deleted_targets: dict[str, None] = {}
         """The ids of targets deleted during the hold."""
-        self.lost: str | None = None
+        self.missing_target: str | None = None
         """A deleted target that had a staged binding, which makes the commit fail."""
-        self.checked = False
+        self.check_scheduled = False
         """Whether a check that the owner is alive has been scheduled."""
 
     @property
-    def changes(self) -> Changes:
+    def changes(self) -> ChangeSet:
         """The staged changes."""
         if self._changes is None:
             self._changes = self.exchange.changes()
         return self._changes
 
-    def target_gone(self, target: str) -> None:
+    def on_target_deleted(self, target: str) -> None:
         """Stage the removal of a deleted target's bindings."""
-        self.gone[target] = None
-        if self.changes.unbind_gone(target):
-            self.lost = target
+        self.deleted_targets[target] = None
+        if self.changes.unbind_deleted(target):
+            self.missing_target = target
 
-    def back_to(self, savepoint: Mark) -> None:
+    def roll_back_to(self, savepoint: Savepoint) -> None:
         """Roll back to a savepoint, keeping deleted targets unbound."""
-        self.changes.back_to(savepoint)
-        self.lost = None
-        for target in self.gone:
-            if self.changes.unbind_gone(target):
-                self.lost = target
+        self.changes.roll_back_to(savepoint)
+        self.missing_target = None
+        for target in self.deleted_targets:
+            if self.changes.unbind_deleted(target):
+                self.missing_target = target
 
-    def forget(self) -> None:
+    def discard(self) -> None:
         """Discard all staged changes, keeping deleted targets unbound."""
         self._changes = None
-        for target in self.gone:
-            self.changes.unbind_gone(target)
+        for target in self.deleted_targets:
+            self.changes.unbind_deleted(target)
 
 
 class Freeze(Waiter):
@@ -94,13 +94,13 @@ class Freeze(Waiter):
         "names",
         "owner",
         "state",
-        "why",
+        "revoke_reason",
     )
     kind: ClassVar[int] = FREEZER
 
     def __init__(
         self,
-        freezes: Freezes,
+        freezes: FreezeManager,
         exchanges: list[Exchange],
         owner: object,
         max_hold: float,
@@ -119,9 +119,9 @@ class Freeze(Waiter):
         """Completes when all exchanges are held or acquisition fails."""
         self.granted.set_running_or_notify_cancel()  # so that a waiter cannot cancel the future
         self.holds: list[Hold] = []
-        self.inner: list[tuple[Hold, Mark]] = []
+        self.inner: list[tuple[Hold, Savepoint]] = []
         """Holds shared with an outer freeze of the same owner, each with a savepoint."""
-        self.why = ""
+        self.revoke_reason = ""
         """The reason, if the broker ended the freeze."""
 
     def __repr__(self) -> str:
@@ -135,7 +135,7 @@ class Freeze(Waiter):
     def hold_of(self, name: str) -> Hold:
         """Return the hold on an exchange; raise FreezeExpiredError or IllegalStateError if not holding."""
         if self.state != HOLDING:
-            raise self.lifted() if self.why else IllegalStateError("the exchange is not frozen")
+            raise self.expired_error() if self.revoke_reason else IllegalStateError("the exchange is not frozen")
         for hold in self._all_holds():
             if hold.exchange.name == name:
                 return hold
@@ -148,10 +148,10 @@ class Freeze(Waiter):
         for hold, _ in self.inner:
             yield hold
 
-    def lifted(self) -> FreezeExpiredError:
+    def expired_error(self) -> FreezeExpiredError:
         """Return the error for the owner of a freeze that the broker ended."""
         names = ", ".join(map(repr, self.names))
-        return FreezeExpiredError(f"the freeze of {names} was lifted, and nothing was changed: {self.why}")
+        return FreezeExpiredError(f"the freeze of {names} was lifted, and nothing was changed: {self.revoke_reason}")
 
     def proceed(self) -> None:
         """Acquire the remaining gates in order, queueing at the first closed one."""
@@ -162,15 +162,15 @@ class Freeze(Waiter):
             hold = exchange.gate.hold
             if isinstance(hold, Hold) and hold.freeze.owner == self.owner:
                 hold.depth += 1
-                self.inner.append((hold, hold.changes.mark()))
+                self.inner.append((hold, hold.changes.savepoint()))
                 self._remaining.pop(0)
-            elif exchange.gate.come(self):
+            elif exchange.gate.enter(self):
                 self._hold_next()
             else:
-                return self._freezes.waits(exchange.gate)
+                return self._freezes.watch_owner(exchange.gate)
         self._freezes.grant(self)
 
-    def go(self) -> None:
+    def resume(self) -> None:
         exchange = self._remaining[0]
         self._hold_next()
         if exchange.deleted:
@@ -181,7 +181,7 @@ class Freeze(Waiter):
     def _hold_next(self) -> None:
         exchange = self._remaining.pop(0)
         hold = exchange.gate.hold = Hold(exchange, self)
-        exchange.home.held[exchange] = None
+        exchange.registry.frozen[exchange] = None
         self.holds.append(hold)
 
     def stop(self) -> None:
@@ -193,7 +193,7 @@ class Freeze(Waiter):
             self._freezes.expire(self, now)
 
 
-class Patience:
+class TimeoutTimer:
     """A timer that runs a callback."""
 
     __slots__ = ("_give_up",)
@@ -205,24 +205,24 @@ class Patience:
         self._give_up()
 
 
-class Check:
+class OwnerCheck:
     """A timer that checks that a freeze's owner is alive while anything waits at the gate."""
 
     __slots__ = ("_freezes", "_gate", "_hold")
 
-    def __init__(self, freezes: Freezes, gate: Gate, hold: Hold) -> None:
+    def __init__(self, freezes: FreezeManager, gate: Gate, hold: Hold) -> None:
         self._freezes = freezes
         self._gate = gate
         self._hold = hold
 
     def on_time(self, now: float) -> None:
         if self._gate.hold is self._hold:
-            self._hold.checked = False
+            self._hold.check_scheduled = False
             if self._gate.waiting:
-                self._freezes.waits(self._gate)
+                self._freezes.watch_owner(self._gate)
 
 
-class Change(Waiter):
+class PendingChange(Waiter):
     """A binding change that runs when the gate admits it."""
 
     __slots__ = ("_action", "done")
@@ -234,7 +234,7 @@ class Change(Waiter):
         self.done: Future[Any] = Future()
         self.done.set_running_or_notify_cancel()
 
-    def go(self) -> None:
+    def resume(self) -> None:
         try:
             result = self._action()
         except Exception as error:
@@ -244,7 +244,7 @@ class Change(Waiter):
 
     def fail(self, error: Exception) -> None:
         """Abandon the change, unless it has already run."""
-        self.give_up()
+        self.leave_queue()
         if not self.done.done():
             self.done.set_exception(error)
 
@@ -258,17 +258,17 @@ def _deleted_error(exchange: Exchange) -> InvalidDestinationError:
 
 MAX_HOLD: Final = 30.0
 """The default limit on the duration of a freeze, in seconds."""
-CHECK: Final = 1.0
+OWNER_CHECK_SECONDS: Final = 1.0
 """Seconds between checks that an owning thread or task is alive."""
-AT_A_TIME: Final = 2000
+DRAIN_BATCH: Final = 2000
 """Waiters resumed per gate in one broker step, so that other work is not starved."""
 
 
-Lookup = Callable[[str, str], "tuple[Exchange, str | None] | None"]
+AddressLookup = Callable[[str, str], "tuple[Exchange, str | None] | None"]
 """Resolves an address and its terminus capability to an exchange and routing key."""
 
 
-class Home(Protocol):
+class TimerService(Protocol):
     """The broker's clock and timers."""
 
     def now(self) -> float:
@@ -281,10 +281,10 @@ class Home(Protocol):
         """Cancel a timer."""
 
 
-class Freezes:
+class FreezeManager:
     """Grants, releases and expires the freezes of a broker."""
 
-    def __init__(self, exchanges: Exchanges, timers: Home, lookup: Lookup) -> None:
+    def __init__(self, exchanges: ExchangeRegistry, timers: TimerService, lookup: AddressLookup) -> None:
         self._exchanges = exchanges
         self._lookup = lookup
         self._timers = timers
@@ -311,7 +311,7 @@ class Freezes:
             InvalidDestinationError: An exchange does not exist.
             FreezeReentryError: Waiting would deadlock.
         """
-        by_name = {name: self._exchanges.named(name) for name in names}
+        by_name = {name: self._exchanges.require(name) for name in names}
         if not by_name:
             raise ValueError("a freeze needs at least one exchange")
         exchanges = [by_name[name] for name in sorted(by_name)]
@@ -333,7 +333,7 @@ class Freezes:
         if timeout <= 0:
             on_timeout()
         else:
-            self._timers.remind(self._timers.now() + timeout, Patience(on_timeout))
+            self._timers.remind(self._timers.now() + timeout, TimeoutTimer(on_timeout))
 
     def _would_deadlock(self, freeze: Freeze) -> bool:
         """Return whether the gate's holder waits, directly or indirectly, for this freeze's owner.
@@ -368,7 +368,7 @@ class Freezes:
         """Fail a waiting freeze and release the gates it has acquired."""
         if freeze.state != WAITING:
             return
-        freeze.give_up()
+        freeze.leave_queue()
         self._end(freeze)
         freeze.granted.set_exception(error)
 
@@ -389,8 +389,10 @@ class Freezes:
             InvalidDestinationError: The target of a staged binding was deleted. Nothing is committed.
         """
         if freeze.state != HOLDING:
-            raise freeze.lifted() if freeze.why else IllegalStateError("this freeze has ended")
-        deleted_target = next((hold.lost for hold in freeze.holds if hold.lost), None) if commit else None
+            raise freeze.expired_error() if freeze.revoke_reason else IllegalStateError("this freeze has ended")
+        deleted_target = (
+            next((hold.missing_target for hold in freeze.holds if hold.missing_target), None) if commit else None
+        )
         if commit and deleted_target is None:
             self._end(freeze, commit=True)
             return
@@ -401,7 +403,7 @@ class Freezes:
             )
 
     def _end(self, freeze: Freeze, *, commit: bool = False) -> None:
-        freeze.state = OVER
+        freeze.state = ENDED
         owned = self._by_owner.get(freeze.owner)
         if owned is not None:
             owned.remove(freeze)
@@ -411,22 +413,22 @@ class Freezes:
         for hold, savepoint in freeze.inner:
             hold.depth -= 1
             if not commit and hold.freeze.state == HOLDING:
-                hold.back_to(savepoint)
+                hold.roll_back_to(savepoint)
         self._transfer_holds(freeze, commit)
         try:
             for hold in freeze.holds:
                 if not commit:
-                    hold.forget()
+                    hold.discard()
             for hold in freeze.holds:
                 if not hold.exchange.deleted:
-                    hold.changes.put_in_force()
+                    hold.changes.commit()
         finally:
             for hold in freeze.holds:
                 self._thaw(hold.exchange)
             holds, freeze.holds, freeze.inner = freeze.holds, [], []
             for hold in holds:
                 self._drain(hold.exchange.gate)
-                hold.exchange.home.perhaps_unused(hold.exchange)
+                hold.exchange.registry.delete_if_unused(hold.exchange)
 
     def _transfer_holds(self, freeze: Freeze, commit: bool) -> None:
         """Pass shared holds to a nested freeze that outlives the outer one, as leases can."""
@@ -434,7 +436,7 @@ class Freezes:
             shared = [(hold, savepoint) for hold, savepoint in other.inner if hold.freeze is freeze]
             for hold, savepoint in shared:
                 if not commit:
-                    hold.forget()
+                    hold.discard()
                 hold.depth -= 1
                 hold.freeze = other
                 freeze.holds.remove(hold)
@@ -457,12 +459,12 @@ class Freezes:
         ]
         for other in (*reversed(nested), freeze):
             if other.state == HOLDING:
-                other.why = reason
+                other.revoke_reason = reason
                 self._end(other)
             else:
                 self.fail(other, FreezeExpiredError(reason))
 
-    def lost(self, owner: object) -> None:
+    def release_owner(self, owner: object) -> None:
         """End all freezes of an owner that has gone away, discarding their changes."""
         for freeze in reversed(self._by_owner.get(owner, [])[:]):
             self._drop(freeze, "its holder is gone")
@@ -477,11 +479,11 @@ class Freezes:
         """Discard all freezes and fail all waiters at shutdown."""
         for freeze in [other for owned in self._by_owner.values() for other in owned]:
             if freeze.state == HOLDING:
-                freeze.state, freeze.why = OVER, "the broker was stopped"
+                freeze.state, freeze.revoke_reason = ENDED, "the broker was stopped"
             freeze.holds, freeze.inner = [], []
         self._by_owner.clear()
         self.unfinished.clear()
-        self._exchanges.held.clear()
+        self._exchanges.frozen.clear()
         waiting = [waiter for exchange in self._exchanges for waiter in exchange.gate.clear()]
         for waiter in waiting:
             waiter.stop()
@@ -490,23 +492,23 @@ class Freezes:
 
     def wait(self, waiter: Waiter, gate: Gate) -> None:
         """Queue a waiter at a closed gate."""
-        if gate.come(waiter):
+        if gate.enter(waiter):
             raise RuntimeError(f"{gate!r} is open")
-        self.waits(gate)
+        self.watch_owner(gate)
 
-    def waits(self, gate: Gate) -> None:
+    def watch_owner(self, gate: Gate) -> None:
         """Check that the gate's owning thread or task is alive, and schedule the next check."""
         hold = gate.hold
         if not isinstance(hold, Hold):
             return
         alive = hold.freeze.alive
-        if alive is None or hold.checked and alive():
+        if alive is None or hold.check_scheduled and alive():
             return
         if not alive():
             self._drop_dead(hold.freeze)
         else:
-            hold.checked = True
-            self._timers.remind(self._timers.now() + CHECK, Check(self, gate, hold))
+            hold.check_scheduled = True
+            self._timers.remind(self._timers.now() + OWNER_CHECK_SECONDS, OwnerCheck(self, gate, hold))
 
     def _drop_dead(self, freeze: Freeze) -> None:
         for other in (freeze, *(other for other in self._by_owner.get(freeze.owner, ()) if other is not freeze)):
@@ -514,7 +516,7 @@ class Freezes:
 
     def write(
         self, exchange: Exchange, action: Callable[[], Any], owner: object = None, *, timeout: float | None = None
-    ) -> Change:
+    ) -> PendingChange:
         """Run ``action`` now or when the gate admits it. The ``done`` future receives its result.
 
         The future fails with FreezeTimeoutError after ``timeout`` seconds. Raise FreezeReentryError if ``owner``
@@ -526,23 +528,23 @@ class Freezes:
                 f"the caller has frozen the exchange {exchange.name!r}, so this would deadlock: make the change "
                 "through the freeze"
             )
-        change = Change(action)
-        if exchange.gate.come(change):
-            change.go()
+        change = PendingChange(action)
+        if exchange.gate.enter(change):
+            change.resume()
         else:
-            self.waits(exchange.gate)
+            self.watch_owner(exchange.gate)
             if not change.done.done():
                 self._set_timeout(timeout, lambda: change.fail(_timeout_error((exchange.name,), timeout)))
         return change
 
-    def obstacle(self, freeze: Freeze, address: str, capability: str, payload: bytes) -> str | None:
+    def blocking_exchange(self, freeze: Freeze, address: str, capability: str, payload: bytes) -> str | None:
         """Return the name of the exchange at which this freeze's owner would block a message, or None."""
         topic = self._lookup(address, capability)
         if topic is None:
             return None
         exchange, key = topic
         try:
-            Way(subject_of(payload) if key is None else key, payload, 0, None).follow(exchange)
+            Traversal(subject_of(payload) if key is None else key, payload, 0, None).follow(exchange)
         except GateClosed as closed:
             hold = closed.gate.hold
             return closed.gate.name if isinstance(hold, Hold) and hold.freeze.owner == freeze.owner else None
@@ -553,7 +555,7 @@ class Freezes:
         hold = exchange.gate.hold
         return isinstance(hold, Hold) and hold.freeze.owner == owner
 
-    def deleted(self, exchange: Exchange) -> None:
+    def on_exchange_deleted(self, exchange: Exchange) -> None:
         """Drop the hold on a deleted exchange and resume its waiters."""
         hold = exchange.gate.hold
         if isinstance(hold, Hold):
@@ -566,15 +568,15 @@ class Freezes:
     # --- resuming waiters
 
     def _thaw(self, exchange: Exchange) -> None:
-        self._exchanges.held.pop(exchange, None)
+        self._exchanges.frozen.pop(exchange, None)
         exchange.gate.thaw()
 
     def _drain(self, gate: Gate) -> None:
-        gate.call(AT_A_TIME)
-        if gate.state == CALLED and gate not in self.unfinished:
+        gate.drain(DRAIN_BATCH)
+        if gate.state == DRAINING and gate not in self.unfinished:
             self.unfinished.append(gate)
 
-    def call_on(self) -> None:
+    def continue_draining(self) -> None:
         """Resume the next batch of waiters at each thawed gate."""
         unfinished, self.unfinished = self.unfinished, []
         for gate in unfinished:

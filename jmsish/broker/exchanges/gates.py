@@ -12,31 +12,31 @@ from __future__ import annotations
 from collections import deque
 from typing import ClassVar, Final, Protocol
 
-OPEN, HELD, CALLED = range(3)
+OPEN, HELD, DRAINING = range(3)
 STATES: Final = ("open", "held", "draining")
 
-READER, WRITER, FREEZER, CALL_READER, CALL_WRITER, CALL_FREEZER, END_OF_LINE, THAW = range(8)
-INPUTS: Final = ("reader", "writer", "freezer", "resume reader", "resume writer", "resume freezer", "drained", "thaw")
-_RESUME_EVENTS: Final = {READER: CALL_READER, WRITER: CALL_WRITER, FREEZER: CALL_FREEZER}
+READER, WRITER, FREEZER, RESUME_READER, RESUME_WRITER, RESUME_FREEZER, DRAINED, THAW = range(8)
+EVENTS: Final = ("reader", "writer", "freezer", "resume reader", "resume writer", "resume freezer", "drained", "thaw")
+_RESUME_EVENTS: Final = {READER: RESUME_READER, WRITER: RESUME_WRITER, FREEZER: RESUME_FREEZER}
 
-PASS, WAIT, HOLD, CALL, REST = range(5)
+PASS, WAIT, HOLD, DRAIN, IDLE = range(5)
 ACTIONS: Final = ("pass", "wait", "hold", "drain", "idle")
 
-TABLE: Final[dict[tuple[int, int], tuple[int, int]]] = {
+TRANSITIONS: Final[dict[tuple[int, int], tuple[int, int]]] = {
     (OPEN, READER): (OPEN, PASS),
     (OPEN, WRITER): (OPEN, PASS),
     (OPEN, FREEZER): (HELD, HOLD),
     (HELD, READER): (HELD, WAIT),
     (HELD, WRITER): (HELD, WAIT),
     (HELD, FREEZER): (HELD, WAIT),
-    (HELD, THAW): (CALLED, CALL),
-    (CALLED, READER): (CALLED, WAIT),
-    (CALLED, WRITER): (CALLED, WAIT),
-    (CALLED, FREEZER): (CALLED, WAIT),
-    (CALLED, CALL_READER): (CALLED, PASS),
-    (CALLED, CALL_WRITER): (CALLED, PASS),
-    (CALLED, CALL_FREEZER): (HELD, HOLD),
-    (CALLED, END_OF_LINE): (OPEN, REST),
+    (HELD, THAW): (DRAINING, DRAIN),
+    (DRAINING, READER): (DRAINING, WAIT),
+    (DRAINING, WRITER): (DRAINING, WAIT),
+    (DRAINING, FREEZER): (DRAINING, WAIT),
+    (DRAINING, RESUME_READER): (DRAINING, PASS),
+    (DRAINING, RESUME_WRITER): (DRAINING, PASS),
+    (DRAINING, RESUME_FREEZER): (HELD, HOLD),
+    (DRAINING, DRAINED): (OPEN, IDLE),
 }
 """Maps (state, event) to (next state, action). Any other combination is a bug in the caller."""
 
@@ -63,14 +63,14 @@ class Waiter:
         self.passed: tuple[Gate, ...] = ()
         """The gates that have already admitted it."""
 
-    def go(self) -> None:
+    def resume(self) -> None:
         """Run the operation."""
         raise NotImplementedError
 
     def stop(self) -> None:
         """Handle a broker shutdown; the operation will not be resumed."""
 
-    def give_up(self) -> None:
+    def leave_queue(self) -> None:
         """Stop waiting. The queue entry remains and is skipped later."""
         if self.gate is not None:
             self.gate.waiting -= 1
@@ -80,14 +80,14 @@ class Waiter:
 class Holder(Protocol):
     """The hold on a frozen gate."""
 
-    def target_gone(self, target: str) -> None:
+    def on_target_deleted(self, target: str) -> None:
         """Remove a deleted target's bindings when the hold ends."""
 
 
 class Gate:
     """The gate of one exchange."""
 
-    __slots__ = ("closed", "hold", "line", "name", "state", "waiting")
+    __slots__ = ("closed", "hold", "waiters", "name", "state", "waiting")
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -95,7 +95,7 @@ class Gate:
         self.closed = False
         """Whether arrivals must wait. This is the only field read per message."""
         self.hold: Holder | None = None
-        self.line: deque[Waiter] = deque()
+        self.waiters: deque[Waiter] = deque()
         self.waiting = 0
         """The number of waiters, excluding those that have left."""
 
@@ -103,20 +103,20 @@ class Gate:
         return f"<Gate {self.name!r} {STATES[self.state]} waiting={self.waiting}>"
 
     def _advance(self, event: int) -> int:
-        transition = TABLE.get((self.state, event))
+        transition = TRANSITIONS.get((self.state, event))
         if transition is None:
-            raise RuntimeError(f"invalid event {INPUTS[event]!r} for a gate that is {STATES[self.state]}")
+            raise RuntimeError(f"invalid event {EVENTS[event]!r} for a gate that is {STATES[self.state]}")
         self.state, action = transition
         self.closed = self.state != OPEN
         return action
 
-    def come(self, waiter: Waiter) -> bool:
+    def enter(self, waiter: Waiter) -> bool:
         """Return True if the waiter may pass now; otherwise queue it."""
         if self._advance(waiter.kind) != WAIT:
             return True
         waiter.gate = self
         self.waiting += 1
-        self.line.append(waiter)
+        self.waiters.append(waiter)
         return False
 
     def thaw(self) -> None:
@@ -124,18 +124,18 @@ class Gate:
         self._advance(THAW)
         self.hold = None
 
-    def call(self, limit: int) -> int:
+    def drain(self, limit: int) -> int:
         """Resume at most ``limit`` waiters, stopping at the next freeze, and return their number."""
         resumed = 0
-        waiters = self.line
-        while self.state == CALLED and resumed < limit:
+        waiters = self.waiters
+        while self.state == DRAINING and resumed < limit:
             if not waiters:
-                self._advance(END_OF_LINE)
+                self._advance(DRAINED)
                 break
             waiter = waiters.popleft()
             if waiter.gate is not self:
                 continue
-            waiter.give_up()
+            waiter.leave_queue()
             resumed += 1
             self._admit(waiter)
         return resumed
@@ -150,17 +150,17 @@ class Gate:
         for gate in passed:
             gate.closed = gate.state == HELD
         try:
-            waiter.go()
+            waiter.resume()
         finally:
             for gate in passed:
                 gate.closed = gate.state != OPEN
 
     def clear(self) -> list[Waiter]:
         """Open the gate and return its waiters, in order, without resuming them."""
-        waiting = [waiter for waiter in self.line if waiter.gate is self]
+        waiting = [waiter for waiter in self.waiters if waiter.gate is self]
         for waiter in waiting:
-            waiter.give_up()
-        self.line.clear()
+            waiter.leave_queue()
+        self.waiters.clear()
         self.hold = None
         self.state, self.closed = OPEN, False
         return waiting

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from jmsish.broker.config.bindings import DIRECT, HEADERS, TOPIC
+from jmsish.broker.config.bindings import DIRECT
 from jmsish.broker.config.exchanges import AMQ_TOPIC, PREDECLARED, check_name, check_type
 from jmsish.broker.config.root import BrokerConfig
 from jmsish.broker.config.settings import ExchangeSettings
-from jmsish.broker.exchanges.bindings import Routed, identity
-from jmsish.broker.exchanges.exchange import DISCARD, REJECT, RELEASE, Exchange, Nameless
+from jmsish.broker.exchanges.bindings import target_id
+from jmsish.broker.exchanges.exchange import Exchange, NamelessExchange
 from jmsish.broker.exchanges.tables import TABLES
 from jmsish.broker.queues.queue import Queue
 from jmsish.errors import InvalidDestinationError
@@ -23,19 +23,19 @@ DEFAULT_EXCHANGE_SETTINGS: Final = ExchangeSettings()
 _DURABLE: Final = ExchangeSettings(durable=True)
 
 
-class Exchanges:
+class ExchangeRegistry:
     """Holds exchanges by name and tracks where each target is bound."""
 
     def __init__(self, queues: Mapping[str, Queue] | None = None) -> None:
         self._by_name: dict[str, Exchange] = {}
         self._by_target: dict[str, dict[Exchange, None]] = {}
         """For each target id, the exchanges that have a binding to it."""
-        self.held: dict[Exchange, None] = {}
+        self.frozen: dict[Exchange, None] = {}
         """Frozen exchanges, whose staged bindings are not in the index yet."""
         self.queues: Mapping[str, Queue] = {} if queues is None else queues
-        self.nameless = Nameless(NAMELESS, DIRECT, _DURABLE, self)
+        self.nameless = NamelessExchange(NAMELESS, DIRECT, _DURABLE, self)
         for name, type in PREDECLARED.items():
-            self.make(name, type, _DURABLE)
+            self.create(name, type, _DURABLE)
 
     @property
     def topic(self) -> Exchange:
@@ -46,7 +46,7 @@ class Exchanges:
         """Return an exchange or None. The nameless exchange has no address and is never returned."""
         return self._by_name.get(name)
 
-    def named(self, name: str) -> Exchange:
+    def require(self, name: str) -> Exchange:
         """Return an exchange or raise InvalidDestinationError."""
         exchange = self._by_name.get(name) if isinstance(name, str) else None
         if exchange is None:
@@ -71,7 +71,7 @@ class Exchanges:
         for name, exchange in config.exchanges.items():
             self.declare(name, exchange.type, exchange.settings)
         for binding in config.bindings:
-            self.named(binding.exchange).rebind(add=[binding])
+            self.require(binding.exchange).rebind(add=[binding])
 
     def declare(self, name: str, type: str, settings: Mapping[str, Any] | None = None) -> Exchange:
         """Create an exchange, or merge the settings into an existing one of the same type.
@@ -83,17 +83,17 @@ class Exchanges:
         existing = self._by_name.get(name) if isinstance(name, str) else None
         if existing is None:
             check_name(name)
-            return self.make(name, type, ExchangeSettings.from_mapping(settings or {}, where))
+            return self.create(name, type, ExchangeSettings.from_mapping(settings or {}, where))
         if existing.type != type:
             raise ValueError(f"{where} already exists, and its type is {existing.type!r}, not {type!r}")
         if settings:
             changed = ExchangeSettings.from_mapping(settings, where, existing.settings)
             if name in PREDECLARED and (changed.auto_delete or not changed.durable):
                 raise ValueError(f"{where} is predeclared: it must be durable and cannot be auto-deleted")
-            existing.change(changed)
+            existing.apply_settings(changed)
         return existing
 
-    def make(
+    def create(
         self, name: str, type: str, settings: ExchangeSettings = DEFAULT_EXCHANGE_SETTINGS, owner: object = None
     ) -> Exchange:
         """Create an exchange without validating its name."""
@@ -119,24 +119,24 @@ class Exchanges:
         for binding in bindings:
             binding.retire()
         exchange.table = TABLES[exchange.type]()
-        self.bound(exchange, targets)
+        self.reindex(exchange, targets)
         for other in list(exchange.alternate_of):
-            other.change(replace(other.settings, alternate=None))
+            other.apply_settings(replace(other.settings, alternate=None))
         if exchange.alternate is not None:
-            exchange.alternate.serve_no_more(exchange)
-        self.forget(exchange)
+            exchange.alternate.release_alternate(exchange)
+        self.unbind_everywhere(exchange)
         for publisher in list(exchange.publishers):
             publisher.lost_exchange()
 
-    def forget(self, target: Queue | Exchange) -> None:
+    def unbind_everywhere(self, target: Queue | Exchange) -> None:
         """Remove all bindings to a deleted queue or exchange."""
-        for exchange in (*self._by_target.pop(identity(target), ()), *self.held):
-            exchange.unbind_all(identity(target))
+        for exchange in (*self._by_target.pop(target_id(target), ()), *self.frozen):
+            exchange.unbind_all(target_id(target))
 
-    def bound(self, exchange: Exchange, targets: Iterable[str]) -> None:
+    def reindex(self, exchange: Exchange, targets: Iterable[str]) -> None:
         """Update the index for targets whose bindings in the exchange have changed."""
         for target in targets:
-            if exchange.table.of(target):
+            if exchange.table.for_target(target):
                 self._by_target.setdefault(target, {})[exchange] = None
                 continue
             exchanges = self._by_target.get(target)
@@ -145,10 +145,7 @@ class Exchanges:
                 if not exchanges:
                     del self._by_target[target]
 
-    def perhaps_unused(self, exchange: Exchange) -> None:
+    def delete_if_unused(self, exchange: Exchange) -> None:
         """Delete an auto-delete exchange that is no longer in use."""
         if exchange.settings.auto_delete and not exchange.deleted and not exchange.is_used:
             self.remove(exchange)
-
-
-__all__ = ["AMQ_TOPIC", "DIRECT", "DISCARD", "Exchange", "HEADERS", "REJECT", "RELEASE", "Routed", "TOPIC"]

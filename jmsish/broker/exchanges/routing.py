@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.common.annotations import annotated
-from jmsish.broker.exchanges.bindings import NOWHERE, Routed
+from jmsish.broker.exchanges.bindings import NO_TARGETS, TargetQueues
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.queues.entries import Arrival
 from jmsish.types import Long
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.bindings import Bound
+    from jmsish.broker.exchanges.bindings import ActiveBinding
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.queues.queue import Queue
 
@@ -19,7 +19,7 @@ SEQUENCE: Final = "qpid.msg_sequence"
 """The message annotation that numbers the messages of an exchange."""
 
 
-class Recorded(Routed):
+class SequencedTargets(TargetQueues):
     """Target queues for a message that gets a sequence number or is kept as an initial value.
 
     Both happen on enqueue (at commit, in a transaction), so numbers follow queue order. Each queue gets the number
@@ -73,7 +73,7 @@ class _Hop:
         self.alternate = exchange.alternate
 
 
-class Way:
+class Traversal:
     """Follows one message through linked exchanges, visiting each once so that cycles end.
 
     An exchange that reaches no queue passes the message to its alternate. Counters are updated only at the end,
@@ -86,7 +86,7 @@ class Way:
         self._queues: dict[Queue, Exchange | None] = {}
         self._retainers: list[tuple[Exchange, str, Exchange | None]] = []
         self._seen: dict[tuple[Exchange, str], _Hop] = {}
-        self._matched: list[Bound] = []
+        self._matched: list[ActiveBinding] = []
         self._start: Exchange | None = None
 
     def follow(self, start: Exchange) -> None:
@@ -116,7 +116,7 @@ class Way:
         if exchange.gate.closed:
             raise GateClosed(exchange.gate, self._start)
         hop = self._seen[exchange, self._key] = _Hop(exchange, sequencer)
-        for binding in exchange.table.match(self._key, payload).bounds:
+        for binding in exchange.table.match(self._key, payload).bindings:
             if binding.accepts is not None and not binding.accepts(payload, count, origin):
                 continue
             self._matched.append(binding)
@@ -130,12 +130,12 @@ class Way:
             self._retainers.append((exchange, self._key, hop.sequencer))
         return hop
 
-    def end(self) -> Routed:
+    def end(self) -> TargetQueues:
         """Update the counters and return the target queues."""
         self._count()
         if self._retainers or any(exchange is not None for exchange in self._queues.values()):
-            return Recorded(self._queues, self._retainers)
-        return Routed(tuple(self._queues)) if self._queues else NOWHERE
+            return SequencedTargets(self._queues, self._retainers)
+        return TargetQueues(tuple(self._queues)) if self._queues else NO_TARGETS
 
     def _count(self) -> None:
         size = len(self._message[0])
@@ -143,6 +143,6 @@ class Way:
             exchange = hop.exchange
             exchange.octets += size
             if exchange is not self._start:
-                exchange.count(hop.reached)
+                exchange.count_forwarded(hop.reached)
         for binding in self._matched:
             binding.counted += 1

@@ -13,66 +13,66 @@ from typing import Any, Final, TypeVar
 from jmsish.broker.common.header_match import Criteria, Reader, Special, reader
 from jmsish.broker.common.topic_trie import Node, PersistentMap, find_matches, with_item, without_item, without_items
 from jmsish.broker.config.bindings import DIRECT, FANOUT, HEADERS, TOPIC
-from jmsish.broker.exchanges.bindings import Bound, Match
+from jmsish.broker.exchanges.bindings import ActiveBinding, Match
 
-REMEMBERED_AT_MOST: Final = 4096
-LONGEST_REMEMBERED: Final = 256
-TOLD_AT_ONCE: Final = 2000
+MAX_CACHED_MATCHES: Final = 4096
+MAX_CACHED_KEY_LENGTH: Final = 256
+FLUSH_BATCH: Final = 2000
 """Binding counters updated immediately when a table is replaced (about 0.1 ms)."""
 
-_Bindings = tuple[Bound, ...]
-_T = TypeVar("_T", bound="Table")
+_Bindings = tuple[ActiveBinding, ...]
+_T = TypeVar("_T", bound="BindingTable")
 
 
-class Table:
+class BindingTable:
     """A snapshot of an exchange's bindings. Subclasses provide the index used for matching."""
 
-    __slots__ = ("_passing", "_targets", "_uncounted", "cache", "size")
+    __slots__ = ("_flush_on_evict", "_targets", "_unflushed", "cache", "size")
 
     def __init__(self, uncounted: list[Match] | None = None) -> None:
-        self._targets: PersistentMap[PersistentMap[Bound]] = PersistentMap()
+        self._targets: PersistentMap[PersistentMap[ActiveBinding]] = PersistentMap()
         self.size = 0
         self.cache: dict[Any, Match] = {}
         """Recent matches, by routing key for direct and topic tables."""
-        self._passing: list[Match] = []
+        self._flush_on_evict: list[Match] = []
         """Cached matches whose hits must be flushed on eviction."""
-        self._uncounted: list[Match] = [] if uncounted is None else uncounted
+        self._unflushed: list[Match] = [] if uncounted is None else uncounted
         """Evicted matches with unflushed hits, shared with successor tables. Each new match flushes two, which
         bounds both the list and the work per step.
         """
 
-    def find(self, target: str, key: str) -> Bound | None:
+    def find(self, target: str, key: str) -> ActiveBinding | None:
         """Return the binding for a target id and normalised key, or None."""
         keys = self._targets.get(target)
         return None if keys is None else keys.get(key)
 
-    def of(self, target: str) -> list[Bound]:
+    def for_target(self, target: str) -> list[ActiveBinding]:
         """Return the bindings of a target id."""
         keys = self._targets.get(target)
         return [] if keys is None else [binding for _, binding in keys.items()]
 
-    def at(self, key: str) -> list[Bound]:
+    def for_key(self, key: str) -> list[ActiveBinding]:
         """Return the bindings with exactly this key."""
         return [binding for binding in self if binding.binding.key == key]
 
-    def __iter__(self) -> Iterator[Bound]:
+    def __iter__(self) -> Iterator[ActiveBinding]:
         for _, keys in self._targets.items():
             for _, binding in keys.items():
                 yield binding
 
-    def bind(self: _T, active: Bound) -> _T:
+    def bind(self: _T, active: ActiveBinding) -> _T:
         """Return a table with the binding added. It must not be present yet."""
-        table = type(self)(self._uncounted)
+        table = type(self)(self._unflushed)
         binding = active.binding
-        keys: PersistentMap[Bound] = self._targets.get(active.target) or PersistentMap()
+        keys: PersistentMap[ActiveBinding] = self._targets.get(active.target) or PersistentMap()
         table._targets = self._targets.put(active.target, keys.put(binding.key, active))
         table.size = self.size + 1
         self._index_into(table, active, True)
         return table
 
-    def unbind(self: _T, binding: Bound) -> _T:
+    def unbind(self: _T, binding: ActiveBinding) -> _T:
         """Return a table without the binding. It must be present."""
-        table = type(self)(self._uncounted)
+        table = type(self)(self._unflushed)
         keys = self._targets.get(binding.target)
         assert keys is not None
         keys = keys.without(binding.binding.key)
@@ -82,19 +82,19 @@ class Table:
         self._index_into(table, binding, False)
         return table
 
-    def unbind_all(self: _T, bindings: list[Bound]) -> _T:
+    def unbind_all(self: _T, bindings: list[ActiveBinding]) -> _T:
         """Return a table without the given bindings, which must be all those of one target."""
-        table = type(self)(self._uncounted)
+        table = type(self)(self._unflushed)
         table._targets = self._targets.without(bindings[0].target)
         table.size = self.size - len(bindings)
         self._index_without(table, bindings)
         return table
 
-    def _index_into(self: _T, table: _T, binding: Bound, add: bool) -> None:
+    def _index_into(self: _T, table: _T, binding: ActiveBinding, add: bool) -> None:
         """Give ``table`` this table's index with one binding added or removed."""
         raise NotImplementedError
 
-    def _index_without(self: _T, table: _T, bindings: list[Bound]) -> None:
+    def _index_without(self: _T, table: _T, bindings: list[ActiveBinding]) -> None:
         """Give ``table`` this table's index without the bindings, copying shared paths only once."""
         raise NotImplementedError
 
@@ -102,45 +102,45 @@ class Table:
         """Return the bindings that match a message."""
         match = self.cache.get(key)
         if match is None:
-            match = self._cache_match(key, Match.of(self._matching(key)), len(key) <= LONGEST_REMEMBERED)
+            match = self._cache_match(key, Match.of(self._matching(key)), len(key) <= MAX_CACHED_KEY_LENGTH)
         return match
 
     def _cache_match(self, key: Any, match: Match, cacheable: bool) -> Match:
-        uncounted = self._uncounted
+        uncounted = self._unflushed
         for _ in range(min(2, len(uncounted))):
-            uncounted.pop().count()
+            uncounted.pop().flush_hits()
         if cacheable:
-            if len(self.cache) >= REMEMBERED_AT_MOST:
+            if len(self.cache) >= MAX_CACHED_MATCHES:
                 self.retire()
             self.cache[key] = match
-            if not match.lasting:
-                self._passing.append(match)
-        elif not match.lasting:
+            if not match.skips_flush:
+                self._flush_on_evict.append(match)
+        elif not match.skips_flush:
             uncounted.append(match)
         return match
 
     def retire(self) -> None:
         """Clear the cache, flushing one batch of hits now and deferring the rest."""
-        budget = TOLD_AT_ONCE
-        for match in self._passing:
+        budget = FLUSH_BATCH
+        for match in self._flush_on_evict:
             if budget > 0:
-                budget -= match.count()
+                budget -= match.flush_hits()
             else:
-                self._uncounted.append(match)
-        self._passing.clear()
+                self._unflushed.append(match)
+        self._flush_on_evict.clear()
         self.cache.clear()
 
-    def count(self) -> None:
+    def flush_hits(self) -> None:
         """Bring the counters of all bindings up to date."""
-        for match in (*self._passing, *self._uncounted):
-            match.count()
-        self._uncounted.clear()
+        for match in (*self._flush_on_evict, *self._unflushed):
+            match.flush_hits()
+        self._unflushed.clear()
 
-    def _matching(self, key: str) -> Iterable[Bound]:
+    def _matching(self, key: str) -> Iterable[ActiveBinding]:
         raise NotImplementedError
 
 
-class DirectTable(Table):
+class DirectTable(BindingTable):
     """Matches keys exactly. The empty key matches messages without a subject."""
 
     __slots__ = ("_keys",)
@@ -149,13 +149,13 @@ class DirectTable(Table):
         super().__init__(uncounted)
         self._keys: PersistentMap[_Bindings] = PersistentMap()
 
-    def at(self, key: str) -> list[Bound]:
+    def for_key(self, key: str) -> list[ActiveBinding]:
         return list(self._keys.get(key) or ())
 
-    def _index_into(self, table: DirectTable, binding: Bound, add: bool) -> None:
+    def _index_into(self, table: DirectTable, binding: ActiveBinding, add: bool) -> None:
         table._keys = _update_index(self._keys, binding.binding.key, binding, add)
 
-    def _index_without(self, table: DirectTable, bindings: list[Bound]) -> None:
+    def _index_without(self, table: DirectTable, bindings: list[ActiveBinding]) -> None:
         table._keys = _remove_from_index(self._keys, ((binding.binding.key, binding) for binding in bindings))
 
     def match(self, key: str, payload: bytes) -> Match:
@@ -164,44 +164,44 @@ class DirectTable(Table):
         if match is None:
             bindings = self._keys.get(key) or ()
             match = Match.of(bindings)
-            if not match.lasting or len(self.cache) < REMEMBERED_AT_MOST:
-                self._cache_match(key, match, len(key) <= LONGEST_REMEMBERED)
+            if not match.skips_flush or len(self.cache) < MAX_CACHED_MATCHES:
+                self._cache_match(key, match, len(key) <= MAX_CACHED_KEY_LENGTH)
         return match
 
 
-class TopicTable(Table):
+class TopicTable(BindingTable):
     """Matches keys against wildcard patterns in a trie."""
 
     __slots__ = ("_root",)
 
     def __init__(self, uncounted: list[Match] | None = None) -> None:
         super().__init__(uncounted)
-        self._root: Node[Bound] = Node()
+        self._root: Node[ActiveBinding] = Node()
 
-    def _index_into(self, table: TopicTable, binding: Bound, add: bool) -> None:
+    def _index_into(self, table: TopicTable, binding: ActiveBinding, add: bool) -> None:
         change = with_item if add else without_item
         table._root = change(self._root, binding.binding.key, binding)
 
-    def _index_without(self, table: TopicTable, bindings: list[Bound]) -> None:
+    def _index_without(self, table: TopicTable, bindings: list[ActiveBinding]) -> None:
         table._root = without_items(self._root, ((binding.binding.key, binding) for binding in bindings))
 
-    def _matching(self, key: str) -> Iterable[Bound]:
+    def _matching(self, key: str) -> Iterable[ActiveBinding]:
         return find_matches(self._root, key)
 
     @property
-    def is_bare(self) -> bool:
+    def is_empty(self) -> bool:
         """Whether the index is empty."""
         return self._root.is_empty
 
 
-class FanoutTable(Table):
+class FanoutTable(BindingTable):
     """Matches every message. Keys only distinguish the bindings of one queue."""
 
     __slots__ = ()
 
-    def _index_into(self, table: FanoutTable, binding: Bound, add: bool) -> None: ...
+    def _index_into(self, table: FanoutTable, binding: ActiveBinding, add: bool) -> None: ...
 
-    def _index_without(self, table: FanoutTable, bindings: list[Bound]) -> None: ...
+    def _index_without(self, table: FanoutTable, bindings: list[ActiveBinding]) -> None: ...
 
     def match(self, key: str, payload: bytes) -> Match:
         match = self.cache.get(None)
@@ -210,7 +210,7 @@ class FanoutTable(Table):
         return match
 
 
-class HeadersTable(Table):
+class HeadersTable(BindingTable):
     """Matches application properties. Keys only distinguish the bindings of one queue.
 
     An ``x-match: all`` binding is indexed by its shape (the property names it tests), then by values. An ``x-match:
@@ -228,8 +228,8 @@ class HeadersTable(Table):
         self._read: Reader | None = None
         """Built for the first message, so that adding many bindings does not rebuild it each time."""
 
-    def _index_into(self, table: HeadersTable, binding: Bound, add: bool) -> None:
-        criteria = binding.asked.criteria
+    def _index_into(self, table: HeadersTable, binding: ActiveBinding, add: bool) -> None:
+        criteria = binding.options.criteria
         assert criteria is not None
         table._every, table._any = self._every, self._any
         if criteria.match_all:
@@ -244,12 +244,12 @@ class HeadersTable(Table):
         table._names = _update_counts(self._names, [criteria], 1 if add else -1)
         self._share_reader(table)
 
-    def _index_without(self, table: HeadersTable, bindings: list[Bound]) -> None:
-        match_all: dict[Any, list[tuple[Any, Bound]]] = {}
-        match_any: list[tuple[Any, Bound]] = []
+    def _index_without(self, table: HeadersTable, bindings: list[ActiveBinding]) -> None:
+        match_all: dict[Any, list[tuple[Any, ActiveBinding]]] = {}
+        match_any: list[tuple[Any, ActiveBinding]] = []
         all_criteria: list[Criteria] = []
         for binding in bindings:
-            criteria = binding.asked.criteria
+            criteria = binding.options.criteria
             assert criteria is not None
             all_criteria.append(criteria)
             if criteria.match_all:
@@ -283,12 +283,12 @@ class HeadersTable(Table):
         match = self.cache.get(cache_key)
         if match is None:
             texts = [value for value in values.values() if isinstance(value, (str, bytes))]
-            cacheable = all(len(text) <= LONGEST_REMEMBERED for text in texts)
+            cacheable = all(len(text) <= MAX_CACHED_KEY_LENGTH for text in texts)
             match = self._cache_match(cache_key, Match.of(self._matching_values(values)), cacheable)
         return match
 
-    def _matching_values(self, values: dict[str, Any]) -> list[Bound]:
-        matches: dict[Bound, None] = {}
+    def _matching_values(self, values: dict[str, Any]) -> list[ActiveBinding]:
+        matches: dict[ActiveBinding, None] = {}
         for shape, by_values in self._every.items():
             if all(name in values for name, _ in shape):
                 key = tuple(values[name] for name, presence in shape if not presence)
@@ -300,12 +300,14 @@ class HeadersTable(Table):
         return list(matches)
 
     @property
-    def is_bare(self) -> bool:
+    def is_empty(self) -> bool:
         """Whether the index is empty."""
         return not (self._every.size or self._any.size or self._names.size)
 
 
-def _update_index(index: PersistentMap[_Bindings], name: Any, binding: Bound, add: bool) -> PersistentMap[_Bindings]:
+def _update_index(
+    index: PersistentMap[_Bindings], name: Any, binding: ActiveBinding, add: bool
+) -> PersistentMap[_Bindings]:
     """Return the index with one binding added or removed under a name."""
     bindings = index.get(name) or ()
     if add:
@@ -316,10 +318,10 @@ def _update_index(index: PersistentMap[_Bindings], name: Any, binding: Bound, ad
 
 
 def _remove_from_index(
-    index: PersistentMap[_Bindings], removals: Iterable[tuple[Any, Bound]]
+    index: PersistentMap[_Bindings], removals: Iterable[tuple[Any, ActiveBinding]]
 ) -> PersistentMap[_Bindings]:
     """Return the index without the given (name, binding) pairs."""
-    by_name: dict[Any, set[Bound]] = {}
+    by_name: dict[Any, set[ActiveBinding]] = {}
     for name, binding in removals:
         by_name.setdefault(name, set()).add(binding)
     remaining: dict[Any, _Bindings | None] = {}
@@ -333,6 +335,6 @@ def _update_counts(names: PersistentMap[int], all_criteria: Iterable[Criteria], 
     return names.changed({name: (names.get(name) or 0) + step * times or None for name, times in steps.items()})
 
 
-TABLES: Final[dict[str, type[Table]]] = {
+TABLES: Final[dict[str, type[BindingTable]]] = {
     DIRECT: DirectTable, TOPIC: TopicTable, FANOUT: FanoutTable, HEADERS: HeadersTable
 }  # fmt: skip

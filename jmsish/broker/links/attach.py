@@ -20,8 +20,9 @@ from jmsish.broker.common.errors import (
     Refusal,
 )
 from jmsish.broker.common.selectors import check_selector_quota
+from jmsish.broker.config.bindings import DIRECT, HEADERS, TOPIC
+from jmsish.broker.exchanges.exchange import DISCARD, REJECT, Exchange
 from jmsish.broker.exchanges.gates import WRITER, Gate, GateClosed, Waiter
-from jmsish.broker.exchanges.registry import DIRECT, DISCARD, HEADERS, REJECT, TOPIC, Exchange
 from jmsish.broker.links.authorization import (
     LinkDenied,
     check_bindings,
@@ -96,7 +97,7 @@ class PendingAttach(Waiter):
         """Remember a flow that arrives before the attach is answered."""
         self._flow = properties
 
-    def go(self) -> None:
+    def resume(self) -> None:
         """Answer the attach as if it had just arrived."""
         link, connection = self._link, self._connection
         try:
@@ -130,7 +131,7 @@ class PendingAttach(Waiter):
 
     def lost(self) -> None:
         """Stop waiting."""
-        self.give_up()
+        self.leave_queue()
         self.over = True
 
 

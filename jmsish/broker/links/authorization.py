@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Refusal
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.common.names import MANAGEMENT
-from jmsish.broker.config.acl import Decision
-from jmsish.broker.exchanges.bindings import FANOUT, HEADERS
-from jmsish.broker.exchanges.registry import AMQ_TOPIC, Exchange
+from jmsish.broker.config.acl import AddressPredicate
+from jmsish.broker.config.bindings import FANOUT, HEADERS
+from jmsish.broker.config.exchanges import AMQ_TOPIC
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.queue import Arrival
 from jmsish.codec.message import USER_ID, bare_offset, property_at
@@ -162,7 +163,7 @@ def may_receive_key(connection: AddressSubject, exchange: Exchange, key: str) ->
     return exchange.type not in (FANOUT, HEADERS) and _allows_key(sources, exchange, key)
 
 
-def _allows_key(sources: Decision, exchange: Exchange, key: str) -> bool:
+def _allows_key(sources: AddressPredicate, exchange: Exchange, key: str) -> bool:
     return sources(f"{exchange.name}/{key}") or (exchange.name == AMQ_TOPIC and sources(key))
 
 

@@ -22,8 +22,9 @@ from jmsish.broker.common.errors import (
     Unroutable,
 )
 from jmsish.broker.common.topic_trie import MAX_WORDS, has_too_many_words
+from jmsish.broker.exchanges.bindings import TargetQueues
+from jmsish.broker.exchanges.exchange import DISCARD, RELEASE, Exchange
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
-from jmsish.broker.exchanges.registry import DISCARD, RELEASE, Exchange, Routed
 from jmsish.broker.links.authorization import may_send
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction
@@ -33,7 +34,7 @@ from jmsish.broker.queues.queue import EMPTY, Arrival, Queue
 from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, Source, TransactionalState
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.freeze import Freezes
+    from jmsish.broker.exchanges.freeze import FreezeManager
     from jmsish.broker.links.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
@@ -50,7 +51,7 @@ class ParkedDelivery(Waiter):
     def __init__(
         self,
         link: IncomingLink,
-        freezes: Freezes,
+        freezes: FreezeManager,
         delivery: Delivery,
         arrival: int | Arrival,
         entry: object,
@@ -70,7 +71,7 @@ class ParkedDelivery(Waiter):
         if transaction is not None:
             transaction.parked[self] = None
 
-    def go(self) -> None:
+    def resume(self) -> None:
         """Route the message as if it had just arrived."""
         first = self._backlog[0]
         if first is not self and first.gate is not None:
@@ -88,7 +89,7 @@ class ParkedDelivery(Waiter):
 
     def leave(self) -> None:
         """Stop waiting, and let the transaction continue."""
-        self.give_up()
+        self.leave_queue()
         backlog = self._backlog
         if backlog and backlog[0] is self:
             backlog.popleft()
@@ -167,7 +168,7 @@ class IncomingLink:
                 queue.producers = {}
             queue.producers[self] = None
         if topic is not None:
-            topic.exchange.join(self)
+            topic.exchange.add_publisher(self)
 
     # --- credit
 
@@ -223,7 +224,7 @@ class IncomingLink:
 
     def _target_queues(self, topic: Topic | None) -> Iterable[Queue]:
         """Return the queues bound to the link's key, or else those that recent messages went to."""
-        queues = None if topic is None or topic.key is None else topic.exchange.reach(topic.key)
+        queues = None if topic is None or topic.key is None else topic.exchange.reachable_queues(topic.key)
         return [queue for queue in self._recent if not queue.deleted] if queues is None else queues
 
     # --- messages
@@ -239,7 +240,7 @@ class IncomingLink:
             target: Sink
             if queue is None:
                 target = self._find_target(delivery, arrival)
-                if not isinstance(target, Routed):
+                if not isinstance(target, TargetQueues):
                     self._check_capacity(target, delivery, arrival)
             else:
                 target = queue
@@ -306,7 +307,7 @@ class IncomingLink:
         if limited:
             self._recent = tuple(dict.fromkeys((*self._recent, *limited)))
 
-    def _route(self, topic: Topic, payload: bytes, arrival: int | Arrival) -> Routed:
+    def _route(self, topic: Topic, payload: bytes, arrival: int | Arrival) -> TargetQueues:
         exchange = topic.exchange
         if self.parked and exchange in self.parked:
             first = self.parked[exchange][0].gate
@@ -325,7 +326,7 @@ class IncomingLink:
             raise Unroutable(description, released=unroutable == RELEASE)
         reason = routed.capacity_error(1, len(payload))
         if reason is not None:
-            exchange.refuse()
+            exchange.count_overflow()
             raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed(routed.present)
@@ -562,7 +563,7 @@ class IncomingLink:
             self._connection.broker.nodes.lifetimes.link_ended(queue)
         self._stop_waiting()
         if self.topic is not None:
-            self.topic.exchange.leave(self)
+            self.topic.exchange.remove_publisher(self)
 
     def _stop_waiting(self) -> None:
         blocked_on, self._blocked_on = self._blocked_on, None

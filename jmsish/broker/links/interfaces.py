@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from jmsish.broker.common.log_limiter import Told
 from jmsish.broker.common.scheduler import JobScheduler, Timed
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.exchanges.freeze import Freezes
+from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.nodes.temporary import TemporaryNodes
@@ -80,7 +80,7 @@ class RequestNode(Protocol[_Connection_contra]):
 class BrokerContext(PolicyContext, Protocol):
     """The broker-wide services that links use."""
 
-    freezes: Freezes
+    freezes: FreezeManager
     portions: JobScheduler
     nodes: NodeRegistry
     settlement: Settlement

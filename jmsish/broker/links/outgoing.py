@@ -30,7 +30,7 @@ from jmsish.codec.transactions import (
 from jmsish.engine.native.delivery import UNSENT
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.registry import Exchange
+    from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.nodes.subscriptions import Subscription
     from jmsish.engine.native.delivery import Delivery

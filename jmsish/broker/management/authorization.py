@@ -11,14 +11,14 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from jmsish.broker.links.authorization import may_receive_key, may_send
-from jmsish.broker.management.request import FORBIDDEN, Refused
+from jmsish.broker.management.request import FORBIDDEN, ManagementError
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.management.interfaces import ManagedConnection
 
 
-def check_led_to(connection: ManagedConnection | None, addresses: Iterable[str]) -> None:
+def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]) -> None:
     """Require permission to send to each address."""
     if connection is None or connection.grant.may_administer:
         return
@@ -33,21 +33,21 @@ def check_binding(connection: ManagedConnection | None, exchange: Exchange, key:
         return
     if not may_receive_key(connection, exchange, key):
         raise _forbidden(connection, f"to bind {exchange.name!r} with the key {key!r}", "receive from it")
-    check_led_to(connection, (target,))
+    check_targets(connection, (target,))
 
 
-def check_pair(connection: ManagedConnection | None, *queues: str) -> None:
+def check_redirect(connection: ManagedConnection | None, *queues: str) -> None:
     """Require permission to send to and receive from both queues of a redirect."""
     if connection is None or connection.grant.may_administer:
         return
     for queue in queues:
         if not connection.grant.sources(queue):
             raise _forbidden(connection, f"to redirect {queue!r}", "receive from it")
-    check_led_to(connection, queues)
+    check_targets(connection, queues)
 
 
-def _forbidden(connection: ManagedConnection, action: str, permission: str) -> Refused:
+def _forbidden(connection: ManagedConnection, action: str, permission: str) -> ManagementError:
     grant = connection.grant
-    return Refused(
+    return ManagementError(
         FORBIDDEN, f"the user {grant.user!r} is not allowed {action}: the group {grant.group!r} may not {permission}"
     )

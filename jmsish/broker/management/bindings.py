@@ -10,12 +10,12 @@ from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from jmsish.broker.config.bindings import EXCHANGE, QUEUE, understood
+from jmsish.broker.config.bindings import EXCHANGE, QUEUE, parse_binding
 from jmsish.broker.config.settings import near_miss
-from jmsish.broker.exchanges.bindings import identity
+from jmsish.broker.exchanges.bindings import target_id
 from jmsish.broker.management.authorization import check_binding
-from jmsish.broker.management.exchanges import MARK, BindingKind, ExchangeKind, places_of
-from jmsish.broker.management.leases import staging_of
+from jmsish.broker.management.exchanges import EXCHANGE_PREFIX, BindingEntity, ExchangeEntity, split_binding_identity
+from jmsish.broker.management.leases import staged_changes
 from jmsish.broker.management.request import (
     BAD_REQUEST,
     CONFLICT,
@@ -24,26 +24,26 @@ from jmsish.broker.management.request import (
     NOT_FOUND,
     OK,
     STAGED,
-    Answer,
-    Asked,
-    Refused,
-    unpacked,
+    ManagementError,
+    RequestContext,
+    Response,
+    parse_json_string,
 )
 from jmsish.errors import InvalidDestinationError, JMSError
 
 if TYPE_CHECKING:
-    from jmsish.broker.exchanges.changeset import Changes
+    from jmsish.broker.exchanges.changeset import ChangeSet
     from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.exchanges.registry import Exchanges
+    from jmsish.broker.exchanges.registry import ExchangeRegistry
     from jmsish.broker.management.interfaces import ManagedConnection
     from jmsish.broker.queues.queue import Queue
 
-_EXCHANGES: Final = ExchangeKind()
-_BINDINGS: Final = BindingKind()
+_EXCHANGES: Final = ExchangeEntity()
+_BINDINGS: Final = BindingEntity()
 _FREEZE_ARGUMENTS: Final = ("lease", "timeout")
 _KEYS: Final = ("exchange", "queue", "destination", "key", "bindingKey", "arguments", "kind", "replace")
 
-Said = Answer | Future[Answer]
+ResponseOrFuture = Response | Future[Response]
 
 
 class RequestedBinding(NamedTuple):
@@ -65,30 +65,34 @@ def _parse_item(value: Any, where: str) -> RequestedBinding:
     if isinstance(value, (list, tuple)) and 1 <= len(value) <= 3:
         value = dict(zip(("queue", "key", "arguments"), value, strict=False))
     if not isinstance(value, Mapping):
-        raise Refused(BAD_REQUEST, f"{where} must be a map with queue and key, or a list [queue, key], not {value!r}")
+        raise ManagementError(
+            BAD_REQUEST, f"{where} must be a map with queue and key, or a list [queue, key], not {value!r}"
+        )
     for key in value:
         if key not in _KEYS:
             hint = near_miss(key, _KEYS) if isinstance(key, str) else f"known: {', '.join(_KEYS)}"
-            raise Refused(BAD_REQUEST, f"{where}: unknown binding attribute {key!r}: {hint}")
+            raise ManagementError(BAD_REQUEST, f"{where}: unknown binding attribute {key!r}: {hint}")
     return _read_item(value.get, where)
 
 
 def _read_item(get: Callable[[str], Any], where: str) -> RequestedBinding:
     target, kind = _read_string(get, where, "queue", "destination"), _read_string(get, where, "kind")
     if not target:
-        raise Refused(BAD_REQUEST, f"{where}: the name of the queue (or of another exchange) is missing")
+        raise ManagementError(BAD_REQUEST, f"{where}: the name of the queue (or of another exchange) is missing")
     if kind not in (None, QUEUE, EXCHANGE):
-        raise Refused(BAD_REQUEST, f"{where}: the kind of a binding must be {QUEUE!r} or {EXCHANGE!r}, not {kind!r}")
-    if kind is None and target.startswith(MARK):
-        kind, target = EXCHANGE, target[len(MARK) :]
+        raise ManagementError(
+            BAD_REQUEST, f"{where}: the kind of a binding must be {QUEUE!r} or {EXCHANGE!r}, not {kind!r}"
+        )
+    if kind is None and target.startswith(EXCHANGE_PREFIX):
+        kind, target = EXCHANGE, target[len(EXCHANGE_PREFIX) :]
     elif kind is None and get("queue") is not None:
         kind = QUEUE
-    arguments = unpacked(get("arguments"), f"{where}: arguments")
+    arguments = parse_json_string(get("arguments"), f"{where}: arguments")
     if arguments is not None and not isinstance(arguments, Mapping):
-        raise Refused(BAD_REQUEST, f"{where}: arguments must be a map, not {arguments!r}")
+        raise ManagementError(BAD_REQUEST, f"{where}: arguments must be a map, not {arguments!r}")
     replace = get("replace")
     if replace not in (None, True, False, "true", "false"):
-        raise Refused(BAD_REQUEST, f"{where}: replace must be true or false, not {replace!r}")
+        raise ManagementError(BAD_REQUEST, f"{where}: replace must be true or false, not {replace!r}")
     key = _read_string(get, where, "bindingKey", "key") or ""
     return RequestedBinding(
         where, _read_string(get, where, "exchange"), target, key, arguments or None, kind, replace in (True, "true")
@@ -100,20 +104,20 @@ def _read_string(get: Callable[[str], Any], where: str, *names: str) -> str | No
         value = get(name)
         if value is not None:
             if not isinstance(value, str):
-                raise Refused(BAD_REQUEST, f"{where}: {name} must be a string, not {value!r}")
+                raise ManagementError(BAD_REQUEST, f"{where}: {name} must be a string, not {value!r}")
             return value
     return None
 
 
-def _parse_changes(context: Asked) -> tuple[list[RequestedBinding], list[RequestedBinding]]:
+def _parse_changes(context: RequestContext) -> tuple[list[RequestedBinding], list[RequestedBinding]]:
     """Parse the ``add`` and ``remove`` arguments."""
     lists = []
     for name in ("add", "remove"):
-        value = unpacked(context.argument(name), name)
+        value = parse_json_string(context.argument(name), name)
         if value is None:
             value = ()
         if not isinstance(value, Sequence) or isinstance(value, (str, bytes)):
-            raise Refused(BAD_REQUEST, f"{name} must be a list of bindings, not {value!r}")
+            raise ManagementError(BAD_REQUEST, f"{name} must be a list of bindings, not {value!r}")
         lists.append([_parse_item(entry, f"{name}[{number}]") for number, entry in enumerate(value)])
     return lists[0], lists[1]
 
@@ -121,29 +125,29 @@ def _parse_changes(context: Asked) -> tuple[list[RequestedBinding], list[Request
 # --- staging
 
 
-def _stage_bind(changes: Changes, item: RequestedBinding, connection: ManagedConnection | None) -> bool:
+def _stage_bind(changes: ChangeSet, item: RequestedBinding, connection: ManagedConnection | None) -> bool:
     """Authorise and stage a binding. Return whether anything changed."""
     exchange = changes.exchange
     where = f"{item.where} ({item.target!r}, key {item.key!r})"
     target = _find_target(exchange, item)
     check_binding(connection, exchange, item.key, item.target)
     try:
-        key, options = understood(exchange.type, item.key, item.arguments)
-        existing = changes.table.find(identity(target), key)
-        if existing is not None and existing.asked != options and not item.replace:
-            raise Refused(
+        key, options = parse_binding(exchange.type, item.key, item.arguments)
+        existing = changes.table.find(target_id(target), key)
+        if existing is not None and existing.options != options and not item.replace:
+            raise ManagementError(
                 CONFLICT,
                 f"{where}: {exchange.name!r} has this binding with different arguments, "
                 f"{existing.binding.arguments!r}: remove it first, or set replace to true",
             )
         return changes.bind(target, item.key, None, item.arguments, replace=item.replace)
     except InvalidDestinationError as error:
-        raise Refused(NOT_FOUND, f"{where}: {error}") from None
+        raise ManagementError(NOT_FOUND, f"{where}: {error}") from None
     except (ValueError, TypeError, JMSError) as error:
-        raise Refused(BAD_REQUEST, f"{where}: {error}") from None
+        raise ManagementError(BAD_REQUEST, f"{where}: {error}") from None
 
 
-def _stage_unbind(changes: Changes, item: RequestedBinding) -> None:
+def _stage_unbind(changes: ChangeSet, item: RequestedBinding) -> None:
     """Stage the removal of a binding."""
     exchange = changes.exchange
     where = f"{item.where} ({item.target!r}, key {item.key!r})"
@@ -151,35 +155,37 @@ def _stage_unbind(changes: Changes, item: RequestedBinding) -> None:
     try:
         removed = changes.unbind(target, item.key)
     except (ValueError, TypeError) as error:
-        raise Refused(BAD_REQUEST, f"{where}: {error}") from None
+        raise ManagementError(BAD_REQUEST, f"{where}: {error}") from None
     if not removed:
-        raise Refused(NOT_FOUND, f"{where}: there is no such binding in {exchange.name!r}")
+        raise ManagementError(NOT_FOUND, f"{where}: there is no such binding in {exchange.name!r}")
 
 
 def _find_target(exchange: Exchange, item: RequestedBinding) -> Queue | Exchange:
-    registry: Exchanges = exchange.home
+    registry: ExchangeRegistry = exchange.registry
     queue = registry.queues.get(item.target) if item.kind != EXCHANGE else None
     other = registry.get(item.target) if item.kind != QUEUE else None
     if queue is None and other is None:
         label = {QUEUE: "queue", EXCHANGE: "exchange", None: "queue or exchange"}[item.kind]
-        raise Refused(NOT_FOUND, f"{item.where}: there is no {label} {item.target!r}")
+        raise ManagementError(NOT_FOUND, f"{item.where}: there is no {label} {item.target!r}")
     if item.exchange is not None and item.exchange != exchange.name:
-        raise Refused(BAD_REQUEST, f"{item.where}: it is a binding of {item.exchange!r}, not of {exchange.name!r}")
+        raise ManagementError(
+            BAD_REQUEST, f"{item.where}: it is a binding of {item.exchange!r}, not of {exchange.name!r}"
+        )
     return queue if queue is not None else other  # type: ignore[return-value]
 
 
-def _apply(context: Asked, exchange: Exchange, stage: Callable[[Changes], Answer]) -> Said:
+def _apply(context: RequestContext, exchange: Exchange, stage: Callable[[ChangeSet], Response]) -> ResponseOrFuture:
     """Stage changes in the request's lease or, without one, commit them once the exchange is not frozen."""
     lease = context.text("lease")
     if lease is not None:
-        with staging_of(context, lease, (exchange.name,)) as (changes,):
+        with staged_changes(context, lease, (exchange.name,)) as (changes,):
             response = stage(changes)
         return response if response.status == NO_CONTENT else response._replace(status=STAGED, description="Staged")
 
-    def commit() -> Answer:
+    def commit() -> Response:
         changes = exchange.changes()
         response = stage(changes)
-        changes.put_in_force()
+        changes.commit()
         return response
 
     timeout = context.seconds("timeout")
@@ -189,84 +195,86 @@ def _apply(context: Asked, exchange: Exchange, stage: Callable[[Changes], Answer
 # --- operations
 
 
-def bind(context: Asked) -> Said:
+def bind(context: RequestContext) -> ResponseOrFuture:
     """Handle BIND. The status is 201, or 200 if the binding already exists."""
-    context.check(*_KEYS, *_FREEZE_ARGUMENTS)
+    context.check_arguments(*_KEYS, *_FREEZE_ARGUMENTS)
     return _bind(context, _EXCHANGES.find(context.broker, context.name), _read_item(context.argument, "the binding"))
 
 
-def create(context: Asked) -> Said:
+def create(context: RequestContext) -> ResponseOrFuture:
     """Handle CREATE of a binding."""
     exchange, item = _resolve_binding(context)
     return _bind(context, exchange, item)
 
 
-def _bind(context: Asked, exchange: Exchange, item: RequestedBinding) -> Said:
-    def stage(changes: Changes) -> Answer:
+def _bind(context: RequestContext, exchange: Exchange, item: RequestedBinding) -> ResponseOrFuture:
+    def stage(changes: ChangeSet) -> Response:
         changed = _stage_bind(changes, item, context.connection)
-        active = changes.table.find(identity(_find_target(exchange, item)), exchange.normal(item.key))
+        active = changes.table.find(target_id(_find_target(exchange, item)), exchange.normalise_key(item.key))
         assert active is not None
         status, description = (CREATED, "Created") if changed else (OK, "OK")
-        return Answer(status, description, _BINDINGS.said(active.binding))
+        return Response(status, description, _BINDINGS.describe_binding(active.binding))
 
     return _apply(context, exchange, stage)
 
 
-def unbind(context: Asked) -> Said:
+def unbind(context: RequestContext) -> ResponseOrFuture:
     """Handle UNBIND."""
-    context.check(*_KEYS, *_FREEZE_ARGUMENTS)
+    context.check_arguments(*_KEYS, *_FREEZE_ARGUMENTS)
     return _unbind(context, _EXCHANGES.find(context.broker, context.name), _read_item(context.argument, "the binding"))
 
 
-def delete(context: Asked) -> Said:
+def delete(context: RequestContext) -> ResponseOrFuture:
     """Handle DELETE of a binding."""
     exchange, item = _resolve_binding(context)
     return _unbind(context, exchange, item)
 
 
-def update(context: Asked) -> Said:
+def update(context: RequestContext) -> ResponseOrFuture:
     """Handle UPDATE of a binding by replacing its arguments atomically."""
     exchange, item = _resolve_binding(context)
 
-    def stage(changes: Changes) -> Answer:
-        key = exchange.normal(item.key)
-        if changes.table.find(identity(_find_target(exchange, item)), key) is None:
-            raise Refused(NOT_FOUND, f"{item.where}: there is no such binding in {exchange.name!r}")
+    def stage(changes: ChangeSet) -> Response:
+        key = exchange.normalise_key(item.key)
+        if changes.table.find(target_id(_find_target(exchange, item)), key) is None:
+            raise ManagementError(NOT_FOUND, f"{item.where}: there is no such binding in {exchange.name!r}")
         _stage_bind(changes, item._replace(replace=True), context.connection)
-        active = changes.table.find(identity(_find_target(exchange, item)), key)
+        active = changes.table.find(target_id(_find_target(exchange, item)), key)
         assert active is not None
-        return Answer(OK, "OK", _BINDINGS.said(active.binding))
+        return Response(OK, "OK", _BINDINGS.describe_binding(active.binding))
 
     return _apply(context, exchange, stage)
 
 
-def _unbind(context: Asked, exchange: Exchange, item: RequestedBinding) -> Said:
-    def stage(changes: Changes) -> Answer:
+def _unbind(context: RequestContext, exchange: Exchange, item: RequestedBinding) -> ResponseOrFuture:
+    def stage(changes: ChangeSet) -> Response:
         _stage_unbind(changes, item)
-        return Answer(NO_CONTENT, "No Content", {})
+        return Response(NO_CONTENT, "No Content", {})
 
     return _apply(context, exchange, stage)
 
 
-def _resolve_binding(context: Asked) -> tuple[Exchange, RequestedBinding]:
+def _resolve_binding(context: RequestContext) -> tuple[Exchange, RequestedBinding]:
     """Resolve the binding that a request specifies by attributes or by identity."""
-    context.check(*_KEYS, *_FREEZE_ARGUMENTS, *_BINDINGS.attributes)
-    broker, name = context.broker, context.name_if_any
+    context.check_arguments(*_KEYS, *_FREEZE_ARGUMENTS, *_BINDINGS.attributes)
+    broker, name = context.broker, context.optional_name
     if context.argument("exchange") is not None:
         item = _read_item(context.argument, "the binding")
         return _EXCHANGES.find(broker, str(item.exchange)), item
     if name is None:
-        raise Refused(BAD_REQUEST, "no binding specified: give exchange, queue and key, or a name exchange/queue/key")
+        raise ManagementError(
+            BAD_REQUEST, "no binding specified: give exchange, queue and key, or a name exchange/queue/key"
+        )
     if context.request.operation != "CREATE":
         exchange, active = _BINDINGS.find(broker, name)
         binding, arguments = active.binding, context.argument("arguments")
         attributes = {"queue": binding.queue, "kind": binding.kind, "key": binding.key, "arguments": arguments}
         return exchange, _read_item(attributes.get, f"the binding {name!r}")
-    exchange, candidates = places_of(broker, name)
+    exchange, candidates = split_binding_identity(broker, name)
     existing = [(target, key) for target, key in candidates if _exists(exchange, target)]
     if len(existing) != 1:
         problem = "there is no such queue" if not existing else "the name is ambiguous: give exchange, queue and key"
-        raise Refused(BAD_REQUEST if existing else NOT_FOUND, f"the binding {name!r}: {problem}")
+        raise ManagementError(BAD_REQUEST if existing else NOT_FOUND, f"the binding {name!r}: {problem}")
     ((target, key),) = existing
     kind, _, queue = target.partition(":")
     attributes = {
@@ -279,29 +287,29 @@ def _resolve_binding(context: Asked) -> tuple[Exchange, RequestedBinding]:
 
 def _exists(exchange: Exchange, target: str) -> bool:
     kind, _, name = target.partition(":")
-    registry = exchange.home
+    registry = exchange.registry
     return name in registry.queues if kind == QUEUE else registry.get(name) is not None
 
 
-def rebind(context: Asked) -> Said:
+def rebind(context: RequestContext) -> ResponseOrFuture:
     """Handle REBIND by removing and adding bindings atomically."""
-    context.check("add", "remove", *_FREEZE_ARGUMENTS)
+    context.check_arguments("add", "remove", *_FREEZE_ARGUMENTS)
     exchange = _EXCHANGES.find(context.broker, context.name)
     add, remove = _parse_changes(context)
 
-    def stage(changes: Changes) -> Answer:
+    def stage(changes: ChangeSet) -> Response:
         for item in remove:
             _stage_unbind(changes, item)
         added = sum([_stage_bind(changes, item, context.connection) for item in add])
         size = changes.table.size
-        return Answer(OK, "OK", {"exchange": exchange.name, "added": added, "removed": len(remove), "bindings": size})
+        return Response(OK, "OK", {"exchange": exchange.name, "added": added, "removed": len(remove), "bindings": size})
 
     return _apply(context, exchange, stage)
 
 
-def thaw_stage(changes: Sequence[Changes], context: Asked) -> None:
+def stage_thaw_changes(changes: Sequence[ChangeSet], context: RequestContext) -> None:
     """Stage the changes in a THAW request. If several exchanges are frozen, each item must name one."""
-    context.check("add", "remove", "lease")
+    context.check_arguments("add", "remove", "lease")
     by_exchange = {staged.exchange.name: staged for staged in changes}
     add, remove = _parse_changes(context)
     for items, stage in ((remove, _stage_unbind), (add, partial(_stage_bind, connection=context.connection))):
@@ -311,25 +319,27 @@ def thaw_stage(changes: Sequence[Changes], context: Asked) -> None:
                 (name,) = by_exchange
             if name not in by_exchange:
                 frozen = ", ".join(map(repr, by_exchange))
-                raise Refused(BAD_REQUEST, f"{item.where}: exchange must be one of those that are frozen: {frozen}")
+                raise ManagementError(
+                    BAD_REQUEST, f"{item.where}: exchange must be one of those that are frozen: {frozen}"
+                )
             stage(by_exchange[name], item)
 
 
 # --- Qpid Broker-J compatibility
 
 
-def bind_as_broker_j(context: Asked) -> Said:
+def bind_as_broker_j(context: RequestContext) -> ResponseOrFuture:
     """Handle Broker-J's ``bind``, which returns whether anything changed."""
     exchange = _EXCHANGES.find(context.broker, context.name)
     item = _read_item(context.argument, "the binding")
     item = item._replace(replace=context.argument("replaceExistingArguments") in (True, "true"))
-    return _apply(context, exchange, lambda changes: Answer(OK, "OK", _stage_bind(changes, item, context.connection)))
+    return _apply(context, exchange, lambda changes: Response(OK, "OK", _stage_bind(changes, item, context.connection)))
 
 
-def unbind_as_broker_j(context: Asked) -> Said:
+def unbind_as_broker_j(context: RequestContext) -> ResponseOrFuture:
     """Handle Broker-J's ``unbind``, which returns whether the binding existed."""
     exchange = _EXCHANGES.find(context.broker, context.name)
     item = _read_item(context.argument, "the binding")
     return _apply(
-        context, exchange, lambda changes: Answer(OK, "OK", changes.unbind(_find_target(exchange, item), item.key))
+        context, exchange, lambda changes: Response(OK, "OK", changes.unbind(_find_target(exchange, item), item.key))
     )

@@ -11,8 +11,8 @@ from jmsish.broker.management.request import (
     BAD_REQUEST,
     CONFLICT,
     NOT_FOUND,
-    Kind,
-    Refused,
+    EntityType,
+    ManagementError,
 )
 from jmsish.broker.management.views import ConnectionView, QueueView, SubscriptionView
 from jmsish.codec.transactions import AmqpError
@@ -42,7 +42,7 @@ _BROKER_J_SETTINGS: Final[dict[str, tuple[str, dict[Any, Any]]]] = {
 """Maps Qpid Broker-J's setting names and values to ours. Its -1 (no limit) becomes 0."""
 
 
-class QueueKind(Kind["ManagedBroker"]):
+class QueueEntity(EntityType["ManagedBroker"]):
     """Queues, including temporary and subscription queues."""
 
     name = "queue"
@@ -53,7 +53,7 @@ class QueueKind(Kind["ManagedBroker"]):
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if name in broker.nodes.queues:
-            raise Refused(CONFLICT, f"the queue {name!r} already exists")
+            raise ManagementError(CONFLICT, f"the queue {name!r} already exists")
         broker.declare_queue(name, **_queue_settings(attributes))
         return self.read(broker, name)
 
@@ -66,7 +66,7 @@ class QueueKind(Kind["ManagedBroker"]):
         broker.declare_queue(name, **asdict(updated))
         return self.read(broker, name)
 
-    def leads(self, attributes: Mapping[str, Any]) -> list[str]:
+    def routing_targets(self, attributes: Mapping[str, Any]) -> list[str]:
         addresses = (attributes.get(name) for name in ("dead_letter", "expiry_address"))
         return [address for address in addresses if isinstance(address, str) and address]
 
@@ -92,7 +92,7 @@ class QueueKind(Kind["ManagedBroker"]):
 
     def _find(self, broker: ManagedBroker, name: str) -> QueueView:
         if name not in broker.nodes.queues:
-            raise Refused(NOT_FOUND, f"there is no queue {name!r}")
+            raise ManagementError(NOT_FOUND, f"there is no queue {name!r}")
         return broker.queue(name)
 
 
@@ -107,11 +107,11 @@ def _queue_settings(attributes: Mapping[str, Any]) -> dict[str, Any]:
             settings[key] = value
     defaults = {key: getattr(DEFAULT_SETTINGS, key, None) for key in settings}
     return {
-        key: defaults[key] if value is None else plain(value, type(defaults[key])) for key, value in settings.items()
+        key: defaults[key] if value is None else coerce(value, type(defaults[key])) for key, value in settings.items()
     }
 
 
-def plain(value: Any, expected: type) -> Any:
+def coerce(value: Any, expected: type) -> Any:
     """Convert a value to a setting's type, because some clients send everything as strings."""
     if isinstance(value, str):
         if expected is bool:
@@ -134,7 +134,7 @@ def _validate(settings: dict[str, Any], name: str) -> dict[str, Any]:
     return settings
 
 
-class TopicKind(Kind["ManagedBroker"]):
+class TopicEntity(EntityType["ManagedBroker"]):
     """Topics that have been declared: exchanges of the type topic."""
 
     name = "topic"
@@ -144,9 +144,9 @@ class TopicKind(Kind["ManagedBroker"]):
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if broker.nodes.exchanges.get(name) is not None:
-            raise Refused(CONFLICT, f"the exchange {name!r} already exists")
+            raise ManagementError(CONFLICT, f"the exchange {name!r} already exists")
         if attributes:
-            raise Refused(BAD_REQUEST, f"a topic has no setting {next(iter(attributes))!r}")
+            raise ManagementError(BAD_REQUEST, f"a topic has no setting {next(iter(attributes))!r}")
         broker.declare_exchange(name, self.name)
         return self.read(broker, name)
 
@@ -156,7 +156,7 @@ class TopicKind(Kind["ManagedBroker"]):
     def delete(self, broker: ManagedBroker, name: str) -> None:
         broker.delete_exchange(self._find(broker, name).name)
 
-    def gated(self, broker: ManagedBroker, name: str) -> Exchange | None:
+    def blocking_exchange(self, broker: ManagedBroker, name: str) -> Exchange | None:
         return self._find(broker, name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
@@ -177,11 +177,11 @@ class TopicKind(Kind["ManagedBroker"]):
     def _find(self, broker: ManagedBroker, name: str) -> Exchange:
         exchange = broker.nodes.exchanges.get(name)
         if exchange is None or exchange.type != self.name:
-            raise Refused(NOT_FOUND, f"there is no topic {name!r}")
+            raise ManagementError(NOT_FOUND, f"there is no topic {name!r}")
         return exchange
 
 
-class SubscriptionKind(Kind["ManagedBroker"]):
+class SubscriptionEntity(EntityType["ManagedBroker"]):
     """Topic subscriptions. Their names are not unique, so they are identified by queue name."""
 
     name = "subscription"
@@ -210,16 +210,16 @@ class SubscriptionKind(Kind["ManagedBroker"]):
         queue = broker.nodes.queues.get(name)
         subscription = None if queue is None else broker.nodes.subscriptions.of(queue)
         if subscription is None:
-            raise Refused(NOT_FOUND, f"there is no subscription with the queue {name!r}")
+            raise ManagementError(NOT_FOUND, f"there is no subscription with the queue {name!r}")
         return subscription
 
 
-class BrokerKind(Kind["ManagedBroker"]):
+class BrokerEntity(EntityType["ManagedBroker"]):
     """The broker itself. The name in a request is ignored."""
 
     name = "broker"
     aliases = ("org.apache.qpid.Broker", "org.apache.qpid.VirtualHost")
-    is_single = True
+    is_singleton = True
     operations = ("READ", "getStatistics")
     attributes = ("name", "identity", "type", "queues", "messages", "connections")
 
@@ -249,7 +249,7 @@ class BrokerKind(Kind["ManagedBroker"]):
         }
 
 
-class ConnectionKind(Kind["ManagedBroker"]):
+class ConnectionEntity(EntityType["ManagedBroker"]):
     """Open connections, identified by number. Closing one requires ``may_manage = true``."""
 
     name = "connection"
@@ -259,7 +259,7 @@ class ConnectionKind(Kind["ManagedBroker"]):
         "name", "identity", "type", "container_id", "peer", "user", "vhost", "group", "sessions", "senders",
         "receivers", "transactions",
     )  # fmt: skip
-    rights = {"DELETE": "may_administer"}
+    permissions = {"DELETE": "may_administer"}
 
     def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self._find(broker, name))
@@ -281,7 +281,4 @@ class ConnectionKind(Kind["ManagedBroker"]):
         for connection in broker.opened_connections():
             if str(connection.number) == name:
                 return connection
-        raise Refused(NOT_FOUND, f"there is no connection {name!r}")
-
-
-__all__ = ["Kind", "NOT_FOUND", "Refused"]
+        raise ManagementError(NOT_FOUND, f"there is no connection {name!r}")

@@ -10,17 +10,24 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, Binding
 from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES
-from jmsish.broker.exchanges.bindings import Bound
+from jmsish.broker.exchanges.bindings import ActiveBinding
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.registry import DEFAULT_EXCHANGE_SETTINGS
-from jmsish.broker.management.entities import plain
-from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, Kind, Refused, unpacked
+from jmsish.broker.management.entities import coerce
+from jmsish.broker.management.request import (
+    BAD_REQUEST,
+    CONFLICT,
+    NOT_FOUND,
+    EntityType,
+    ManagementError,
+    parse_json_string,
+)
 from jmsish.errors import InvalidDestinationError
 
 if TYPE_CHECKING:
     from jmsish.broker.management.interfaces import ManagedBroker
 
-MARK: Final = "exchange://"
+EXCHANGE_PREFIX: Final = "exchange://"
 """Marks a binding target as an exchange rather than a queue."""
 
 _MAX_SLASHES: Final = 32
@@ -36,7 +43,7 @@ _LIFETIMES: Final = {"PERMANENT": False, "DELETE_ON_NO_LINKS": True, "DELETE_ON_
 _BROKER_J_SETTINGS: Final = ("alternateBinding", "unroutableMessageBehaviour", "lifetimePolicy")
 
 
-class ExchangeKind(Kind["ManagedBroker"]):
+class ExchangeEntity(EntityType["ManagedBroker"]):
     """Exchanges of all types, including topics."""
 
     name = "exchange"
@@ -54,14 +61,14 @@ class ExchangeKind(Kind["ManagedBroker"]):
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if broker.nodes.exchanges.get(name) is not None:
-            raise Refused(CONFLICT, f"the exchange {name!r} already exists")
+            raise ManagementError(CONFLICT, f"the exchange {name!r} already exists")
         type, settings = self._parse_attributes(attributes)
         if type is None:
-            raise Refused(BAD_REQUEST, f"{_TYPE} is missing: direct, topic, fanout or headers")
+            raise ManagementError(BAD_REQUEST, f"{_TYPE} is missing: direct, topic, fanout or headers")
         try:
             broker.declare_exchange(name, type, **settings)
         except InvalidDestinationError as error:
-            raise Refused(BAD_REQUEST, f"alternate: {error}") from None
+            raise ManagementError(BAD_REQUEST, f"alternate: {error}") from None
         return self.read(broker, name)
 
     def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
@@ -71,18 +78,22 @@ class ExchangeKind(Kind["ManagedBroker"]):
         exchange = self.find(broker, name)
         type, settings = self._parse_attributes(attributes)
         if type is not None and type != exchange.type:
-            raise Refused(BAD_REQUEST, f"cannot change the type of the exchange {name!r} from {exchange.type!r}")
+            raise ManagementError(
+                BAD_REQUEST, f"cannot change the type of the exchange {name!r} from {exchange.type!r}"
+            )
         for key, value in settings.items():
             if key in EXCHANGE_SETTING_NAMES and key not in _CHANGEABLE and getattr(exchange.settings, key) != value:
                 changeable = " and ".join(_CHANGEABLE)
-                raise Refused(BAD_REQUEST, f"{key} is fixed when the exchange is created; only {changeable} can change")
+                raise ManagementError(
+                    BAD_REQUEST, f"{key} is fixed when the exchange is created; only {changeable} can change"
+                )
         try:
             broker.declare_exchange(name, exchange.type, **settings)
         except InvalidDestinationError as error:
-            raise Refused(BAD_REQUEST, f"alternate: {error}") from None
+            raise ManagementError(BAD_REQUEST, f"alternate: {error}") from None
         return self.read(broker, name)
 
-    def leads(self, attributes: Mapping[str, Any]) -> list[str]:
+    def routing_targets(self, attributes: Mapping[str, Any]) -> list[str]:
         alternate = self._parse_attributes(attributes)[1].get("alternate")
         return [alternate] if isinstance(alternate, str) and alternate else []
 
@@ -90,10 +101,10 @@ class ExchangeKind(Kind["ManagedBroker"]):
         exchange = self.find(broker, name)
         if exchange.alternate_of:
             users = ", ".join(repr(other.name) for other in exchange.alternate_of)
-            raise Refused(CONFLICT, f"the exchange {name!r} is in use: it is the alternate of {users}")
+            raise ManagementError(CONFLICT, f"the exchange {name!r} is in use: it is the alternate of {users}")
         broker.delete_exchange(name)
 
-    def gated(self, broker: ManagedBroker, name: str) -> Exchange | None:
+    def blocking_exchange(self, broker: ManagedBroker, name: str) -> Exchange | None:
         return self.find(broker, name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
@@ -118,7 +129,7 @@ class ExchangeKind(Kind["ManagedBroker"]):
         """Return an exchange, or fail with status 404."""
         exchange = broker.nodes.exchanges.get(name)
         if exchange is None:
-            raise Refused(NOT_FOUND, f"there is no exchange {name!r}")
+            raise ManagementError(NOT_FOUND, f"there is no exchange {name!r}")
         return exchange
 
     def _parse_attributes(self, attributes: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
@@ -134,9 +145,11 @@ class ExchangeKind(Kind["ManagedBroker"]):
             elif value is None or (value == "" and key in _CHANGEABLE):
                 settings[key] = getattr(DEFAULT_EXCHANGE_SETTINGS, key, None)
             else:
-                settings[key] = plain(value, _setting_type(key))
+                settings[key] = coerce(value, _setting_type(key))
         if len(types) > 1:
-            raise Refused(BAD_REQUEST, f"the exchange can be of one type only, not {' and '.join(sorted(types))}")
+            raise ManagementError(
+                BAD_REQUEST, f"the exchange can be of one type only, not {' and '.join(sorted(types))}"
+            )
         return (types.pop() if types else None), settings
 
 
@@ -150,37 +163,37 @@ def _from_broker_j(key: str, value: Any) -> dict[str, Any]:
         return {"auto_delete": _LIFETIMES[value]} if isinstance(value, str) and value in _LIFETIMES else {}
     if key == "unroutableMessageBehaviour":
         return {"unroutable": value.lower() if isinstance(value, str) else value}
-    target = unpacked(value, key) if value else None
+    target = parse_json_string(value, key) if value else None
     if target is not None and not isinstance(target, dict):
-        raise Refused(BAD_REQUEST, f"alternateBinding must be a map with a destination, not {value!r}")
+        raise ManagementError(BAD_REQUEST, f"alternateBinding must be a map with a destination, not {value!r}")
     return {"alternate": None if target is None else target.get("destination")}
 
 
-class BindingKind(Kind["ManagedBroker"]):
+class BindingEntity(EntityType["ManagedBroker"]):
     """Bindings, including those of subscriptions, identified as ``exchange/queue/key`` or ``exchange/queue``."""
 
     name = "binding"
     aliases = ("org.apache.qpid.Binding",)
     named_by_key = False
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
-    rights = dict.fromkeys(("CREATE", "UPDATE", "DELETE"), "may_bind")
+    permissions = dict.fromkeys(("CREATE", "UPDATE", "DELETE"), "may_bind")
     attributes = ("name", "identity", "type", "exchange", "queue", "key", "kind", "arguments", "durable", "matched")
 
     def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
         return self.describe(self.find(broker, name))
 
-    def entities(self, broker: ManagedBroker) -> Iterable[tuple[Exchange, Bound]]:
+    def entities(self, broker: ManagedBroker) -> Iterable[tuple[Exchange, ActiveBinding]]:
         for exchange in broker.nodes.exchanges:
-            exchange.table.count()
+            exchange.table.flush_hits()
             for active in exchange.table:
                 yield exchange, active
 
-    def describe(self, entity: tuple[Exchange, Bound]) -> dict[str, Any]:
+    def describe(self, entity: tuple[Exchange, ActiveBinding]) -> dict[str, Any]:
         exchange, active = entity
-        attributes = self.said(active.binding)
+        attributes = self.describe_binding(active.binding)
         return {**attributes, "durable": exchange.is_durable(active), "matched": active.matched}
 
-    def said(self, binding: Binding) -> dict[str, Any]:
+    def describe_binding(self, binding: Binding) -> dict[str, Any]:
         """Return the attributes that staged and committed bindings have in common."""
         identity = binding_identity(binding)
         return {
@@ -194,41 +207,43 @@ class BindingKind(Kind["ManagedBroker"]):
             "arguments": None if binding.arguments is None else dict(binding.arguments),
         }
 
-    def find(self, broker: ManagedBroker, name: str) -> tuple[Exchange, Bound]:
+    def find(self, broker: ManagedBroker, name: str) -> tuple[Exchange, ActiveBinding]:
         """Return the binding with this identity; fail if there is none or several."""
-        exchange, candidates = places_of(broker, name)
+        exchange, candidates = split_binding_identity(broker, name)
         matches = [active for target, key in candidates if (active := exchange.table.find(target, key)) is not None]
         if not matches:
-            raise Refused(NOT_FOUND, f"there is no binding {name!r}")
+            raise ManagementError(NOT_FOUND, f"there is no binding {name!r}")
         if len(matches) > 1:
             listed = " and ".join(f"the {other.target!r} with the key {other.binding.key!r}" for other in matches)
-            raise Refused(CONFLICT, f"{name!r} may be the binding of {listed}: give exchange, queue, key and kind")
-        exchange.table.count()
+            raise ManagementError(
+                CONFLICT, f"{name!r} may be the binding of {listed}: give exchange, queue, key and kind"
+            )
+        exchange.table.flush_hits()
         return exchange, matches[0]
 
 
 def binding_identity(binding: Binding) -> str:
     """Return a binding's management identity."""
-    target = f"{MARK}{binding.queue}" if binding.kind == EXCHANGE else binding.queue
+    target = f"{EXCHANGE_PREFIX}{binding.queue}" if binding.kind == EXCHANGE else binding.queue
     return f"{binding.exchange}/{target}" + (f"/{binding.key}" if binding.key else "")
 
 
-def places_of(broker: ManagedBroker, name: str) -> tuple[Exchange, list[tuple[str, str]]]:
+def split_binding_identity(broker: ManagedBroker, name: str) -> tuple[Exchange, list[tuple[str, str]]]:
     """Return the exchange of a binding identity and every possible (target id, key) pair.
 
     Queue names and keys may contain slashes, so the split can be ambiguous.
     """
     exchange_name, slash, rest = name.partition("/")
     if not slash or not rest:
-        raise Refused(BAD_REQUEST, f"a binding name must be exchange/queue/key or exchange/queue, not {name!r}")
+        raise ManagementError(BAD_REQUEST, f"a binding name must be exchange/queue/key or exchange/queue, not {name!r}")
     exchange = broker.nodes.exchanges.get(exchange_name)
     if exchange is None:
-        raise Refused(NOT_FOUND, f"there is no exchange {exchange_name!r}")
+        raise ManagementError(NOT_FOUND, f"there is no exchange {exchange_name!r}")
     candidates = []
     slashes = [index for index, char in enumerate(rest) if char == "/"][:_MAX_SLASHES]
     for split in (*slashes, len(rest)):
-        queue, key = rest[:split], exchange.normal(rest[split + 1 :])
+        queue, key = rest[:split], exchange.normalise_key(rest[split + 1 :])
         candidates.append((f"{QUEUE}:{queue}", key))
-        if queue.startswith(MARK):
-            candidates.append((f"{EXCHANGE}:{queue[len(MARK) :]}", key))
+        if queue.startswith(EXCHANGE_PREFIX):
+            candidates.append((f"{EXCHANGE}:{queue[len(EXCHANGE_PREFIX) :]}", key))
     return exchange, candidates

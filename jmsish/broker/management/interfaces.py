@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
-from jmsish.broker.exchanges.freeze import Freezes
+from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.links.interfaces import AddressSubject
 from jmsish.broker.management.views import ExchangeView, QueueView, ViewableConnection
 from jmsish.broker.nodes.registry import NodeRegistry
@@ -35,7 +35,7 @@ class ManagedBroker(Protocol):
 
     name: str
     denials: Denials
-    freezes: Freezes
+    freezes: FreezeManager
     nodes: NodeRegistry
 
     def next_number(self) -> int: ...

@@ -10,8 +10,9 @@ import logging
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.links.authorization import check_management, may_send, shortened
-from jmsish.broker.management.operations import answer
+from jmsish.broker.common.log_limiter import shortened
+from jmsish.broker.links.authorization import check_management, may_send
+from jmsish.broker.management.operations import process_request
 from jmsish.broker.queues.queue import Arrival, Queue
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("jmsish.broker")
 _PRIORITY = 4
 
-MOST_UNREAD: Final = 1 << 24
+MAX_UNREAD_BYTES: Final = 1 << 24
 """Responses are dropped once the reply queue holds this many bytes. A small request can produce a large response, so
 a client that never reads could otherwise exhaust memory.
 """
@@ -37,9 +38,9 @@ class ManagementNode:
         """Raise LinkDenied unless the peer may use the node."""
         check_management(connection, receives=receives)
 
-    def requests(self, connection: ManagedConnection) -> Requests:
+    def requests(self, connection: ManagedConnection) -> RequestSink:
         """Return the sink for a connection's requests."""
-        return Requests(self, connection)
+        return RequestSink(self, connection)
 
     def receives(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
         """Register a reply link's private queue under the link's target address."""
@@ -50,7 +51,7 @@ class ManagementNode:
         if isinstance(address, str):
             connection.reply_queues[address] = queue
 
-    def do(self, connection: ManagedConnection, payload: bytes) -> None:
+    def handle(self, connection: ManagedConnection, payload: bytes) -> None:
         """Execute a request and send the response when it is ready."""
         reply_to, response = self.answer(connection, payload)
         if reply_to is None:
@@ -62,13 +63,13 @@ class ManagementNode:
 
     def answer(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes | Future[bytes]]:
         """Execute a request; return the reply address and the encoded response or its future."""
-        return answer(self._broker, payload, connection)
+        return process_request(self._broker, payload, connection)
 
     def _send(self, connection: ManagedConnection, reply_to: str, response: bytes) -> None:
         queue = connection.reply_queues.get(reply_to)
         if (queue is None or queue.deleted) and may_send(connection, reply_to):
             queue = self._broker.nodes.queues.get(reply_to)
-        if queue is None or queue.size > MOST_UNREAD or queue.capacity_error(1, len(response)) is not None:
+        if queue is None or queue.size > MAX_UNREAD_BYTES or queue.capacity_error(1, len(response)) is not None:
             _log.info(
                 "management response dropped: the reply address %r is missing, full or not allowed", shortened(reply_to)
             )
@@ -76,7 +77,7 @@ class ManagementNode:
         queue.append(response, _PRIORITY)
 
 
-class Requests:
+class RequestSink:
     """Executes one connection's requests, behind the enqueue interface of a queue."""
 
     __slots__ = ("_connection", "_node")
@@ -92,11 +93,11 @@ class Requests:
 
     def append(self, payload: bytes, priority: int) -> None:
         """Execute a request."""
-        self._node.do(self._connection, payload)
+        self._node.handle(self._connection, payload)
 
     def add(self, arrival: Arrival) -> None:
         """Execute a request, ignoring its delivery time and expiry."""
-        self._node.do(self._connection, arrival.payload)
+        self._node.handle(self._connection, arrival.payload)
 
     def capacity_error(self, messages: int, size: int) -> str | None:
         """Return None: the node is never full."""

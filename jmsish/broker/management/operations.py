@@ -13,28 +13,34 @@ from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.management import bindings, leases
-from jmsish.broker.management.authorization import check_led_to, check_pair
-from jmsish.broker.management.entities import BrokerKind, ConnectionKind, QueueKind, SubscriptionKind, TopicKind
-from jmsish.broker.management.exchanges import BindingKind, ExchangeKind
-from jmsish.broker.management.policy import GroupKind, PolicyKind, VhostKind
+from jmsish.broker.management.authorization import check_redirect, check_targets
+from jmsish.broker.management.entities import (
+    BrokerEntity,
+    ConnectionEntity,
+    QueueEntity,
+    SubscriptionEntity,
+    TopicEntity,
+)
+from jmsish.broker.management.exchanges import BindingEntity, ExchangeEntity
+from jmsish.broker.management.policy import GroupEntity, PolicyEntity, VhostEntity
 from jmsish.broker.management.query import Query
 from jmsish.broker.management.request import (
     BAD_REQUEST,
     CONFLICT,
     CREATED,
-    FAULT,
     FORBIDDEN,
     GONE,
+    INTERNAL_ERROR,
     NO_CONTENT,
     NOT_FOUND,
     NOT_IMPLEMENTED,
     OK,
     TIMED_OUT,
-    Answer,
-    Asked,
-    Kind,
-    Refused,
+    EntityType,
+    ManagementError,
     Request,
+    RequestContext,
+    Response,
 )
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import (
@@ -57,14 +63,14 @@ from jmsish.errors import (
 from jmsish.types import Int
 
 if TYPE_CHECKING:
-    from jmsish.broker.management.bindings import Said
+    from jmsish.broker.management.bindings import ResponseOrFuture
     from jmsish.broker.security.permissions import Grant
 
 OPERATIONS: Final = (
     "CREATE", "READ", "UPDATE", "DELETE", "QUERY", "PURGE", "REDIRECT", "BIND", "UNBIND", "REBIND", "FREEZE", "THAW",
     "CANCEL", "RESET",
 )  # fmt: skip
-INQUIRIES: Final = ("GET-TYPES", "GET-ATTRIBUTES", "GET-OPERATIONS", "GET-MGMT-NODES", "GET-ANNOTATIONS")
+DISCOVERY_OPERATIONS: Final = ("GET-TYPES", "GET-ATTRIBUTES", "GET-OPERATIONS", "GET-MGMT-NODES", "GET-ANNOTATIONS")
 NODE_TYPES: Final = ("org.amqp.management", "self")
 """Type names for the management node itself, whose queries cover all entity types."""
 
@@ -75,23 +81,24 @@ class Requester(Protocol):
     grant: Grant
 
 
-KINDS: Final[tuple[Kind[Any], ...]] = (
-    QueueKind(), TopicKind(), ExchangeKind(), BindingKind(), SubscriptionKind(), BrokerKind(), PolicyKind(),
-    VhostKind(), GroupKind(), ConnectionKind(),
+BROKER_ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (
+    QueueEntity(), TopicEntity(), ExchangeEntity(), BindingEntity(), SubscriptionEntity(), BrokerEntity(),
+    PolicyEntity(),
+    VhostEntity(), GroupEntity(), ConnectionEntity(),
 )  # fmt: skip
 
 
-EntityTypes = Sequence[Kind[Any]]
+EntityTypes = Sequence[EntityType[Any]]
 
 
-MOST_COLUMNS: Final = 256
+MAX_COLUMNS: Final = 256
 """Limit on the attributes in a QUERY; about twice the number that exist."""
-LARGEST_REQUEST: Final = 1 << 20
+MAX_REQUEST_SIZE: Final = 1 << 20
 """In bytes. A request blocks the broker, and a REBIND of this size (10,000 bindings) takes almost a second."""
 
 
-def answer(
-    node: Any, payload: bytes, connection: Requester | None = None, entity_types: EntityTypes = KINDS
+def process_request(
+    node: Any, payload: bytes, connection: Requester | None = None, entity_types: EntityTypes = BROKER_ENTITY_TYPES
 ) -> tuple[str | None, bytes | Future[bytes]]:
     """Execute a request; return the reply address (or None) and the encoded response or its future.
 
@@ -105,14 +112,14 @@ def answer(
         return None, b""  # the reply address is unreadable too
     reply_to = properties[REPLY_TO]
     address = reply_to if isinstance(reply_to, str) else None
-    response: Said
+    response: ResponseOrFuture
     try:
-        if len(payload) > LARGEST_REQUEST:
-            raise ValueError(f"the request has {len(payload)} bytes; the limit is {LARGEST_REQUEST}")
+        if len(payload) > MAX_REQUEST_SIZE:
+            raise ValueError(f"the request has {len(payload)} bytes; the limit is {MAX_REQUEST_SIZE}")
         response = _dispatch(node, entity_types, _parse_request(message, entity_types), connection)
     except Exception as error:
         response = _error_response(error)
-    if isinstance(response, Answer):
+    if isinstance(response, Response):
         return address, _encode_response(properties, response)
     if response.done():
         return address, _encode_response(properties, _completed_response(response))
@@ -121,7 +128,7 @@ def answer(
     return address, future
 
 
-def _completed_response(done: Future[Answer]) -> Answer:
+def _completed_response(done: Future[Response]) -> Response:
     error = done.exception()
     if error is None:
         return done.result()
@@ -146,15 +153,15 @@ _STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
 )
 
 
-def _error_response(error: BaseException) -> Answer:
+def _error_response(error: BaseException) -> Response:
     """Convert an expected error to a response; re-raise any other."""
-    if isinstance(error, Refused):
-        return Answer(error.status, str(error), None)
+    if isinstance(error, ManagementError):
+        return Response(error.status, str(error), None)
     if isinstance(error, DecodeError):
-        return Answer(BAD_REQUEST, f"the request cannot be read: {error}", None)
+        return Response(BAD_REQUEST, f"the request cannot be read: {error}", None)
     for error_type, status in _STATUSES:
         if isinstance(error, error_type):
-            return Answer(status, str(error), None)
+            return Response(status, str(error), None)
     raise error
 
 
@@ -163,43 +170,48 @@ def _parse_request(message: ReceivedMessage, entity_types: EntityTypes) -> Reque
     section, body = message.body()
     operation, entity_type = properties.get("operation"), properties.get("type")
     if not isinstance(operation, str) or not operation:
-        known = ", ".join(OPERATIONS + INQUIRIES)
-        raise Refused(BAD_REQUEST, f"the application property 'operation' is missing: {known}")
-    if entity_type is None and operation in INQUIRIES + ("QUERY",):
+        known = ", ".join(OPERATIONS + DISCOVERY_OPERATIONS)
+        raise ManagementError(BAD_REQUEST, f"the application property 'operation' is missing: {known}")
+    if entity_type is None and operation in DISCOVERY_OPERATIONS + ("QUERY",):
         entity_type = NODE_TYPES[0]
     if not isinstance(entity_type, str):
-        raise Refused(BAD_REQUEST, f"the application property 'type' is missing: {_known_types(entity_types)}")
+        raise ManagementError(BAD_REQUEST, f"the application property 'type' is missing: {_known_types(entity_types)}")
     return Request(operation, entity_type, properties, body if section == AMQP_VALUE else None)
 
 
-def _dispatch(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> Said:
-    if request.operation in INQUIRIES:
+def _dispatch(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> ResponseOrFuture:
+    if request.operation in DISCOVERY_OPERATIONS:
         return _discover(entity_types, request)
     if request.operation == "QUERY":
         return _query(node, entity_types, request, connection)
     entity_type = _find_type(entity_types, request.type)
-    operation = _ON_KIND.get((entity_type.name, request.operation)) or _HANDLERS.get(request.operation)
+    operation = _TYPE_HANDLERS.get((entity_type.name, request.operation)) or _HANDLERS.get(request.operation)
     if operation is None or request.operation not in entity_type.operations:
         known = ", ".join(entity_type.operations)
-        raise Refused(NOT_IMPLEMENTED, f"{request.operation} is not supported for {request.type}; use one of: {known}")
+        raise ManagementError(
+            NOT_IMPLEMENTED, f"{request.operation} is not supported for {request.type}; use one of: {known}"
+        )
     _check_permission(connection, entity_type, request.operation)
-    return operation(Asked(node, connection, entity_type, request))
+    return operation(RequestContext(node, connection, entity_type, request))
 
 
-def _check_permission(connection: Requester | None, entity_type: Kind[Any], operation: str) -> None:
+def _check_permission(connection: Requester | None, entity_type: EntityType[Any], operation: str) -> None:
     """Require the permission for an operation. Direct calls without a connection are unrestricted."""
     if connection is None:
         return
-    grant, permission = connection.grant, entity_type.rights.get(operation) or RIGHTS.get(operation, "may_manage")
+    grant, permission = (
+        connection.grant,
+        entity_type.permissions.get(operation) or REQUIRED_PERMISSIONS.get(operation, "may_manage"),
+    )
     if not getattr(grant, permission):
         action = f"{operation} on {entity_type.name}"
-        raise Refused(
+        raise ManagementError(
             FORBIDDEN,
             f"{action} is not allowed for the user {grant.user!r} (needs {_CONFIG_NAMES.get(permission, permission)})",
         )
 
 
-RIGHTS: Final[dict[str, str]] = {
+REQUIRED_PERMISSIONS: Final[dict[str, str]] = {
     "CREATE": "may_create", "UPDATE": "may_create", "DELETE": "may_delete", "PURGE": "may_purge",
     **dict.fromkeys(("REDIRECT", "BIND", "UNBIND", "REBIND", "bind", "unbind"), "may_bind"),
     **dict.fromkeys(("FREEZE", "THAW", "CANCEL"), "may_freeze"),
@@ -208,11 +220,11 @@ RIGHTS: Final[dict[str, str]] = {
 _CONFIG_NAMES: Final = {"may_administer": "may_manage = true"}
 
 
-def _find_type(entity_types: EntityTypes, name: str) -> Kind[Any]:
+def _find_type(entity_types: EntityTypes, name: str) -> EntityType[Any]:
     for entity_type in entity_types:
         if name == entity_type.name or name in entity_type.aliases:
             return entity_type
-    raise Refused(NOT_IMPLEMENTED, f"unknown entity type {name!r}; use one of: {_known_types(entity_types)}")
+    raise ManagementError(NOT_IMPLEMENTED, f"unknown entity type {name!r}; use one of: {_known_types(entity_types)}")
 
 
 def _known_types(entity_types: EntityTypes) -> str:
@@ -222,67 +234,67 @@ def _known_types(entity_types: EntityTypes) -> str:
 # --- operations on one entity
 
 
-def _create(context: Asked) -> Answer:
-    check_led_to(context.connection, context.kind.leads(context.attributes))
-    return Answer(CREATED, "Created", context.kind.create(context.broker, context.name, context.attributes))
+def _create(context: RequestContext) -> Response:
+    check_targets(context.connection, context.entity_type.routing_targets(context.attributes))
+    return Response(CREATED, "Created", context.entity_type.create(context.broker, context.name, context.attributes))
 
 
-def _read(context: Asked) -> Answer:
-    return Answer(OK, "OK", context.kind.read(context.broker, context.name))
+def _read(context: RequestContext) -> Response:
+    return Response(OK, "OK", context.entity_type.read(context.broker, context.name))
 
 
-def _update(context: Asked) -> Answer:
-    check_led_to(context.connection, context.kind.leads(context.attributes))
-    return Answer(OK, "OK", context.kind.update(context.broker, context.name, context.attributes))
+def _update(context: RequestContext) -> Response:
+    check_targets(context.connection, context.entity_type.routing_targets(context.attributes))
+    return Response(OK, "OK", context.entity_type.update(context.broker, context.name, context.attributes))
 
 
-def _delete(context: Asked) -> Said:
+def _delete(context: RequestContext) -> ResponseOrFuture:
     """Handle DELETE. Deleting an exchange frozen by another owner waits for the thaw."""
-    context.check("timeout")
-    broker, entity_type, name = context.broker, context.kind, context.name
+    context.check_arguments("timeout")
+    broker, entity_type, name = context.broker, context.entity_type, context.name
 
-    def delete() -> Answer:
+    def delete() -> Response:
         entity_type.delete(broker, name)
-        return Answer(NO_CONTENT, "No Content", {})
+        return Response(NO_CONTENT, "No Content", {})
 
-    exchange = entity_type.gated(broker, name)
+    exchange = entity_type.blocking_exchange(broker, name)
     if exchange is None or context.connection is not None and broker.freezes.is_held_by(exchange, context.connection):
         return delete()
     return broker.freezes.write(exchange, delete, context.connection, timeout=context.seconds("timeout")).done
 
 
-def _purge(context: Asked) -> Answer:
-    context.check()
-    return Answer(OK, "OK", {"purged": context.kind.purge(context.broker, context.name)})
+def _purge(context: RequestContext) -> Response:
+    context.check_arguments()
+    return Response(OK, "OK", {"purged": context.entity_type.purge(context.broker, context.name)})
 
 
-def _redirect(context: Asked) -> Answer:
+def _redirect(context: RequestContext) -> Response:
     """Handle REDIRECT by pairing a queue with ``target``, or unpairing it if there is no target."""
-    context.check("target")
+    context.check_arguments("target")
     target = context.text("target")
     if target:
-        check_pair(context.connection, context.name, target)
+        check_redirect(context.connection, context.name, target)
         context.broker.redirect(context.name, target)
-        return Answer(OK, "OK", {"redirected_to": target})
-    return Answer(OK, "OK", {"redirected_to": None, "moved": context.broker.end_redirect(context.name)})
+        return Response(OK, "OK", {"redirected_to": target})
+    return Response(OK, "OK", {"redirected_to": None, "moved": context.broker.end_redirect(context.name)})
 
 
-def _reset(context: Asked) -> Answer:
+def _reset(context: RequestContext) -> Response:
     """Handle RESET by zeroing the denial counters."""
-    context.check()
+    context.check_arguments()
     context.broker.denials.reset()
-    return Answer(NO_CONTENT, "No Content", {})
+    return Response(NO_CONTENT, "No Content", {})
 
 
-def _statistics(context: Asked) -> Answer:
-    return Answer(OK, "OK", context.kind.statistics(context.broker))
+def _statistics(context: RequestContext) -> Response:
+    return Response(OK, "OK", context.entity_type.statistics(context.broker))
 
 
-def _thaw(context: Asked) -> Answer:
-    return leases.thaw(context, bindings.thaw_stage)
+def _thaw(context: RequestContext) -> Response:
+    return leases.thaw(context, bindings.stage_thaw_changes)
 
 
-_HANDLERS: Final[dict[str, Callable[[Asked], Said]]] = {
+_HANDLERS: Final[dict[str, Callable[[RequestContext], ResponseOrFuture]]] = {
     "CREATE": _create,
     "READ": _read,
     "UPDATE": _update,
@@ -300,7 +312,7 @@ _HANDLERS: Final[dict[str, Callable[[Asked], Said]]] = {
     "bind": bindings.bind_as_broker_j,
     "unbind": bindings.unbind_as_broker_j,
 }
-_ON_KIND: Final[dict[tuple[str, str], Callable[[Asked], Said]]] = {
+_TYPE_HANDLERS: Final[dict[tuple[str, str], Callable[[RequestContext], ResponseOrFuture]]] = {
     ("binding", "CREATE"): bindings.create,
     ("binding", "UPDATE"): bindings.update,
     ("binding", "DELETE"): bindings.delete,
@@ -310,7 +322,7 @@ _ON_KIND: Final[dict[tuple[str, str], Callable[[Asked], Said]]] = {
 # --- operations on the node
 
 
-def _query(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> Said:
+def _query(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> ResponseOrFuture:
     """Handle QUERY (section 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
     requested = _requested_attributes(request.body)
     entity_types = (
@@ -330,45 +342,47 @@ def _requested_type(request: Request) -> str | None:
     if type_name is None and request.type not in NODE_TYPES:
         type_name = request.type
     if type_name is not None and not isinstance(type_name, str):
-        raise Refused(BAD_REQUEST, f"entityType must be a string, not {type_name!r}")
+        raise ManagementError(BAD_REQUEST, f"entityType must be a string, not {type_name!r}")
     return type_name
 
 
 def _requested_attributes(body: Any) -> tuple[str, ...]:
     requested = body.get("attributeNames", ()) if isinstance(body, dict) else ()
     if not isinstance(requested, (list, tuple)) or not all(isinstance(name, str) for name in requested):
-        raise Refused(BAD_REQUEST, f"attributeNames must be a list of names, not {requested!r}")
-    if len(requested) > MOST_COLUMNS:
-        raise Refused(BAD_REQUEST, f"attributeNames has {len(requested)} names; the limit is {MOST_COLUMNS}")
+        raise ManagementError(BAD_REQUEST, f"attributeNames must be a list of names, not {requested!r}")
+    if len(requested) > MAX_COLUMNS:
+        raise ManagementError(BAD_REQUEST, f"attributeNames has {len(requested)} names; the limit is {MAX_COLUMNS}")
     return tuple(requested)
 
 
 def _read_count(request: Request, name: str, default: int) -> int:
     value = request.properties.get(name, default)
     if isinstance(value, bool) or not isinstance(value, int) or value < 0:
-        raise Refused(BAD_REQUEST, f"{name} must be a whole number, 0 or more, not {value!r}")
+        raise ManagementError(BAD_REQUEST, f"{name} must be a whole number, 0 or more, not {value!r}")
     return int(value)
 
 
-def _discover(entity_types: EntityTypes, request: Request) -> Answer:
+def _discover(entity_types: EntityTypes, request: Request) -> Response:
     """Handle GET-TYPES and the other discovery operations (section 3.3)."""
     if request.operation == "GET-MGMT-NODES":
-        return Answer(OK, "OK", [])
+        return Response(OK, "OK", [])
     type_name = _requested_type(request)
     entity_types = entity_types if type_name is None else (_find_type(entity_types, type_name),)
-    getters: dict[str, Callable[[Kind[Any]], list[str]]] = {
+    getters: dict[str, Callable[[EntityType[Any]], list[str]]] = {
         "GET-TYPES": lambda entity_type: [],
         "GET-ANNOTATIONS": lambda entity_type: [],
         "GET-ATTRIBUTES": lambda entity_type: list(entity_type.attributes),
         "GET-OPERATIONS": lambda entity_type: list(entity_type.operations),
     }
-    return Answer(OK, "OK", {entity_type.name: getters[request.operation](entity_type) for entity_type in entity_types})
+    return Response(
+        OK, "OK", {entity_type.name: getters[request.operation](entity_type) for entity_type in entity_types}
+    )
 
 
 # --- response encoding
 
 
-def _encode_response(properties: list[Any], response: Answer) -> bytes:
+def _encode_response(properties: list[Any], response: Response) -> bytes:
     """Encode the response to a request with the given properties section."""
     correlation = properties[CORRELATION_ID]
     if correlation is None:
@@ -378,11 +392,13 @@ def _encode_response(properties: list[Any], response: Answer) -> bytes:
     except (TypeError, ValueError) as error:
         # A binding created in-process can have any Python value as an argument.
         return _response_message(
-            properties[REPLY_TO], correlation, Answer(FAULT, f"the response cannot be encoded in AMQP: {error}", None)
+            properties[REPLY_TO],
+            correlation,
+            Response(INTERNAL_ERROR, f"the response cannot be encoded in AMQP: {error}", None),
         )
 
 
-def _response_message(reply_to: Any, correlation: Any, response: Answer) -> bytes:
+def _response_message(reply_to: Any, correlation: Any, response: Response) -> bytes:
     return encode_message(
         header=Header(),
         properties=[None, None, reply_to, None, None, correlation],

@@ -11,12 +11,19 @@ from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.config.bindings import sayable
-from jmsish.broker.config.policy import GLOBAL_KEYS
+from jmsish.broker.config.bindings import with_ulongs
+from jmsish.broker.config.policy import POLICY_KEYS
 from jmsish.broker.config.settings import RIGHTS, GroupSettings, VhostSettings
 from jmsish.broker.config.vhosts import GROUP_KEYS, VHOST_KEYS
-from jmsish.broker.management.entities import plain
-from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, Kind, Refused, unpacked
+from jmsish.broker.management.entities import coerce
+from jmsish.broker.management.request import (
+    BAD_REQUEST,
+    CONFLICT,
+    NOT_FOUND,
+    EntityType,
+    ManagementError,
+    parse_json_string,
+)
 from jmsish.broker.security.admission import Denials, VhostDenials
 
 if TYPE_CHECKING:
@@ -36,7 +43,7 @@ _ATTRIBUTE_TYPES: Final[dict[str, type]] = {
     **{
         key: type(getattr(defaults, key))
         for defaults in (BrokerConfig(), VhostSettings(), GroupSettings())
-        for key in (*GLOBAL_KEYS, *VHOST_KEYS, *GROUP_KEYS)
+        for key in (*POLICY_KEYS, *VHOST_KEYS, *GROUP_KEYS)
         if getattr(defaults, key, None) is not None
     },
     **dict.fromkeys(RIGHTS, bool),
@@ -55,16 +62,16 @@ class PolicyOwner(Protocol):
         """Change keys of ``[policy]``."""
 
 
-class PolicyKind(Kind[PolicyOwner]):
+class PolicyEntity(EntityType[PolicyOwner]):
     """The broker-wide policy. The name in a request is ignored."""
 
     name = "policy"
     aliases = ()
-    is_single = True
+    is_singleton = True
     operations = ("READ", "UPDATE", "RESET")
-    attributes = ("name", "identity", "type", *GLOBAL_KEYS, *_GLOBAL_COUNTERS)
-    settings = frozenset(GLOBAL_KEYS)
-    rights = _ADMIN_OPERATIONS
+    attributes = ("name", "identity", "type", *POLICY_KEYS, *_GLOBAL_COUNTERS)
+    settings = frozenset(POLICY_KEYS)
+    permissions = _ADMIN_OPERATIONS
 
     def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
         return self.describe(broker)
@@ -79,10 +86,10 @@ class PolicyKind(Kind[PolicyOwner]):
     def describe(self, entity: PolicyOwner) -> dict[str, Any]:
         identity = {"name": entity.name, "identity": entity.name, "type": self.name}
         counters = {name: getattr(entity.denials, name) for name in _GLOBAL_COUNTERS}
-        return {**identity, **sayable(entity.admission.described()), **counters}
+        return {**identity, **with_ulongs(entity.admission.policy_settings()), **counters}
 
 
-class VhostKind(Kind[PolicyOwner]):
+class VhostEntity(EntityType[PolicyOwner]):
     """Virtual hosts and their connection counts."""
 
     name = "vhost"
@@ -90,7 +97,7 @@ class VhostKind(Kind[PolicyOwner]):
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
     attributes = ("name", "identity", "type", *VHOST_KEYS, *_COUNTERS, "per_user", "per_host")
     settings = frozenset(VHOST_KEYS)
-    rights = _ADMIN_OPERATIONS
+    permissions = _ADMIN_OPERATIONS
 
     def create(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         return self._put(broker, name, attributes, create=True)
@@ -107,7 +114,7 @@ class VhostKind(Kind[PolicyOwner]):
 
     def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
         if name not in broker.admission.vhosts:
-            raise Refused(NOT_FOUND, f"there is no virtual host {name!r}")
+            raise ManagementError(NOT_FOUND, f"there is no virtual host {name!r}")
         return self.describe((broker, name))
 
     def delete(self, broker: PolicyOwner, name: str) -> None:
@@ -121,20 +128,20 @@ class VhostKind(Kind[PolicyOwner]):
 
     def describe(self, entity: tuple[PolicyOwner, str]) -> dict[str, Any]:
         broker, name = entity
-        vhost, counts = broker.admission.vhosts[name], broker.admission.present(name)
+        vhost, counts = broker.admission.vhosts[name], broker.admission.connection_counts(name)
         return {
             "name": name,
             "identity": name,
             "type": self.name,
-            **sayable(vhost.described()),
-            "groups": {key: sayable(item.described()) for key, item in vhost.groups.items()},
+            **with_ulongs(vhost.to_mapping()),
+            "groups": {key: with_ulongs(item.to_mapping()) for key, item in vhost.groups.items()},
             **asdict(broker.denials.vhost(name)),
             "per_user": dict(counts.users),
             "per_host": dict(counts.hosts),
         }
 
 
-class GroupKind(Kind[PolicyOwner]):
+class GroupEntity(EntityType[PolicyOwner]):
     """User groups, identified as ``vhost/group``."""
 
     name = "group"
@@ -142,7 +149,7 @@ class GroupKind(Kind[PolicyOwner]):
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
     attributes = ("name", "identity", "type", "vhost", *GROUP_KEYS)
     settings = frozenset(GROUP_KEYS)
-    rights = _ADMIN_OPERATIONS
+    permissions = _ADMIN_OPERATIONS
 
     def create(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         return self._put(broker, name, attributes, create=True)
@@ -161,7 +168,7 @@ class GroupKind(Kind[PolicyOwner]):
     def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
         vhost, group = self._split_name(broker, name)
         if group not in broker.admission.vhosts[vhost].groups:
-            raise Refused(NOT_FOUND, f"there is no group {group!r} in the virtual host {vhost!r}")
+            raise ManagementError(NOT_FOUND, f"there is no group {group!r} in the virtual host {vhost!r}")
         return self.describe((broker, vhost, group))
 
     def delete(self, broker: PolicyOwner, name: str) -> None:
@@ -179,7 +186,7 @@ class GroupKind(Kind[PolicyOwner]):
         broker, vhost, group = entity
         name = f"{vhost}/{group}"
         settings = broker.admission.vhosts[vhost].groups[group]
-        return {"name": name, "identity": name, "type": self.name, "vhost": vhost, **sayable(settings.described())}
+        return {"name": name, "identity": name, "type": self.name, "vhost": vhost, **with_ulongs(settings.to_mapping())}
 
     def _split_name(self, broker: PolicyOwner, name: str) -> tuple[str, str]:
         """Split ``vhost/group``, where either part may contain slashes.
@@ -193,20 +200,22 @@ class GroupKind(Kind[PolicyOwner]):
             index = (existing or splits)[-1]
             return name[:index], name[index + 1 :]
         if "/" not in name:
-            raise Refused(BAD_REQUEST, f"a group name must have the form vhost/group, not {name!r}")
-        raise Refused(NOT_FOUND, f"there is no virtual host {name.partition('/')[0]!r}")
+            raise ManagementError(BAD_REQUEST, f"a group name must have the form vhost/group, not {name!r}")
+        raise ManagementError(NOT_FOUND, f"there is no virtual host {name.partition('/')[0]!r}")
 
 
-def _request_error(error: LookupError, create: bool) -> Refused:
-    return Refused(CONFLICT if create else NOT_FOUND, str(error.args[0]))
+def _request_error(error: LookupError, create: bool) -> ManagementError:
+    return ManagementError(CONFLICT if create else NOT_FOUND, str(error.args[0]))
 
 
 def _to_config(attributes: Mapping[str, Any]) -> dict[str, Any]:
     """Convert AMQP attribute values to the plain Python types of a configuration."""
-    decoded = {key: unpacked(value, key) if _may_be_json(key, value) else value for key, value in attributes.items()}
+    decoded = {
+        key: parse_json_string(value, key) if _may_be_json(key, value) else value for key, value in attributes.items()
+    }
     values = {str(key): _plain_value(value) for key, value in decoded.items()}
     return {
-        key: plain(value, _ATTRIBUTE_TYPES[key]) if key in _ATTRIBUTE_TYPES else value for key, value in values.items()
+        key: coerce(value, _ATTRIBUTE_TYPES[key]) if key in _ATTRIBUTE_TYPES else value for key, value in values.items()
     }
 
 

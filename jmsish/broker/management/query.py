@@ -13,15 +13,15 @@ from concurrent.futures import Future
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.management.request import FAULT, OK, Answer
+from jmsish.broker.management.request import INTERNAL_ERROR, OK, Response
 from jmsish.codec.encoder import Encoded, encode, encode_list
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import JobScheduler
     from jmsish.broker.management.interfaces import ManagedConnection
-    from jmsish.broker.management.request import Kind
+    from jmsish.broker.management.request import EntityType
 
-ROW: Final = 10
+ROW_COST: Final = 10
 """The scheduler cost of one row, where moving one message costs 1."""
 
 
@@ -29,35 +29,35 @@ class Query:
     """Builds the result table of one query incrementally."""
 
     def __init__(
-        self, entity_types: Sequence[Kind[Any]], node: Any, columns: Sequence[str], first: int, last: int
+        self, entity_types: Sequence[EntityType[Any]], node: Any, columns: Sequence[str], first: int, last: int
     ) -> None:
-        self.done: Future[Answer] = Future()
+        self.done: Future[Response] = Future()
         self._entity_types = entity_types
         self._node = node
         self._columns = columns
         self._range = (first, last)
-        self._page: deque[tuple[Kind[Any], Any]] | None = None
+        self._page: deque[tuple[EntityType[Any], Any]] | None = None
         self._rows: list[bytes] = []
 
-    def run(self) -> Answer:
+    def run(self) -> Response:
         """Run the query to completion."""
         while not self.done.done():
-            self.run_batch(ROW)
+            self.run_batch(ROW_COST)
         return self.done.result()
 
     def run_batch(self, budget: int) -> int:
         """Write a batch of rows and return its cost. Complete ``done`` after the last row."""
         before = len(self._rows)
         try:
-            if not self._write(budget // ROW + 1):
+            if not self._write(budget // ROW_COST + 1):
                 rows = Encoded(encode_list(self._rows))
-                self.done.set_result(Answer(OK, "OK", {"attributeNames": list(self._columns), "results": rows}))
+                self.done.set_result(Response(OK, "OK", {"attributeNames": list(self._columns), "results": rows}))
         except (TypeError, ValueError) as error:
             # A binding created in-process can have any Python value as an argument.
-            self.done.set_result(Answer(FAULT, f"the response cannot be encoded in AMQP: {error}", None))
+            self.done.set_result(Response(INTERNAL_ERROR, f"the response cannot be encoded in AMQP: {error}", None))
         except Exception as error:
             self.done.set_exception(error)
-        return (len(self._rows) - before) * ROW + 1
+        return (len(self._rows) - before) * ROW_COST + 1
 
     def _write(self, count: int) -> int:
         """Write up to ``count`` rows and return the number remaining."""
@@ -77,7 +77,7 @@ class Query:
         return len(page)
 
 
-class Queries:
+class QueryRunner:
     """A scheduler job that runs queries in order."""
 
     __slots__ = ("_pending", "_scheduler")

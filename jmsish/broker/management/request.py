@@ -13,7 +13,7 @@ from jmsish.broker.exchanges.exchange import Exchange
 if TYPE_CHECKING:
     from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
 
-OK, CREATED, STAGED, NO_CONTENT, FAULT, NOT_IMPLEMENTED = 200, 201, 202, 204, 500, 501
+OK, CREATED, STAGED, NO_CONTENT, INTERNAL_ERROR, NOT_IMPLEMENTED = 200, 201, 202, 204, 500, 501
 
 BAD_REQUEST, FORBIDDEN, NOT_FOUND, TIMED_OUT, CONFLICT, GONE = 400, 403, 404, 408, 409, 410
 
@@ -23,7 +23,7 @@ _NAME_KEYS: Final = ("name", "identity", "object-path")
 NodeT = TypeVar("NodeT")
 
 
-class Refused(Exception):
+class ManagementError(Exception):
     """A failed management request, with its HTTP-style status code."""
 
     def __init__(self, status: int, description: str) -> None:
@@ -31,7 +31,7 @@ class Refused(Exception):
         self.status = status
 
 
-class Kind(Generic[NodeT]):
+class EntityType(Generic[NodeT]):
     """A type of manageable entity. Subclasses implement the methods for the operations they list."""
 
     name: ClassVar[str]
@@ -43,11 +43,11 @@ class Kind(Generic[NodeT]):
     """The writable attributes, including other brokers' names for them."""
     implied: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
     """The attribute values implied by each alias."""
-    rights: ClassVar[Mapping[str, str]] = {}
+    permissions: ClassVar[Mapping[str, str]] = {}
     """The permission required per operation, where it differs from the default."""
     named_by_key: ClassVar[bool] = True
     """Whether the ``key`` application property can identify the entity."""
-    is_single: ClassVar[bool] = False
+    is_singleton: ClassVar[bool] = False
     """Whether there is exactly one entity, so that requests need no name."""
 
     def create(self, broker: NodeT, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
@@ -62,7 +62,7 @@ class Kind(Generic[NodeT]):
         """Change the given attributes and return all of them."""
         raise NotImplementedError
 
-    def leads(self, attributes: Mapping[str, Any]) -> Iterable[str]:
+    def routing_targets(self, attributes: Mapping[str, Any]) -> Iterable[str]:
         """Return the addresses to which these attributes would route messages."""
         return ()
 
@@ -70,7 +70,7 @@ class Kind(Generic[NodeT]):
         """Delete an entity and its contents."""
         raise NotImplementedError
 
-    def gated(self, broker: NodeT, name: str) -> Exchange | None:
+    def blocking_exchange(self, broker: NodeT, name: str) -> Exchange | None:
         """Return the exchange whose freeze would delay deleting the entity, if any."""
         return None
 
@@ -100,7 +100,7 @@ class Request(NamedTuple):
     body: Any
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """A management response before encoding."""
 
     status: int
@@ -108,12 +108,12 @@ class Answer(NamedTuple):
     body: Any
 
 
-class Asked(NamedTuple):
+class RequestContext(NamedTuple):
     """A request together with its broker, connection and entity type."""
 
     broker: ManagedBroker
     connection: ManagedConnection | None
-    kind: Kind[Any]
+    entity_type: EntityType[Any]
     request: Request
 
     @property
@@ -123,7 +123,7 @@ class Asked(NamedTuple):
         if body is None:
             return {}
         if not isinstance(body, dict) or not all(isinstance(key, str) for key in body):
-            raise Refused(BAD_REQUEST, "the body must be a map of attributes by name")
+            raise ManagementError(BAD_REQUEST, "the body must be a map of attributes by name")
         return body
 
     @property
@@ -132,19 +132,21 @@ class Asked(NamedTuple):
 
         Qpid Broker-J clients send it as ``key``, together with ``index``.
         """
-        name = self.name_if_any
-        if name is None and self.kind.is_single:
+        name = self.optional_name
+        if name is None and self.entity_type.is_singleton:
             return ""
         if name is None:
-            raise Refused(BAD_REQUEST, "the application property 'name' is missing: set it to the entity's name")
+            raise ManagementError(
+                BAD_REQUEST, "the application property 'name' is missing: set it to the entity's name"
+            )
         return name
 
     @property
-    def name_if_any(self) -> str | None:
+    def optional_name(self) -> str | None:
         """The entity name, or None if the request has none."""
         properties, body = self.request.properties, self.request.body
         sources: list[tuple[Mapping[str, Any], tuple[str, ...]]] = [
-            (properties, (*_NAME_KEYS, "key") if "index" in properties or self.kind.named_by_key else _NAME_KEYS)
+            (properties, (*_NAME_KEYS, "key") if "index" in properties or self.entity_type.named_by_key else _NAME_KEYS)
         ]
         if isinstance(body, dict):
             sources.append((body, _NAME_KEYS))
@@ -158,7 +160,7 @@ class Asked(NamedTuple):
     @property
     def attributes(self) -> dict[str, Any]:
         """The attributes in the body. With another broker's type name, unknown camelCase keys are ignored."""
-        entity_type, type = self.kind, self.request.type
+        entity_type, type = self.entity_type, self.request.type
         foreign = type != entity_type.name
         attributes = {
             key: value
@@ -167,13 +169,13 @@ class Asked(NamedTuple):
         }
         return {**entity_type.implied.get(type, {}), **attributes}
 
-    def check(self, *known: str) -> None:
+    def check_arguments(self, *known: str) -> None:
         """Reject unknown body keys, unless the request uses another broker's type name."""
-        if self.request.type != self.kind.name:
+        if self.request.type != self.entity_type.name:
             return
         for key in self.body:
             if key not in known and key not in (*_NAME_KEYS, "type"):
-                raise Refused(
+                raise ManagementError(
                     BAD_REQUEST, f"unknown argument {key!r} for {self.request.operation}: {near_miss(key, known)}"
                 )
 
@@ -192,7 +194,7 @@ class Asked(NamedTuple):
         """Return an optional string argument."""
         value = self.argument(*names)
         if value is not None and not isinstance(value, str):
-            raise Refused(BAD_REQUEST, f"{names[0]} must be a string, not {value!r}")
+            raise ManagementError(BAD_REQUEST, f"{names[0]} must be a string, not {value!r}")
         return value
 
     def seconds(self, name: str) -> float | None:
@@ -205,15 +207,15 @@ class Asked(NamedTuple):
         except ValueError:
             number = -1.0
         if not (isfinite(number) and number >= 0):
-            raise Refused(BAD_REQUEST, f"{name} must be a number of seconds, 0 or more, not {value!r}")
+            raise ManagementError(BAD_REQUEST, f"{name} must be a number of seconds, 0 or more, not {value!r}")
         return number
 
 
-def unpacked(value: Any, label: str) -> Any:
+def parse_json_string(value: Any, label: str) -> Any:
     """Parse a string as JSON, which is how clients limited to flat bodies send lists and maps."""
     if not isinstance(value, str):
         return value
     try:
         return json.loads(value)
     except (ValueError, RecursionError) as error:
-        raise Refused(BAD_REQUEST, f"{label} cannot be read as JSON: {error}") from None
+        raise ManagementError(BAD_REQUEST, f"{label} cannot be read as JSON: {error}") from None

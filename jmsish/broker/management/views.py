@@ -10,7 +10,7 @@ from jmsish.broker.common.annotations import for_delivery
 from jmsish.broker.common.names import TEMPORARY
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
-from jmsish.broker.exchanges.changeset import Item
+from jmsish.broker.exchanges.changeset import BindingSpec
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.queue import Queue
 
@@ -174,30 +174,30 @@ class ExchangeView:
 
     def bindings(self) -> list[Binding]:
         exchange = self._exchange
-        if exchange is exchange.home.nameless:
-            return [Binding(exchange.name, name, name) for name in exchange.home.queues]
+        if exchange is exchange.registry.nameless:
+            return [Binding(exchange.name, name, name) for name in exchange.registry.queues]
         return [active.binding for active in exchange.table]
 
     def matched(self, queue: str, key: str = "", *, kind: str = "queue") -> int:
-        return self._exchange.bound(f"{kind}:{queue}", key).matched
+        return self._exchange.require_binding(f"{kind}:{queue}", key).matched
 
     def bind(
         self, queue: str, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
     ) -> bool:
-        return self._exchange.bind(self._exchange.home.queue(queue), key, None, arguments, replace=replace)
+        return self._exchange.bind(self._exchange.registry.queue(queue), key, None, arguments, replace=replace)
 
     def unbind(self, queue: str, key: str = "") -> bool:
-        return self._exchange.unbind(self._exchange.home.queue(queue), key)
+        return self._exchange.unbind(self._exchange.registry.queue(queue), key)
 
     def bind_exchange(
         self, name: str, key: str = "", arguments: Mapping[str, Any] | None = None, *, replace: bool = False
     ) -> bool:
-        return self._exchange.bind(self._exchange.home.named(name), key, None, arguments, replace=replace)
+        return self._exchange.bind(self._exchange.registry.require(name), key, None, arguments, replace=replace)
 
     def unbind_exchange(self, name: str, key: str = "") -> bool:
-        return self._exchange.unbind(self._exchange.home.named(name), key)
+        return self._exchange.unbind(self._exchange.registry.require(name), key)
 
-    def rebind(self, add: Iterable[Item] = (), remove: Iterable[Item] = ()) -> None:
+    def rebind(self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = ()) -> None:
         self._exchange.rebind(add, remove)
 
 

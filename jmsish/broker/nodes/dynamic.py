@@ -12,15 +12,15 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, Refusal
+from jmsish.broker.config.bindings import TOPIC, TYPES
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, near_miss
-from jmsish.broker.exchanges.bindings import TOPIC, TYPES
-from jmsish.broker.exchanges.registry import Exchange
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.queue import Queue
 from jmsish.types import Array, Described, Symbol, ULong
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Timed
-    from jmsish.broker.exchanges.registry import Exchanges
+    from jmsish.broker.exchanges.registry import ExchangeRegistry
 
 PERMANENT: Final = 0
 ON_CLOSE: Final = 0x2B
@@ -67,7 +67,7 @@ class NodeOptions:
 
     @classmethod
     def read(
-        cls, requested: Mapping[Any, Any] | None, *, topic: bool, exclusive: bool, exchanges: Exchanges
+        cls, requested: Mapping[Any, Any] | None, *, topic: bool, exclusive: bool, exchanges: ExchangeRegistry
     ) -> NodeOptions:
         """Parse ``dynamic-node-properties``, rejecting invalid values."""
         requested = {} if requested is None else requested
@@ -82,7 +82,7 @@ class NodeOptions:
         return options._with_exchange(requested, granted, exchanges) if topic else options
 
     def _with_exchange(
-        self, requested: Mapping[Any, Any], granted: dict[Any, Any], exchanges: Exchanges
+        self, requested: Mapping[Any, Any], granted: dict[Any, Any], exchanges: ExchangeRegistry
     ) -> NodeOptions:
         """Add the exchange type and alternate exchange."""
         type, alternate = requested.get(_TYPE), requested.get(_ALTERNATE)
@@ -253,8 +253,8 @@ class Lifetimes:
         """Make the exchange auto-delete unless it is permanent, and return whether it survives its link."""
         policy = self._exchanges.pop(exchange, None)
         if policy in (NO_LINKS, NO_LINKS_OR_MESSAGES) and not exchange.deleted:
-            exchange.change(replace(exchange.settings, auto_delete=True))
-            exchange.home.perhaps_unused(exchange)
+            exchange.apply_settings(replace(exchange.settings, auto_delete=True))
+            exchange.registry.delete_if_unused(exchange)
         return policy is not None
 
     def forget(self, queue: Queue) -> None:

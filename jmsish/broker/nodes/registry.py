@@ -10,9 +10,11 @@ from typing import Any, Final
 from jmsish.broker.common.errors import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Refusal
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY, check_queue_name
 from jmsish.broker.config import BrokerConfig
+from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
-from jmsish.broker.exchanges.freeze import Freezes
-from jmsish.broker.exchanges.registry import DISCARD, TOPIC, Exchange, Exchanges
+from jmsish.broker.exchanges.exchange import DISCARD, Exchange
+from jmsish.broker.exchanges.freeze import FreezeManager
+from jmsish.broker.exchanges.registry import ExchangeRegistry
 from jmsish.broker.nodes.dynamic import Lifetimes, NodeOptions
 from jmsish.broker.nodes.subscriptions import NodeHost, Subscriptions
 from jmsish.broker.queues.dead_letters import EXPIRED, dead_letter
@@ -54,15 +56,15 @@ class NodeRegistry:
 
     def __init__(self, config: BrokerConfig, host: NodeHost) -> None:
         self.queues: dict[str, Queue] = {}
-        self.exchanges = Exchanges(self.queues)
-        self.freezes = Freezes(self.exchanges, host, self.exchange_of)
+        self.exchanges = ExchangeRegistry(self.queues)
+        self.freezes = FreezeManager(self.exchanges, host, self.exchange_of)
         self.subscriptions = Subscriptions(self, host)
         self.lifetimes = Lifetimes(host, self)
         self.config = config
         self._host = host
         for name, settings in config.queues.items():
             self._create(name, settings)
-        config.declare_exchanges(self.exchanges)
+        self.exchanges.declare_configured(config)
 
     def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
         """Resolve an address, auto-creating a queue if allowed, or reject it.
@@ -136,7 +138,7 @@ class NodeRegistry:
         name = f"{TEMPORARY}{token_hex(16)}"
         node: Queue | Exchange
         if options.topic:
-            node = self.exchanges.make(name, options.type, options.exchange_settings, owner)
+            node = self.exchanges.create(name, options.type, options.exchange_settings, owner)
         else:
             self.check_queue_limit()
             node = self._create(name, options.queue_settings, owner)
@@ -157,7 +159,7 @@ class NodeRegistry:
             del self.queues[queue.name]
         queue.deleted = True
         self._host.dismiss(queue)
-        self.exchanges.forget(queue)
+        self.exchanges.unbind_everywhere(queue)
         self.subscriptions.forget(queue)
         self.lifetimes.forget(queue)
         for consumer in list(queue.consumers.values()):
@@ -176,7 +178,7 @@ class NodeRegistry:
         """Delete an exchange and its subscriptions, and notify its producers."""
         queues = dict.fromkeys(bound.queue for bound in exchange.table if bound.queue is not None)
         self.exchanges.remove(exchange)
-        self.freezes.deleted(exchange)
+        self.freezes.on_exchange_deleted(exchange)
         for queue in queues:
             subscription = self.subscriptions.of(queue)
             if subscription is not None and subscription.spec.exchange is exchange:

@@ -17,8 +17,9 @@ from urllib.parse import quote
 
 from jmsish.broker.common.errors import NOT_ALLOWED, PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS, Refusal
 from jmsish.broker.common.names import SUBSCRIPTION
+from jmsish.broker.config.exchanges import AMQ_TOPIC
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.gates import GateClosed
-from jmsish.broker.exchanges.registry import AMQ_TOPIC, Exchange
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, BindingSpec
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue, QueueHost
@@ -272,7 +273,7 @@ class Subscriptions:
         changes = content.exchange.changes()
         for binding in content.bindings:
             changes.bind(queue, binding.key, accepts, binding.arguments)
-        changes.put_in_force()
+        changes.commit()
         return subscription
 
     # --- lookup by name

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jmsish.broker.common.names import TEMPORARY
-from jmsish.broker.exchanges.registry import Exchange
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.dynamic import NodeOptions
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.queue import Queue

@@ -12,7 +12,7 @@ from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.errors import Refusal
-from jmsish.broker.config.limits import LARGEST_UINT
+from jmsish.broker.config.limits import MAX_UINT
 from jmsish.broker.links.authorization import LinkDenied, note_denied
 from jmsish.broker.router.attach import accept_link
 from jmsish.broker.router.connectors import Connector
@@ -233,7 +233,7 @@ class RouterConnection(Guest):
             return
         node, engine = self.node, self.engine
         self.neighbour = hello
-        engine.limits = replace(engine.limits, max_links=LARGEST_UINT)  # It carries the links of many clients.
+        engine.limits = replace(engine.limits, max_links=MAX_UINT)  # It carries the links of many clients.
         node.routing_table.add_neighbour(self)
         node.neighbours[self] = None
         node.routes_changed(node.routing_table.learn(self, {ROUTER + hello.router: 0}, ()))
@@ -544,7 +544,7 @@ _EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.PARTIAL: RouterConnection._partial,
     events.ARRIVED: RouterConnection._arrived,
     events.SENT: RouterConnection._sent,
-    events.ASKED: lambda connection, question: connection.login.asked(question),
-    events.JUDGED: lambda connection, verdict: connection.login.judged(verdict),
+    events.ASKED: lambda connection, question: connection.login.defer_check(question),
+    events.JUDGED: lambda connection, verdict: connection.login.complete(verdict),
 }
 RouterConnection.acts = _EVENT_HANDLERS

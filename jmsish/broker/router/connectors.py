@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.config.router import shown_url
+from jmsish.broker.config.router import redact_url
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, NORMAL
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class Connector:
     @property
     def redacted_url(self) -> str:
         """The URL without its password."""
-        return shown_url(self.url)
+        return redact_url(self.url)
 
     @property
     def is_up(self) -> bool:

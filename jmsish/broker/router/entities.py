@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.management.entities import NOT_FOUND, Kind, Refused
-from jmsish.broker.management.policy import GroupKind, PolicyKind, VhostKind
+from jmsish.broker.management.policy import GroupEntity, PolicyEntity, VhostEntity
+from jmsish.broker.management.request import NOT_FOUND, EntityType, ManagementError
 from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router import views
 from jmsish.broker.router.connectors import STATES
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 READ_ONLY: Final = ("READ",)
 
 
-class RouterType(Kind["RouterNode"]):
+class RouterType(EntityType["RouterNode"]):
     """The routers of the network. Remote routers have only a name and a hop count."""
 
     name = "router"
@@ -38,7 +38,7 @@ class RouterType(Kind["RouterNode"]):
         for each in self.entities(broker):
             if each[1] == router_id:
                 return self.describe(each)
-        raise Refused(NOT_FOUND, f"the router {name!r} is not known to {broker.router!r}")
+        raise ManagementError(NOT_FOUND, f"the router {name!r} is not known to {broker.router!r}")
 
     def entities(self, broker: RouterNode) -> Iterable[tuple[RouterNode, str, int]]:
         routers = broker.routing_table.keys(ROUTER).items()
@@ -59,7 +59,7 @@ class RouterType(Kind["RouterNode"]):
         return found
 
 
-class JoinType(Kind["RouterNode"]):
+class JoinType(EntityType["RouterNode"]):
     """The connections between routers, that is, the edges of the network's tree."""
 
     name = "join"
@@ -78,7 +78,7 @@ class JoinType(Kind["RouterNode"]):
         return {"name": name, "identity": name, "type": self.name, **asdict(entity)}
 
 
-class NeighbourType(Kind["RouterNode"]):
+class NeighbourType(EntityType["RouterNode"]):
     """The neighbours of this router."""
 
     name = "neighbour"
@@ -100,7 +100,7 @@ class NeighbourType(Kind["RouterNode"]):
         return {"name": name, "identity": name, "type": self.name, "hops": 1, **found}
 
 
-class AddressType(Kind["RouterNode"]):
+class AddressType(EntityType["RouterNode"]):
     """Mobile addresses that have a receiver anywhere or a local sender."""
 
     name = "address"
@@ -114,7 +114,7 @@ class AddressType(Kind["RouterNode"]):
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
         found = views.address(broker, name)
         if found is None:
-            raise Refused(NOT_FOUND, f"address {name!r} not found: it has no receiver and no local sender")
+            raise ManagementError(NOT_FOUND, f"address {name!r} not found: it has no receiver and no local sender")
         return self.describe(found)
 
     def entities(self, broker: RouterNode) -> Iterable[views.AddressView]:
@@ -126,7 +126,7 @@ class AddressType(Kind["RouterNode"]):
         return {"identity": entity.name, "type": self.name, **found}
 
 
-class LinkRouteType(Kind["RouterNode"]):
+class LinkRouteType(EntityType["RouterNode"]):
     """The link routes of all routers; ``up`` while their broker can be reached."""
 
     name = "link_route"
@@ -149,7 +149,7 @@ class LinkRouteType(Kind["RouterNode"]):
         return {"name": name, "identity": name, "type": self.name, **where}
 
 
-class ConnectorType(Kind["RouterNode"]):
+class ConnectorType(EntityType["RouterNode"]):
     """Outbound connectors. URLs are shown without passwords."""
 
     name = "connector"
@@ -178,7 +178,7 @@ class ConnectorType(Kind["RouterNode"]):
         }
 
 
-class RouterConnectionType(Kind["RouterNode"]):
+class RouterConnectionType(EntityType["RouterNode"]):
     """Open connections, named by number. DELETE requires ``may_manage = true``."""
 
     name = "connection"
@@ -188,7 +188,7 @@ class RouterConnectionType(Kind["RouterNode"]):
         "name", "identity", "type", "role", "router", "container_id", "peer", "user", "vhost", "group", "sessions",
         "senders", "receivers",
     )  # fmt: skip
-    rights = {"DELETE": "may_administer"}
+    permissions = {"DELETE": "may_administer"}
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
         return self.describe(self._find(broker, name))
@@ -211,10 +211,10 @@ class RouterConnectionType(Kind["RouterNode"]):
         for connection in broker.opened_connections():
             if str(connection.number) == name:
                 return connection
-        raise Refused(NOT_FOUND, f"connection {name!r} not found")
+        raise ManagementError(NOT_FOUND, f"connection {name!r} not found")
 
 
-class LinkType(Kind["RouterNode"]):
+class LinkType(EntityType["RouterNode"]):
     """The links of this router's connections, as seen from the router."""
 
     name = "link"
@@ -236,16 +236,16 @@ class LinkType(Kind["RouterNode"]):
         return {"identity": identity, "type": self.name, **asdict(entity)}
 
 
-def _read_by_name(entity_type: Kind[RouterNode], node: RouterNode, name: str) -> dict[str, Any]:
+def _read_by_name(entity_type: EntityType[RouterNode], node: RouterNode, name: str) -> dict[str, Any]:
     """Return the attributes of the entity with this name or identity."""
     for entity in entity_type.entities(node):
         found = entity_type.describe(entity)
         if name in (found["identity"], found["name"]):
             return found
-    raise Refused(NOT_FOUND, f"{entity_type.name} {name!r} not found")
+    raise ManagementError(NOT_FOUND, f"{entity_type.name} {name!r} not found")
 
 
-ENTITY_TYPES: Final[tuple[Kind[Any], ...]] = (
+ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (
     RouterType(), NeighbourType(), JoinType(), AddressType(), LinkRouteType(), ConnectorType(), RouterConnectionType(),
-    LinkType(), PolicyKind(), VhostKind(), GroupKind(),
+    LinkType(), PolicyEntity(), VhostEntity(), GroupEntity(),
 )  # fmt: skip

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.common.errors import NOT_IMPLEMENTED, Refusal
 from jmsish.broker.links.authorization import shortened
-from jmsish.broker.management.operations import answer
+from jmsish.broker.management.operations import process_request
 from jmsish.broker.router.authorization import check_user, may_send
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.entities import ENTITY_TYPES
@@ -73,7 +73,7 @@ class RequestLink(Ingress):
 
 def execute_request(connection: RouterConnection, ingress: Ingress, delivery: Delivery) -> None:
     """Execute a request and send the response. The delivery is accepted even if the operation fails."""
-    reply_to, response = answer(connection.node, delivery.payload, connection, ENTITY_TYPES)
+    reply_to, response = process_request(connection.node, delivery.payload, connection, ENTITY_TYPES)
     if connection.ended:
         return  # The request deleted its own connection.
     if not delivery.remote_settled:

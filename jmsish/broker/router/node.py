@@ -19,7 +19,7 @@ from urllib.parse import unquote, urlsplit
 from jmsish._version import VERSION
 from jmsish.broker.common.log_limiter import Told
 from jmsish.broker.common.scheduler import Timed, Timers
-from jmsish.broker.config.acl import is_this_machine
+from jmsish.broker.config.remote_hosts import is_loopback_host
 from jmsish.broker.links.authorization import TOLD_EACH, is_told, shortened
 from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router.address import Address
@@ -31,7 +31,7 @@ from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL,
 from jmsish.broker.router.routing_table import ADDRESS, PREFIX, RoutingTable, join_key
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
-from jmsish.broker.security.throttle import Slowing
+from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import REFUSED_PROPERTY, describe
 from jmsish.broker.server.memory import blocks_of
 from jmsish.codec.transactions import AmqpError
@@ -90,7 +90,7 @@ class RouterNode:
         self.connectors: dict[str, Connector] = {}
         self.link_routes = LinkRoutes(self)
         self.authentication = Authentication(config.authentication, config.users, authenticator)
-        self.slowing = Slowing()
+        self.slowing = LoginThrottle()
         self.questions: list[tuple[RouterConnection, Question]] = []
         """Credential checks for the driver to run outside the lock."""
         self.high_water = HIGH_WATER
@@ -103,7 +103,7 @@ class RouterNode:
         self._timers = Timers()
         self._waiters: list[tuple[Callable[[], bool], Future[None]]] = []
         self._numbers = count(1)
-        self._engine_limits = config.caps.of_engine()
+        self._engine_limits = config.caps.engine_limits()
         self._rejections: dict[str, int] = {}  # Count per rejection reason, most recent last.
 
     # --- driver interface
@@ -160,7 +160,7 @@ class RouterNode:
 
     def _is_exposed(self, scheme: str, host: str | None) -> bool:
         """Return whether a password would cross the network unencrypted without ``allow_cleartext``."""
-        return scheme == "amqp" and not (is_this_machine(host or "") or self.config.authentication.allow_cleartext)
+        return scheme == "amqp" and not (is_loopback_host(host or "") or self.config.authentication.allow_cleartext)
 
     def _engine(self, *, properties: dict[Any, Any], **options: Any) -> Engine:
         caps = self.config.caps
@@ -277,7 +277,7 @@ class RouterNode:
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
         """Update ``[policy]`` settings for new connections. Raises ValueError listing all invalid settings."""
-        self.config = self.admission.config = replace(self.config, **self.admission.change(settings))
+        self.config = self.admission.config = replace(self.config, **self.admission.validate_changes(settings))
 
     def reaches(self, name: str) -> bool:
         """Return whether the address has a receiver anywhere in the network."""
@@ -342,7 +342,7 @@ class RouterNode:
         if role == INTER_ROUTER:
             return True
         remote = connection.engine.remote
-        error = self.admission.enter(connection, None if remote is None else remote.hostname)
+        error = self.admission.admit(connection, None if remote is None else remote.hostname)
         if error is not None:
             connection.engine.properties = {**(connection.engine.properties or {}), REFUSED_PROPERTY: True}
             connection.engine.open()
@@ -389,7 +389,7 @@ class RouterNode:
         """Remove an ended connection and the routes learned from it."""
         if self._connections.pop(connection, connection) is None:
             self.denials.connections_current -= 1
-        self.admission.leave(connection)
+        self.admission.release(connection)
         if connection in self.neighbours:
             del self.neighbours[connection]
             if connection.neighbour is not None and connection.connector is None:

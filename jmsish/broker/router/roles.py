@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.config.router import id_fault
+from jmsish.broker.config.router import router_id_error
 from jmsish.engine.native.transfers import SHARED_WINDOWS
 from jmsish.types import Symbol
 
@@ -58,7 +58,7 @@ def read_hello(frame: Open) -> Hello | None:
         raise ValueError(f"a router must offer exactly one role, got {roles}")
     if not isinstance(router, str) or not router:
         raise ValueError("a router must send the connection property router-id")
-    problem = id_fault(router)
+    problem = router_id_error(router)
     if problem is not None:
         raise ValueError(f"invalid router id: {problem}")
     if mode not in (INTERIOR, EDGE):

@@ -17,10 +17,11 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Protocol
 
 from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED
+from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.common.names import check_text
-from jmsish.broker.config import BrokerConfig, Faults, Table
-from jmsish.broker.config.hostnames import Hostnames
-from jmsish.broker.config.policy import GLOBAL_KEYS, read_global
+from jmsish.broker.config import BrokerConfig, ConfigTable, ErrorCollector
+from jmsish.broker.config.hostnames import HostnameIndex
+from jmsish.broker.config.policy import POLICY_KEYS, read_policy_values
 from jmsish.broker.config.settings import (
     DEFAULT,
     IMPLIED_GROUP,
@@ -31,7 +32,6 @@ from jmsish.broker.config.settings import (
     near_miss,
 )
 from jmsish.broker.config.vhosts import read_group, read_vhost
-from jmsish.broker.links.authorization import shortened
 from jmsish.broker.security.interfaces import SecurityContext
 from jmsish.broker.security.permissions import Grant
 from jmsish.codec.transactions import AmqpError
@@ -160,7 +160,7 @@ class Denied(Exception):
         """The error sent to the peer, which deliberately omits the reason."""
 
 
-class Present:
+class ConnectionCounts:
     """The open connections of one virtual host, counted by user and by host."""
 
     __slots__ = ("hosts", "users")
@@ -182,13 +182,13 @@ class Admission:
         """Replaced when ``[policy]`` changes. Its other sections keep their startup values."""
         self.denials = denials
         self.vhosts: Mapping[str, VhostSettings] = {}
-        self._hostnames = Hostnames({})
-        self._counts: dict[str, Present] = {}
+        self._hostnames = HostnameIndex({})
+        self._counts: dict[str, ConnectionCounts] = {}
         self._set_vhosts(config.vhosts or {config.default_vhost: OPEN_VHOST})
 
-    def present(self, vhost: str) -> Present:
+    def connection_counts(self, vhost: str) -> ConnectionCounts:
         """Return the connection counts of a virtual host."""
-        return self._counts.get(vhost) or Present()
+        return self._counts.get(vhost) or ConnectionCounts()
 
     @property
     def default_vhost(self) -> str | None:
@@ -210,10 +210,10 @@ class Admission:
         if host not in group.remote_hosts:
             raise Denied(f"the group {name!r} of {vhost!r} does not allow the remote host {host!r}", vhost)
         self._check_limits(vhost, settings, group, user, host)
-        return granted(self.config, vhost, settings, name, user)
+        return build_permissions(self.config, vhost, settings, name, user)
 
     def _check_limits(self, vhost: str, settings: VhostSettings, group: GroupSettings, user: str, host: str) -> None:
-        counts = self.present(vhost)
+        counts = self.connection_counts(vhost)
         per_user, per_host = group.max_connections_per_user, group.max_connections_per_host
         for label, count, limit in (
             ("connections", counts.total, settings.max_connections),
@@ -233,7 +233,7 @@ class Admission:
 
     # --- connection tracking
 
-    def enter(self, connection: Peer, hostname: str | None) -> AmqpError | None:
+    def admit(self, connection: Peer, hostname: str | None) -> AmqpError | None:
         """Admit a connection and set its permissions, or return the error to close it with."""
         denials = self.denials
         user, host = connection.identity or "anonymous", connection.host
@@ -247,7 +247,7 @@ class Admission:
             return denied.error
         connection.grant = grant
         connection.admitted = True
-        counts = self._counts.setdefault(grant.vhost, Present())
+        counts = self._counts.setdefault(grant.vhost, ConnectionCounts())
         counts.users[user] += 1
         counts.hosts[host] += 1
         counters = denials.vhost(grant.vhost)
@@ -255,7 +255,7 @@ class Admission:
         counters.connections_current += 1
         return None
 
-    def leave(self, connection: Peer) -> None:
+    def release(self, connection: Peer) -> None:
         """Stop counting a connection that has closed."""
         if not connection.admitted:
             return
@@ -280,15 +280,15 @@ class Admission:
         ``create=True`` requires a new name and ``create=False`` an existing one; otherwise LookupError is raised.
         Invalid settings raise ConfigurationError.
         """
-        errors = Faults()
-        with errors.caught():
+        errors = ErrorCollector()
+        with errors.collect():
             check_text(name, "a virtual host")
-        errors.check()
+        errors.raise_if_any()
         previous = self._find_vhost(name, create)
-        current = {} if previous is None else {**previous.described(), "groups": _explicit_groups(previous)}
-        parsed = read_vhost(Table(_merge(current, settings), f"[vhosts.{name}]", errors))
-        errors.found += Hostnames.faults({**self._aliases(), name: parsed.aliases})
-        errors.check()
+        current = {} if previous is None else {**previous.to_mapping(), "groups": _explicit_groups(previous)}
+        parsed = read_vhost(ConfigTable(_merge(current, settings), f"[vhosts.{name}]", errors))
+        errors.messages += HostnameIndex.validate({**self._aliases(), name: parsed.aliases})
+        errors.raise_if_any()
         self._set_vhosts({**self.vhosts, name: parsed})
 
     def delete_vhost(self, name: str) -> None:
@@ -303,15 +303,15 @@ class Admission:
         groups = self.groups_of(vhost)
         if create is not None and create == (name in groups):
             raise LookupError(_existence_message("group", name, create))
-        current = {} if name not in groups else groups[name].described()
+        current = {} if name not in groups else groups[name].to_mapping()
         for list_key, pattern_key in (("sources", "source_pattern"), ("targets", "target_pattern")):
             for key, other in ((list_key, pattern_key), (pattern_key, list_key)):
                 if settings.get(key) is not None and other not in settings:
                     current.pop(other, None)  # a list replaces a pattern, and vice versa
-        errors = Faults()
+        errors = ErrorCollector()
         changed = _merge(current, settings)
-        read_group(Table(changed, f"[vhosts.{vhost}.groups.{name}]", errors))
-        errors.check()
+        read_group(ConfigTable(changed, f"[vhosts.{vhost}.groups.{name}]", errors))
+        errors.raise_if_any()
         self.put_vhost(vhost, {"groups": {**_explicit_groups(self.vhosts[vhost]), name: changed}})
 
     def delete_group(self, vhost: str, name: str) -> None:
@@ -335,18 +335,18 @@ class Admission:
         assert settings is not None
         return settings.groups
 
-    def change(self, settings: Mapping[str, Any]) -> dict[str, Any]:
+    def validate_changes(self, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Validate changes to ``[policy]`` and return the resulting BrokerConfig fields, without applying them."""
-        errors = Faults()
-        table = Table(_merge(self.described(), settings), "[policy]", errors)
-        table.check_keys(GLOBAL_KEYS)
-        parsed = read_global(table)
-        errors.check()
+        errors = ErrorCollector()
+        table = ConfigTable(_merge(self.policy_settings(), settings), "[policy]", errors)
+        table.check_keys(POLICY_KEYS)
+        parsed = read_policy_values(table)
+        errors.raise_if_any()
         return parsed
 
-    def described(self) -> dict[str, Any]:
+    def policy_settings(self) -> dict[str, Any]:
         """Return the current ``[policy]`` section."""
-        return {name: getattr(self.config, name) for name in GLOBAL_KEYS}
+        return {name: getattr(self.config, name) for name in POLICY_KEYS}
 
     def _find_vhost(self, name: str, create: bool | None) -> VhostSettings | None:
         settings = self.vhosts.get(name)
@@ -359,13 +359,13 @@ class Admission:
         return {name: vhost.aliases for name, vhost in self.vhosts.items()}
 
     def _set_vhosts(self, vhosts: Mapping[str, VhostSettings]) -> None:
-        self._hostnames = Hostnames({name: vhost.aliases for name, vhost in vhosts.items()})
+        self._hostnames = HostnameIndex({name: vhost.aliases for name, vhost in vhosts.items()})
         self.vhosts = dict(vhosts)
         for name in vhosts:
             self.denials.vhost(name)
 
 
-def granted(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str, user: str) -> Grant:
+def build_permissions(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str, user: str) -> Grant:
     """Build a user's permissions. An unset size limit is inherited from the enclosing level; 0 removes it."""
     group = settings.groups[name]
     sizes = (group.max_message_size, settings.max_message_size, config.max_message_size)
@@ -390,8 +390,8 @@ def granted(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str
         may_purge=group.may_purge,
         may_manage=group.may_manage is not False,
         may_administer=group.may_manage is True,
-        sources=group.sources.decision(user),
-        targets=group.targets.decision(user),
+        sources=group.sources.predicate_for(user),
+        targets=group.targets.predicate_for(user),
     )
 
 
@@ -402,7 +402,7 @@ def _merge(previous: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str
 
 def _explicit_groups(settings: VhostSettings) -> dict[str, dict[str, Any]]:
     """Return the groups in configuration format, omitting the implicit default group."""
-    return {name: group.described() for name, group in settings.groups.items() if group is not IMPLIED_GROUP}
+    return {name: group.to_mapping() for name, group in settings.groups.items() if group is not IMPLIED_GROUP}
 
 
 def _existence_message(label: str, name: str, exists: bool) -> str:

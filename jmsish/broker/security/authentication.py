@@ -22,7 +22,6 @@ from typing import Any, Final
 from jmsish.broker.config.authentication import AuthenticationConfig
 from jmsish.broker.config.credentials import User, Users
 from jmsish.broker.security.certificates import identity_of
-from jmsish.broker.security.login import Login
 from jmsish.sasl.mechanisms import CONTROL
 from jmsish.sasl.negotiation import SaslServer
 from jmsish.sasl.oauth import TOKEN_MECHANISMS, AskToken
@@ -68,7 +67,7 @@ class Authentication:
         users = self._users
         self._seed = users.seed
         if certificate:
-            identity = users.certified(identity_of(certificate, self.config.certificate_identity))
+            identity = users.user_for_certificate(identity_of(certificate, self.config.certificate_identity))
         open_to_all = trusted or not (self.is_required or certificate)
         offered = ["EXTERNAL"] if identity is not None else []
         if open_to_all:
@@ -128,6 +127,3 @@ class _CredentialChecker:
             # Accept any name that is safe to print to logs and terminals.
             return None if CONTROL.search(username or "") else username or ANONYMOUS
         return self.users.check(username or "", password or "")
-
-
-__all__ = ["Login"]

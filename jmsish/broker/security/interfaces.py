@@ -6,7 +6,7 @@ from typing import Any, Protocol
 
 from jmsish.broker.common.log_limiter import Told
 from jmsish.broker.common.scheduler import Timed
-from jmsish.broker.security.throttle import Slowing
+from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.sasl.mechanisms import Question
 
 
@@ -15,7 +15,7 @@ class SecurityContext(Protocol):
 
     questions: list[tuple[Any, Question]]
     """Slow credential checks for the driver to run, each with its connection."""
-    slowing: Slowing
+    slowing: LoginThrottle
     told: Told
 
     def now(self) -> float: ...

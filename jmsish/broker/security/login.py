@@ -6,7 +6,7 @@ import logging
 from typing import Final, Protocol
 
 from jmsish.broker.security.interfaces import SecurityContext
-from jmsish.broker.security.throttle import crowd_of
+from jmsish.broker.security.throttle import throttle_key
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.mechanisms import REFUSED, TRY_LATER, Question, Verdict
 
@@ -45,23 +45,23 @@ class Login:
     def crowd(self) -> str:
         """The host that attempts are counted against; empty for in-process connections."""
         connection = self._connection
-        return "" if connection.is_trusted else crowd_of(connection.peer)
+        return "" if connection.is_trusted else throttle_key(connection.peer)
 
-    def asked(self, check: Question) -> None:
+    def defer_check(self, check: Question) -> None:
         """Queue a slow check, such as key derivation, for the driver to run outside the broker lock."""
         if self._is_blocked():
-            self.judged(THROTTLED)
+            self.complete(THROTTLED)
         else:
             self._connection.broker.questions.append((self._connection, check))
 
     def answered(self, result: bytes | Verdict) -> None:
         """Continue with the result of a slow check: a challenge or a verdict."""
         if isinstance(result, Verdict):
-            self.judged(result)
+            self.complete(result)
         else:
             self._send(result)
 
-    def judged(self, verdict: Verdict) -> None:
+    def complete(self, verdict: Verdict) -> None:
         """Send the verdict, after a delay if the peer's host has failed repeatedly."""
         connection = self._connection
         if connection.closed:
@@ -71,7 +71,7 @@ class Login:
         if self._is_blocked():
             verdict = THROTTLED
         elif not connection.is_trusted and verdict.code == REFUSED:
-            due = broker.slowing.judged(self.crowd, verdict.identity is not None, now)
+            due = broker.slowing.record_attempt(self.crowd, verdict.identity is not None, now)
         if verdict.identity is None:
             # Do not log the user name: people type passwords there by mistake.
             suffix = broker.told.admit("login", now)
@@ -85,7 +85,7 @@ class Login:
     def _is_blocked(self) -> bool:
         connection = self._connection
         broker = connection.broker
-        return not connection.is_trusted and broker.slowing.is_crowded(self.crowd, broker.now())
+        return not connection.is_trusted and broker.slowing.is_blocked(self.crowd, broker.now())
 
     def _send(self, result: bytes | Verdict) -> None:
         self._connection.engine.decide(result)

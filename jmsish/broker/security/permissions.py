@@ -9,7 +9,7 @@ from typing import Final
 from jmsish.broker.common.names import MANAGEMENT
 
 
-def anything(address: str) -> bool:
+def allow_all(address: str) -> bool:
     return True
 
 
@@ -45,9 +45,9 @@ class Grant:
     may_manage: bool = True
     may_administer: bool = True
     """Whether the user may change the policy, and use management regardless of the address lists."""
-    sources: Callable[[str], bool] = anything
+    sources: Callable[[str], bool] = allow_all
     """Tests whether the peer may receive from an address."""
-    targets: Callable[[str], bool] = anything
+    targets: Callable[[str], bool] = allow_all
     """Tests whether the peer may send to an address."""
 
     def may_send_to(self, address: str) -> bool:

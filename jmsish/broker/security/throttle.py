@@ -14,18 +14,18 @@ from collections import OrderedDict
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
-FREE: Final = 3
+FREE_FAILURES: Final = 3
 FIRST_DELAY: Final = 0.25
-LONGEST_DELAY: Final = 4.0
+MAX_DELAY: Final = 4.0
 """Seconds; well below the default opening timeout."""
-MEMORY: Final = 600.0
+RETENTION_SECONDS: Final = 600.0
 """How long a host is remembered after its last failure."""
-MOST_HOSTS: Final = 10_000
-MOST_HELD: Final = 16
+MAX_HOSTS: Final = 10_000
+MAX_PENDING: Final = 16
 """Limit on delayed responses per host."""
 
 
-def crowd_of(peer: str) -> str:
+def throttle_key(peer: str) -> str:
     """Return the host of ``host:port``. For IPv6, return the /64 network, which one party usually controls."""
     text = peer.rpartition(":")[0].strip("[]").partition("%")[0] or peer
     try:
@@ -51,7 +51,7 @@ class _Record:
         self.last_failure = 0.0
 
 
-class Slowing:
+class LoginThrottle:
     """Tracks login failures by host."""
 
     def __init__(self) -> None:
@@ -60,25 +60,25 @@ class Slowing:
     def __len__(self) -> int:
         return len(self._records)
 
-    def is_crowded(self, host: str, now: float) -> bool:
+    def is_blocked(self, host: str, now: float) -> bool:
         """Return whether the host has too many delayed responses to make another attempt."""
         record = self._records.get(host)
         if record is None:
             return False
         record.pending = [due for due in record.pending if due > now]
-        return len(record.pending) >= MOST_HELD
+        return len(record.pending) >= MAX_PENDING
 
-    def judged(self, host: str, succeeded: bool, now: float) -> float:
+    def record_attempt(self, host: str, succeeded: bool, now: float) -> float:
         """Record an attempt and return the time at which to send its outcome."""
         record = self._records.get(host)
-        if record is not None and record.last_failure + MEMORY < now and not self._has_pending(record, now):
+        if record is not None and record.last_failure + RETENTION_SECONDS < now and not self._has_pending(record, now):
             del self._records[host]
             record = None
         if record is None:
             if succeeded:
                 return now
             record = self._records[host] = _Record()
-            while len(self._records) > MOST_HOSTS:
+            while len(self._records) > MAX_HOSTS:
                 self._records.popitem(last=False)
         due = now + _delay(record.failures)
         if due > now:
@@ -100,6 +100,6 @@ class Slowing:
 
 def _delay(failures: int) -> float:
     """Return the response delay, in seconds."""
-    if failures < FREE:
+    if failures < FREE_FAILURES:
         return 0.0
-    return min(FIRST_DELAY * 2.0 ** min(failures - FREE, 30), LONGEST_DELAY)
+    return min(FIRST_DELAY * 2.0 ** min(failures - FREE_FAILURES, 30), MAX_DELAY)

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from jmsish.broker.config.acl import host_of
+from jmsish.broker.config.remote_hosts import host_of
 from jmsish.broker.links.authorization import SESSION_DISALLOWED, record_session_denied
 from jmsish.broker.links.size_limit import OversizeTracker
-from jmsish.broker.security.authentication import Login
+from jmsish.broker.security.login import Login
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.cleanup import Parting

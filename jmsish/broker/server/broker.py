@@ -20,9 +20,10 @@ from jmsish._version import VERSION
 from jmsish.broker.common.log_limiter import Told
 from jmsish.broker.common.scheduler import Job, JobScheduler, Timed, Timers
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.exchanges.registry import NAMELESS, Exchange
+from jmsish.broker.exchanges.exchange import Exchange
+from jmsish.broker.exchanges.registry import NAMELESS
 from jmsish.broker.management.node import ManagementNode
-from jmsish.broker.management.query import Queries
+from jmsish.broker.management.query import QueryRunner
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.choosing import SCAN_BUDGET
@@ -33,7 +34,7 @@ from jmsish.broker.queues.redirects import Redirects
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
-from jmsish.broker.security.throttle import Slowing
+from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, describe
 from jmsish.broker.server.memory import blocks_of
 from jmsish.codec.transactions import AmqpError
@@ -72,7 +73,7 @@ class Broker:
         self.config = BrokerConfig.from_mapping(config)
         self.now = clock
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
-        self.slowing = Slowing()
+        self.slowing = LoginThrottle()
         self.questions: list[tuple[ServerConnection, Question]] = []
         """Credential checks for the driver to run outside the broker lock."""
         self.dials: list[Any] = []
@@ -89,8 +90,8 @@ class Broker:
         self._timers = Timers()
         self._numbers = count(1)
         self.portions = JobScheduler()
-        self.queries = Queries(self.portions)
-        self._engine_limits = replace(self.config.caps.of_engine(), most_disposed=DISPOSITION_BATCH)
+        self.queries = QueryRunner(self.portions)
+        self._engine_limits = replace(self.config.caps.engine_limits(), most_disposed=DISPOSITION_BATCH)
         self.nodes = self._create_nodes()
         self.freezes = self.nodes.freezes
         self._redirects = Redirects(self.nodes.queues)
@@ -163,7 +164,7 @@ class Broker:
                 del self._unfinished[queue]
                 queue.wake()
         if self.freezes.unfinished:
-            self.freezes.call_on()
+            self.freezes.continue_draining()
         remaining = self._dead_letter(DEAD_LETTERS_PER_STEP)
         # Dispatch can wake a queue again, for example through a default outcome that requeues.
         budget = SCANS_PER_STEP * SCAN_BUDGET
@@ -273,11 +274,11 @@ class Broker:
 
     def _exchange(self, name: str) -> Exchange:
         exchanges = self.nodes.exchanges
-        return exchanges.nameless if name == NAMELESS else exchanges.named(name)
+        return exchanges.nameless if name == NAMELESS else exchanges.require(name)
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
         """Change ``[policy]`` settings for future use. Raise ``ValueError`` listing all invalid ones."""
-        config = replace(self.config, **self.admission.change(settings))
+        config = replace(self.config, **self.admission.validate_changes(settings))
         self.config = self.admission.config = self.nodes.config = config
 
     def subscriptions(self) -> list[SubscriptionView]:
@@ -346,7 +347,7 @@ class Broker:
         if connection in self._connections:
             del self._connections[connection]
             self.denials.connections_current -= 1
-            self.admission.leave(connection)
+            self.admission.release(connection)
         siblings = self._containers.get(connection.container_id)
         if siblings is not None and connection in siblings:
             siblings.remove(connection)

@@ -264,7 +264,7 @@ class ServerConnection(Guest):
         remote = engine.remote
         assert remote is not None
         self.container_id = remote.container_id
-        error = broker.admission.enter(self, remote.hostname) or self._enforce_sole_connection(remote)
+        error = broker.admission.admit(self, remote.hostname) or self._enforce_sole_connection(remote)
         if error is not None:
             engine.properties = {**(engine.properties or {}), REFUSED_PROPERTY: True}
             engine.open()
@@ -498,7 +498,7 @@ class ServerConnection(Guest):
             self._clean_up_session(session)
         self._sessions.clear()
         self.broker.nodes.subscriptions.ended(self)
-        self.broker.freezes.lost(self)
+        self.broker.freezes.release_owner(self)
         self.temporaries.close()
         self.reply_queues.clear()
         self.leases = Leases()
@@ -533,8 +533,8 @@ HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.MISSED: ServerConnection.missed,
     events.FAILED: ServerConnection._failed,
     events.AUTHENTICATED: ServerConnection._authenticated,
-    events.ASKED: lambda connection, question: connection.login.asked(question),
-    events.JUDGED: lambda connection, verdict: connection.login.judged(verdict),
+    events.ASKED: lambda connection, question: connection.login.defer_check(question),
+    events.JUDGED: lambda connection, verdict: connection.login.complete(verdict),
     events.OVERSIZE: ServerConnection._too_large,
     events.OVERSIZE_ENDED: ServerConnection._too_large_ended,
 }

@@ -224,7 +224,7 @@ def test_what_is_over_is_let_go() -> None:
         watched = weakref.ref(freeze)
         del freeze
         gc.collect()
-        assert watched() is None and _holding.HELD.get() == ()
+        assert watched() is None and _holding.ENCLOSING.get() == ()
 
 
 def test_a_loop_is_not_stopped_by_a_blocking_freeze_or_change() -> None:

@@ -78,8 +78,8 @@ def test_a_router_says_which_types_it_has(desk: Desk) -> None:
 @pytest.mark.parametrize(
     ("asked", "status", "says"),
     [
-        (("READ", "queue"), 501, "'queue' is not managed here: router, neighbour"),
-        (("DELETE", "router"), 501, "DELETE is not known for router: READ"),
+        (("READ", "queue"), 501, "'queue'; use one of: router, neighbour"),
+        (("DELETE", "router"), 501, "DELETE is not supported for router; use one of: READ"),
         (("READ", "router"), 400, "'name' is missing"),
     ],
 )

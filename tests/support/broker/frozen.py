@@ -24,7 +24,7 @@ class Play(World):
 
     def exchange(self, name: str = "x", type: str = "direct", **settings: Any) -> Exchange:
         self.broker.declare_exchange(name, type, **settings)
-        return self.broker.nodes.exchanges.named(name)
+        return self.broker.nodes.exchanges.require(name)
 
     def queues(self, *names: str) -> None:
         for name in names:
@@ -36,7 +36,7 @@ class Play(World):
         return view.bind(queue, key, arguments, **options)
 
     def gate(self, name: str = "x") -> Gate:
-        return self.broker.nodes.exchanges.named(name).gate
+        return self.broker.nodes.exchanges.require(name).gate
 
     def freeze(self, *names: str, owner: object = "holder", **options: Any) -> Freeze:
         return self.freezes.acquire(names or ("x",), owner, **options)
@@ -68,7 +68,7 @@ class Play(World):
 
     def write(self, action: Any, *, exchange: str = "x", owner: object = "other", timeout: float | None = None) -> Any:
         """A change of bindings by somebody; its future."""
-        named = self.broker.nodes.exchanges.named(exchange)
+        named = self.broker.nodes.exchanges.require(exchange)
         return self.freezes.write(named, action, owner, timeout=timeout).done
 
     def binds(self, queue: str, key: str = "k", **options: Any) -> Any:

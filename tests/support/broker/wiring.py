@@ -8,7 +8,7 @@ from typing import Any
 from jmsish.broker.common.scheduler import Job
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
-from jmsish.broker.exchanges.registry import Exchanges
+from jmsish.broker.exchanges.registry import ExchangeRegistry
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec import encode, encode_described, encode_map, encode_string
 
@@ -35,7 +35,7 @@ class Wiring:
 
     def __init__(self, queues: int = 10) -> None:
         self.queues: dict[str, Queue] = {}
-        self.exchanges = Exchanges(self.queues)
+        self.exchanges = ExchangeRegistry(self.queues)
         for number in range(queues):
             self.queue(f"q{number}")
 
@@ -47,7 +47,7 @@ class Wiring:
     def delete_queue(self, name: str) -> None:
         queue = self.queues.pop(name)
         queue.deleted = True
-        self.exchanges.forget(queue)
+        self.exchanges.unbind_everywhere(queue)
 
     def declare(self, name: str, type: str, **settings: Any) -> Exchange:
         return self.exchanges.declare(name, type, settings)

@@ -17,7 +17,7 @@ from jmsish.broker.common.header_match import reader
 from jmsish.broker.common.selectors import MAX_SELECTOR_SIZE, MAX_SIZE_PER_CONNECTION, selector_size
 from jmsish.broker.exchanges import tables
 from jmsish.broker.management import node as management_links
-from jmsish.broker.management.operations import LARGEST_REQUEST, MOST_COLUMNS
+from jmsish.broker.management.operations import MAX_COLUMNS, MAX_REQUEST_SIZE
 from jmsish.broker.queues import choosing
 from jmsish.broker.queues.dead_letters import ERROR, MAX_ERROR_CHARS
 from jmsish.broker.queues.dispatch import Rotation
@@ -315,9 +315,9 @@ def test_a_section_that_comes_twice_is_none(section: bytes) -> None:
 
 def test_a_large_request_is_not_done() -> None:
     world = World()
-    items = [{"queue": "q", "key": f"{number}"} for number in range(LARGEST_REQUEST // 20)]
+    items = [{"queue": "q", "key": f"{number}"} for number in range(MAX_REQUEST_SIZE // 20)]
     status, description, _ = ask(world, "REBIND", "exchange", {"add": items}, name="amq.topic")
-    assert status == 400 and f"the limit is {LARGEST_REQUEST}" in description
+    assert status == 400 and f"the limit is {MAX_REQUEST_SIZE}" in description
 
 
 def test_a_large_control_message_is_not_read() -> None:
@@ -332,15 +332,15 @@ def test_a_large_control_message_is_not_read() -> None:
 def test_a_query_for_a_hundred_thousand_attributes_is_not_done() -> None:
     """Each of them is a cell in the row of each entity."""
     world = World()
-    for names, expected in ((["x"] * MOST_COLUMNS, 200), (["x"] * (MOST_COLUMNS + 1), 400)):
+    for names, expected in ((["x"] * MAX_COLUMNS, 200), (["x"] * (MAX_COLUMNS + 1), 400)):
         status, description, _ = ask(world, "QUERY", "org.amqp.management", {"attributeNames": names})
         assert status == expected
-    assert f"the limit is {MOST_COLUMNS}" in description
+    assert f"the limit is {MAX_COLUMNS}" in description
 
 
 def test_answers_that_nobody_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A hundred octets ask for a megabyte: who asks on and on, and takes nothing, is given no more."""
-    monkeypatch.setattr(management_links, "MOST_UNREAD", 10_000)
+    monkeypatch.setattr(management_links, "MAX_UNREAD_BYTES", 10_000)
     world = World()
     peer = world.connect()
     answers = peer.receiver("$management", target=Target(address="back"))

@@ -13,7 +13,7 @@ from jmsish.broker.config.credentials import User, Users
 from jmsish.broker.config.users_file import make_user
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.certificates import identity_of, subject_text
-from jmsish.broker.security.throttle import FREE, LONGEST_DELAY, MOST_HELD
+from jmsish.broker.security.throttle import FREE_FAILURES, MAX_DELAY, MAX_PENDING
 from jmsish.errors import JMSSecurityError  # noqa: F401 - the name that a client meets, for who searches
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.sasl.oauth import read_bearer
@@ -326,9 +326,9 @@ def decided(peer: Any) -> bool:
 
 def test_failed_attempts_wait_longer_and_longer_and_others_do_not() -> None:
     world = World(USERS)
-    for _ in range(FREE):
+    for _ in range(FREE_FAILURES):
         assert attempt(world, "wrong").failed, "people mistype"
-    for delay in (0.25, 0.5, 1.0, 2.0, LONGEST_DELAY, LONGEST_DELAY):
+    for delay in (0.25, 0.5, 1.0, 2.0, MAX_DELAY, MAX_DELAY):
         peer = attempt(world, "wrong")
         assert not decided(peer)
         assert decided(attempt(world, "secret", host="10.0.0.2")), "another host is not slowed"
@@ -340,7 +340,7 @@ def test_failed_attempts_wait_longer_and_longer_and_others_do_not() -> None:
 
 def test_a_yes_waits_like_a_no_and_wipes_the_slate() -> None:
     world = World(USERS)
-    for _ in range(FREE):
+    for _ in range(FREE_FAILURES):
         attempt(world, "wrong")
     right = attempt(world, "secret")
     assert not decided(right), "else who hears nothing at once could try the next"
@@ -351,7 +351,7 @@ def test_a_yes_waits_like_a_no_and_wipes_the_slate() -> None:
 
 def test_time_forgives() -> None:
     world = World(USERS)
-    for _ in range(FREE + 2):
+    for _ in range(FREE_FAILURES + 2):
         attempt(world, "wrong")
         world.advance(5)
     world.advance(700)
@@ -360,20 +360,20 @@ def test_time_forgives() -> None:
 
 def test_so_many_answers_are_held_back_and_further_attempts_sent_away() -> None:
     world = World(USERS)
-    for _ in range(FREE):
+    for _ in range(FREE_FAILURES):
         attempt(world, "wrong")
-    held = [attempt(world, "wrong") for _ in range(MOST_HELD)]
+    held = [attempt(world, "wrong") for _ in range(MAX_PENDING)]
     assert not any(map(decided, held))
     sent_away = attempt(world, "secret")
     assert sent_away.failed[0].condition == "amqp:connection:forced"
     assert "passing" in sent_away.failed[0].description
-    world.advance(LONGEST_DELAY + 0.1)
+    world.advance(MAX_DELAY + 0.1)
     assert all(peer.failed for peer in held)
 
 
 def test_who_leaves_while_it_waits_is_gone() -> None:
     world = World(USERS)
-    for _ in range(FREE):
+    for _ in range(FREE_FAILURES):
         attempt(world, "wrong")
     peer = attempt(world, "wrong")
     peer.cut()
@@ -383,7 +383,7 @@ def test_who_leaves_while_it_waits_is_gone() -> None:
 
 def test_inside_the_process_nobody_waits() -> None:
     world = World(USERS)
-    for _ in range(FREE + 1):
+    for _ in range(FREE_FAILURES + 1):
         attempt(world, "wrong")
     assert not world.connect(sasl=SaslClient(), trusted=True).failed
 

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from jmsish.broker import Binding
 from jmsish.broker.common.topic_trie import matches, normalised
-from jmsish.broker.exchanges.bindings import identity
+from jmsish.broker.exchanges.bindings import target_id
 from jmsish.broker.exchanges.exchange import Exchange
-from jmsish.broker.exchanges.tables import REMEMBERED_AT_MOST, Table
+from jmsish.broker.exchanges.tables import MAX_CACHED_MATCHES, BindingTable
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
 from tests.support.broker.wiring import Wiring, bearing, names, put
 from tests.support.broker.world import World
@@ -101,7 +101,7 @@ def test_what_is_gone_is_bound_no_more(wiring: Wiring) -> None:
     with pytest.raises(InvalidDestinationError, match="the queue 'q0' was deleted"):
         exchange.bind(queue)
     wiring.exchanges.remove(exchange)
-    with pytest.raises(InvalidDestinationError, match="the exchange 'x' is gone"):
+    with pytest.raises(InvalidDestinationError, match="the exchange 'x' was deleted"):
         wiring.bind(exchange, "q1")
 
 
@@ -201,7 +201,7 @@ def test_a_collection_of_others_meanwhile_is_noticed(wiring: Wiring) -> None:
     changes.add(("q1", "a"))
     wiring.bind(exchange, "q0", "a")
     with pytest.raises(RuntimeError, match="changed concurrently"):
-        changes.put_in_force()
+        changes.commit()
     assert names(exchange, "a") == ["q0"]
 
 
@@ -218,8 +218,8 @@ def test_rabbitmq_12926_a_queue_goes_with_its_bindings_in_one_step_each(
             wiring.bind(exchange, "q0", f"k.{number}", arguments_for(type))
         wiring.bind(exchange, "q1", "k.1", arguments_for(type))
     tables = [exchange.table for exchange in exchanges]
-    replaced: list[Table] = []
-    monkeypatch.setattr(Table, "retire", lambda table: replaced.append(table))
+    replaced: list[BindingTable] = []
+    monkeypatch.setattr(BindingTable, "retire", lambda table: replaced.append(table))
     wiring.delete_queue("q0")
     assert replaced == tables and all(exchange.table.size == 1 for exchange in exchanges)
     assert names(exchanges[0], "k.1") == ["q1"]
@@ -248,7 +248,7 @@ def test_artemis_211_nothing_is_left_of_what_was_bound(wiring: Wiring, type: str
         wiring.unbind(exchange, f"q{number % 10}", f"k.{number}.*")
     table = exchange.table
     assert table.size == 0 and not table.cache and list(table) == [] and not table._targets.size
-    assert getattr(table, "is_bare", True) and wiring.exchanges._by_target == {}
+    assert getattr(table, "is_empty", True) and wiring.exchanges._by_target == {}
 
 
 def test_seventeen_patterns_are_bound_and_unbound_until_the_tree_is_empty(wiring: Wiring) -> None:
@@ -263,7 +263,7 @@ def test_seventeen_patterns_are_bound_and_unbound_until_the_tree_is_empty(wiring
             assert names(exchange, key) == sorted(f"p{number}" for number, pattern in order if matches(pattern, key))
         number, pattern = order.pop()
         assert wiring.unbind(exchange, f"p{number}", pattern)
-    assert exchange.table.is_bare  # type: ignore[attr-defined]
+    assert exchange.table.is_empty  # type: ignore[attr-defined]
 
 
 def test_rabbitmq_1872_what_is_remembered_belongs_to_its_table(wiring: Wiring) -> None:
@@ -275,7 +275,7 @@ def test_rabbitmq_1872_what_is_remembered_belongs_to_its_table(wiring: Wiring) -
         changes.bind(wiring.queues["q1"], "k", None, arguments_for(type))
         changes.unbind(wiring.queues["q0"], "k")
         assert names(exchange, "k") == ["q0"]
-        changes.put_in_force()
+        changes.commit()
         assert names(exchange, "k") == ["q1"]
 
 
@@ -283,9 +283,9 @@ def test_rabbitmq_1872_what_is_remembered_belongs_to_its_table(wiring: Wiring) -
 def test_what_is_remembered_is_bounded(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     wiring.bind(exchange, "q0", "k", {"x-match": "any", "n": None} if type == "headers" else None)
-    for number in range(REMEMBERED_AT_MOST + 100):
+    for number in range(MAX_CACHED_MATCHES + 100):
         exchange.route(f"{number}", bearing(n=number), 0, None)
-        assert len(exchange.table.cache) <= REMEMBERED_AT_MOST
+        assert len(exchange.table.cache) <= MAX_CACHED_MATCHES
 
 
 # --- exchanges bound to exchanges
@@ -299,7 +299,7 @@ def test_lavinmq_117_all_of_them_are_followed(wiring: Wiring) -> None:
         wiring.bind(inner, f"q{number}")
     wiring.bind(outer, "q9")
     assert names(outer) == ["q0", "q1", "q2", "q3", "q4", "q9"]
-    assert not outer.bind(wiring.exchanges.named("inner3"))
+    assert not outer.bind(wiring.exchanges.require("inner3"))
 
 
 def test_types_may_differ_on_the_way(wiring: Wiring) -> None:
@@ -339,7 +339,7 @@ def test_a_chain_longer_than_a_stack_of_calls(wiring: Wiring) -> None:
     for exchange, following in zip(chain, chain[1:], strict=False):
         exchange.bind(following)
     wiring.bind(chain[-1], "q0")
-    assert names(chain[0]) == ["q0"] and chain[0].reach("") == (wiring.queues["q0"],)
+    assert names(chain[0]) == ["q0"] and chain[0].reachable_queues("") == (wiring.queues["q0"],)
 
 
 def test_a_selector_on_the_way(wiring: Wiring) -> None:
@@ -348,7 +348,7 @@ def test_a_selector_on_the_way(wiring: Wiring) -> None:
     wiring.bind(inner, "q0")
     assert names(outer, "", bearing(n=2)) == ["q0"] and names(outer, "", bearing(n=1)) == []
     assert (inner.received, outer.dropped) == (1, 1)
-    assert outer.bound(identity(inner), "").matched == 1
+    assert outer.require_binding(target_id(inner), "").matched == 1
 
 
 def test_counters_on_the_way(wiring: Wiring) -> None:
@@ -530,7 +530,7 @@ class Both:
         except (ValueError, InvalidDestinationError):
             assert not self.may_add(said, {} if replace else self.model.bound)
             return
-        changes.put_in_force()
+        changes.commit()
         assert self.may_add(said, {} if replace else self.model.bound)
         self.model.bound[self.identity(said)] = said.arguments and dict(said.arguments)
 
@@ -599,8 +599,8 @@ def test_any_sequence_of_changes_routes_as_the_model_says(
         changes = exchange.changes()
         for bound in exchange.table:
             changes.remove(bound.binding)
-        changes.put_in_force()
-        assert exchange.table.size == 0 and getattr(exchange.table, "is_bare", True)
+        changes.commit()
+        assert exchange.table.size == 0 and getattr(exchange.table, "is_empty", True)
     assert both.wiring.exchanges._by_target == {}
 
 
@@ -654,7 +654,12 @@ def test_qpid_2482_two_patterns_and_one_copy(wiring: Wiring) -> None:
         wiring.bind(exchange, "q0", pattern)
     assert put(exchange, "m1", "a.b") == ["q0"] and wiring.queues["q0"].depth == 1
     assert put(exchange, "m2", "b.b") == ["q0"] and wiring.queues["q0"].depth == 2
-    assert [exchange.bound("queue:q0", pattern).matched for pattern in ("a.*", "*.b", "#.b.#", "a.#.b")] == [1, 2, 2, 1]
+    assert [exchange.require_binding("queue:q0", pattern).matched for pattern in ("a.*", "*.b", "#.b.#", "a.#.b")] == [
+        1,
+        2,
+        2,
+        1,
+    ]
 
 
 def test_one_broker_found_bindings_where_the_tree_only_passed_by(wiring: Wiring) -> None:
@@ -664,8 +669,8 @@ def test_one_broker_found_bindings_where_the_tree_only_passed_by(wiring: Wiring)
     for key in ("a", "a.b", "a.b.*", "a.b.#"):
         assert exchange.table.find("queue:q0", key) is None
         with pytest.raises(InvalidDestinationError):
-            exchange.bound("queue:q0", key)
-    assert exchange.bound("queue:q0", "a.b.#.*").binding.key == "a.b.*.#"
+            exchange.require_binding("queue:q0", key)
+    assert exchange.require_binding("queue:q0", "a.b.#.*").binding.key == "a.b.*.#"
 
 
 def test_malicious_patterns_are_bound_and_cost_no_more_than_others(wiring: Wiring) -> None:

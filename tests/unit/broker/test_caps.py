@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.broker.config import BrokerConfig, ConfigurationError
-from jmsish.broker.config.limits import Caps
+from jmsish.broker.config.limits import LimitsConfig
 from jmsish.codec.transactions import ACCEPTED, Declare, Rejected, Source, Target
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import End, World
@@ -31,9 +31,9 @@ def test_every_key_of_the_section() -> None:
         "max_unfinished": 13,
     }  # fmt: skip
     caps = BrokerConfig.from_mapping({"limits": keys}).caps
-    assert caps == Caps(**keys)
-    assert set(keys) == set(Caps.__slots__)
-    assert BrokerConfig.from_mapping({}).caps == Caps()
+    assert caps == LimitsConfig(**keys)
+    assert set(keys) == set(LimitsConfig.__slots__)
+    assert BrokerConfig.from_mapping({}).caps == LimitsConfig()
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.broker.config.settings import A_YEAR, QueueSettings
+from jmsish.broker.config.settings import ONE_YEAR, QueueSettings
 from jmsish.codec import NULL, encode_described, encode_list, encode_string, encode_timestamp, encode_uint
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import without_expiry
@@ -271,7 +271,7 @@ def test_the_dead_letter_waits_for_nothing(world: World) -> None:
 
 
 def test_delays_are_never_endless() -> None:
-    assert QueueSettings(redelivery_delay=1, redelivery_multiplier=1e300).delay_after(50) == A_YEAR
+    assert QueueSettings(redelivery_delay=1, redelivery_multiplier=1e300).delay_after(50) == ONE_YEAR
     assert QueueSettings(redelivery_delay=5, max_redelivery_delay=2).delay_after(1) == 2
     assert QueueSettings(redelivery_multiplier=2).delay_after(9) == 0
     assert QueueSettings(redelivery_delay=2, redelivery_multiplier=2).delay_after(0) == 2

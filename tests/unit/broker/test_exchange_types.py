@@ -73,7 +73,7 @@ def test_declared_again_with_another_type(wiring: Wiring, type: str, other: str)
     if other != type:
         with pytest.raises(ValueError, match=f"its type is '{type}', not '{other}'"):
             wiring.declare("x", other)
-    assert wiring.exchanges.named("x").type == type
+    assert wiring.exchanges.require("x").type == type
 
 
 def test_settings_given_later_are_in_force_from_then(wiring: Wiring) -> None:
@@ -104,7 +104,7 @@ def test_wrong_settings_make_nothing(wiring: Wiring, settings: dict[str, Any], e
 
 def test_the_predeclared_take_settings_but_these(wiring: Wiring) -> None:
     wiring.declare("amq.fanout", "fanout", unroutable="reject")
-    assert wiring.exchanges.named("amq.fanout").unroutable == "reject"
+    assert wiring.exchanges.require("amq.fanout").unroutable == "reject"
     for wrong in ({"auto_delete": True}, {"durable": False}):
         with pytest.raises(ValueError, match="must be durable"):
             wiring.declare("amq.fanout", "fanout", **wrong)
@@ -116,7 +116,7 @@ def test_durable_only_if_both_ends_are(wiring: Wiring) -> None:
         exchange = wiring.declare(f"x{durable}", "direct", durable=durable)
         wiring.bind(exchange, "lasting", "k")
         wiring.bind(exchange, "q0", "k")
-        exchange.bind(wiring.exchanges.named("amq.fanout"), "k")
+        exchange.bind(wiring.exchanges.require("amq.fanout"), "k")
         assert {bound.binding.queue: exchange.is_durable(bound) for bound in exchange.table} == {
             "lasting": durable, "q0": False, "amq.fanout": durable,
         }  # fmt: skip
@@ -132,7 +132,7 @@ def test_durable_only_if_both_ends_are(wiring: Wiring) -> None:
     ("x" * 5000, "x" * 5000, True),
 ])  # fmt: skip
 def test_direct_keys_are_equal_octet_for_octet(wiring: Wiring, bound: str, key: str, wanted: bool) -> None:
-    exchange = wiring.exchanges.named("amq.direct")
+    exchange = wiring.exchanges.require("amq.direct")
     wiring.bind(exchange, "q0", bound)
     assert names(exchange, key) == ["q0"] * wanted
 
@@ -174,7 +174,7 @@ def test_an_exclusive_binding_takes_the_place_of_all_others_with_its_key(wiring:
     assert wiring.bind(exchange, "q3", "k", {"qpid.exclusive-binding": True})
     assert names(exchange, "k") == ["q3"] and names(exchange, "other") == ["q0", "q1", "q2"]
     # One step: the table before has all of the old bindings, the table after only the new one.
-    assert sorted(bound.binding.queue for bound in before.at("k")) == ["q0", "q1", "q2"]
+    assert sorted(bound.binding.queue for bound in before.for_key("k")) == ["q0", "q1", "q2"]
 
 
 def test_what_is_bound_after_it_stands_beside_it(wiring: Wiring) -> None:
@@ -317,7 +317,7 @@ def test_it_routes_by_the_name(wiring: Wiring) -> None:
 def test_it_is_bound_to_nothing_and_is_no_alternate(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "fanout")
     with pytest.raises(InvalidDestinationError, match="no exchange ''"):
-        exchange.bind(wiring.exchanges.named(""))
+        exchange.bind(wiring.exchanges.require(""))
 
 
 # --- counters
@@ -345,17 +345,17 @@ def test_matched_is_counted_for_each_binding(wiring: Wiring, type: str) -> None:
     wiring.bind(exchange, "q1", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "n = 1"})
     for n in (1, 2, 1):
         names(exchange, "k", bearing(n=n))
-    matched = {name: exchange.bound(f"queue:{name}", "k").matched for name in ("q0", "q1")}
+    matched = {name: exchange.require_binding(f"queue:{name}", "k").matched for name in ("q0", "q1")}
     assert matched == {"q0": 3, "q1": 2}
     # They survive another table, and keys that are remembered no more.
     wiring.bind(exchange, "q2", "other", arguments_for(type))
     for number in range(5000):
         names(exchange, f"{number}" if number else "k" * 300)
     names(exchange, "k", bearing(n=1))
-    assert exchange.bound("queue:q1", "k").matched == 3
-    assert exchange.bound("queue:q0", "k").matched == (4 if type in ("direct", "topic") else 5004)
+    assert exchange.require_binding("queue:q1", "k").matched == 3
+    assert exchange.require_binding("queue:q0", "k").matched == (4 if type in ("direct", "topic") else 5004)
     with pytest.raises(InvalidDestinationError, match="no binding of the queue 'q9'"):
-        exchange.bound("queue:q9", "k")
+        exchange.require_binding("queue:q9", "k")
 
 
 def test_counting_what_is_remembered_no_more_is_shared_out(wiring: Wiring) -> None:
@@ -365,8 +365,8 @@ def test_counting_what_is_remembered_no_more_is_shared_out(wiring: Wiring) -> No
         for number in range(1000):
             names(exchange, f"{round_}.{number}")
         wiring.bind(exchange, "q1", f"k.{round_}")
-        assert len(exchange.table._uncounted) <= 3000
-    assert exchange.bound("queue:q0", "#").matched == 20_000
+        assert len(exchange.table._unflushed) <= 3000
+    assert exchange.require_binding("queue:q0", "#").matched == 20_000
 
 
 def test_a_table_that_is_replaced_holds_no_queue_back(wiring: Wiring) -> None:
@@ -377,8 +377,8 @@ def test_a_table_that_is_replaced_holds_no_queue_back(wiring: Wiring) -> None:
     for number in range(500):
         names(exchange, f"a.{number}")
     wiring.delete_queue("q0")
-    assert exchange.table._uncounted == [] and not exchange.table.cache
-    assert exchange.bound("queue:q1", "#").matched == 500
+    assert exchange.table._unflushed == [] and not exchange.table.cache
+    assert exchange.require_binding("queue:q1", "#").matched == 500
 
 
 # --- what goes nowhere
@@ -546,7 +546,7 @@ def test_the_chain_is_followed_to_its_end(wiring: Wiring) -> None:
     wiring.declare("b", "direct", alternate="c")
     first = wiring.declare("a", "direct", alternate="b")
     assert names(first, "k") == []
-    wiring.bind(wiring.exchanges.named("c"), "q0")
+    wiring.bind(wiring.exchanges.require("c"), "q0")
     assert names(first, "k") == ["q0"]
 
 
@@ -773,20 +773,20 @@ def test_in_any_order_of_steps_the_order_in_a_queue_is_that_of_the_numbers(steps
     homes: dict[str, str] = {}
     for step, *what in steps:
         if step == "put":
-            put(wiring.exchanges.named(what[0]), "m")
+            put(wiring.exchanges.require(what[0]), "m")
         elif step == "later":
-            waiting.append(wiring.exchanges.named(what[0]).route("", octets("m"), 0, None))
+            waiting.append(wiring.exchanges.require(what[0]).route("", octets("m"), 0, None))
         elif step == "commit" and what[0] < len(waiting):
             waiting.pop(what[0]).append(octets("m"), 4)
         elif step == "bind" and homes.setdefault(f"q{what[1]}", what[0]) == what[0]:
             # Each queue is bound to one of them, ever: its numbers are of one count.
-            wiring.bind(wiring.exchanges.named(what[0]), f"q{what[1]}")
+            wiring.bind(wiring.exchanges.require(what[0]), f"q{what[1]}")
         elif step == "unbind":
-            wiring.unbind(wiring.exchanges.named(what[0]), f"q{what[1]}")
+            wiring.unbind(wiring.exchanges.require(what[0]), f"q{what[1]}")
     for name, queue in wiring.queues.items():
         found = [number_of(payload) for payload, _ in queue.messages(False)]
         assert found == sorted(set(found)) and 0 not in found
-        assert not found or found[-1] <= wiring.exchanges.named(homes[name]).sequence
+        assert not found or found[-1] <= wiring.exchanges.require(homes[name]).sequence
 
 
 # --- the initial value

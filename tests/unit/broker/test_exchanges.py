@@ -23,7 +23,7 @@ from jmsish.broker.common.topic_trie import (
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
-from jmsish.broker.exchanges.registry import Exchanges
+from jmsish.broker.exchanges.registry import ExchangeRegistry
 from jmsish.broker.queues.entries import History
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.errors import InvalidDestinationError
@@ -282,7 +282,7 @@ def queue(name: str, **settings: object) -> Queue:
 
 @pytest.fixture
 def exchange() -> Exchange:
-    return Exchanges().declare("prices", "topic")
+    return ExchangeRegistry().declare("prices", "topic")
 
 
 def names(exchange: Exchange, key: str) -> list[str]:
@@ -326,7 +326,7 @@ def test_the_table_is_replaced_and_what_was_remembered_goes_with_it(exchange: Ex
     assert names(exchange, "a") == names(exchange, "a") == ["q1"]
     exchange.bind(q2, "#")
     assert names(exchange, "a") == ["q1", "q2"]
-    assert [each.name for each in before.match("a", b"").routed.queues] == ["q1"]
+    assert [each.name for each in before.match("a", b"").targets.queues] == ["q1"]
     exchange.unbind(q1, "a")
     assert names(exchange, "a") == ["q2"]
 

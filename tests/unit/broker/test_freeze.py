@@ -396,7 +396,7 @@ def test_c3_a_waiting_writer_that_goes_wakes_those_behind_it(how: str) -> None:
     elif how == "cancelled":
         play.freezes.cancel(waiting)
     else:
-        play.freezes.lost("second")
+        play.freezes.release_owner("second")
     assert answer == []
     play.thaw(first)
     assert answer == [ACCEPTED] and third.granted.done()

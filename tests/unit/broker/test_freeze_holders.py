@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.exchanges.freeze import AT_A_TIME
+from jmsish.broker.exchanges.freeze import DRAIN_BATCH
 from jmsish.codec.transactions import RELEASED, Discharge, TransactionalState
 from jmsish.errors import (
     FreezeExpiredError,
@@ -342,7 +342,7 @@ def test_g3_what_a_holder_publishes_itself_waits_and_the_face_is_told_where() ->
     play.exchange("to x", "topic")
     play.broker.exchange("to x").bind_exchange("x", "there")
     freeze = play.held()
-    obstacle = play.freezes.obstacle
+    obstacle = play.freezes.blocking_exchange
     plain = message("m")
     assert obstacle(freeze, "x", "queue", plain) == "x"
     assert obstacle(freeze, "x/k", "topic", plain) == "x"
@@ -435,7 +435,7 @@ def test_h1_a_broker_stops_while_a_freeze_has_taken_only_some_of_its_exchanges()
     for freeze in (inner, held):
         with pytest.raises(FreezeExpiredError, match="stopped"):
             play.freezes.release(freeze)
-    play.freezes.lost("holder")
+    play.freezes.release_owner("holder")
     assert play.all_open()
 
 
@@ -626,7 +626,7 @@ def test_h3_a_message_that_nobody_takes_at_the_thaw_keeps_its_transaction_from_t
 
 def test_h4_counts_change_once_at_the_thaw() -> None:
     play = fanout()
-    exchange = play.broker.nodes.exchanges.named("x")
+    exchange = play.broker.nodes.exchanges.require("x")
     play.queues("r", "s")
     freeze = play.held()
     tables = {id(exchange.table): exchange.table}
@@ -654,7 +654,7 @@ def test_a_long_line_is_called_in_parts() -> None:
             sender.transfer(message(f"m{number}"))
     play.run()
     play.freezes.release(freeze)
-    assert play.depth("q")[0] == AT_A_TIME and play.broker.unfinished and play.gate().closed
+    assert play.depth("q")[0] == DRAIN_BATCH and play.broker.unfinished and play.gate().closed
     (late,) = straight.send("straight", run=False)
     following = play.freeze(owner="next")
     assert not following.granted.done()

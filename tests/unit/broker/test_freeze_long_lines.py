@@ -43,7 +43,7 @@ def test_long_lines_at_two_exchanges_of_one_way_come_to_an_end() -> None:
 def test_lines_called_a_few_at_a_time_lose_double_and_reorder_nothing(
     seed: int, at_a_time: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(freezes, "AT_A_TIME", at_a_time)
+    monkeypatch.setattr(freezes, "DRAIN_BATCH", at_a_time)
     play, chance = Play(), random.Random(seed)
     chain = ("a", "b", "c")
     for name in chain:

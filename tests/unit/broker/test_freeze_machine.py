@@ -141,7 +141,7 @@ class Freezing(RuleBasedStateMachine):
     @rule(owner=st.sampled_from(OWNERS))
     def vanish(self, owner: str) -> None:
         self.holds[owner] = []
-        self.play.freezes.lost(owner)
+        self.play.freezes.release_owner(owner)
         self.play.run()
 
     @rule(seconds=st.sampled_from([1, 4, 60]))
@@ -222,7 +222,7 @@ class Freezing(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         for owner in OWNERS:
-            self.play.freezes.lost(owner)
+            self.play.freezes.release_owner(owner)
         self.play.run()
         assert self.play.all_open()
         for who in range(2):
@@ -257,6 +257,6 @@ def test_a_hold_that_ran_out_does_not_make_the_next_one_an_inner_one() -> None:
     assert not other.granted.done()
     with pytest.raises(FreezeReentryError, match="would deadlock"):
         play.freeze("x", owner="one", max_hold=5)
-    play.freezes.lost("one")
+    play.freezes.release_owner("one")
     play.run()
     assert other.is_held

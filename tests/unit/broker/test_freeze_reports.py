@@ -39,7 +39,7 @@ def test_report_37_who_looks_at_the_bindings_sees_them_before_or_after() -> None
     for number in range(100):
         play.queues(f"q{number}")
     freeze = play.held()
-    walk = iter(play.broker.nodes.exchanges.named("x").table)
+    walk = iter(play.broker.nodes.exchanges.require("x").table)
     next(walk)
     for number in range(100):
         play.stage(freeze, f"q{number}", "")

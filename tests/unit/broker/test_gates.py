@@ -10,19 +10,19 @@ import pytest
 
 from jmsish.broker.exchanges.gates import (
     ACTIONS,
-    CALL,
-    CALLED,
+    DRAIN,
+    DRAINING,
+    EVENTS,
     FREEZER,
     HELD,
     HOLD,
-    INPUTS,
+    IDLE,
     OPEN,
     PASS,
     READER,
-    REST,
     STATES,
-    TABLE,
     THAW,
+    TRANSITIONS,
     WAIT,
     WRITER,
     Gate,
@@ -49,13 +49,13 @@ EXPECTED = {
 }
 
 
-@pytest.mark.parametrize(("state", "input"), list(product(range(len(STATES)), range(len(INPUTS)))))
+@pytest.mark.parametrize(("state", "input"), list(product(range(len(STATES)), range(len(EVENTS)))))
 def test_every_state_with_every_input(state: int, input: int) -> None:
     gate = Gate("g")
     gate.state = state
-    expected = EXPECTED.get((STATES[state], INPUTS[input]))
+    expected = EXPECTED.get((STATES[state], EVENTS[input]))
     if expected is None:
-        with pytest.raises(RuntimeError, match=INPUTS[input]):
+        with pytest.raises(RuntimeError, match=EVENTS[input]):
             gate._advance(input)
         assert gate.state == state
         return
@@ -65,9 +65,9 @@ def test_every_state_with_every_input(state: int, input: int) -> None:
 
 
 def test_the_table_says_no_more_than_that() -> None:
-    said = {(STATES[s], INPUTS[i]): (STATES[t], ACTIONS[a]) for (s, i), (t, a) in TABLE.items()}
+    said = {(STATES[s], EVENTS[i]): (STATES[t], ACTIONS[a]) for (s, i), (t, a) in TRANSITIONS.items()}
     assert said == EXPECTED
-    assert {a for _, a in TABLE.values()} == {PASS, WAIT, HOLD, CALL, REST}
+    assert {a for _, a in TRANSITIONS.values()} == {PASS, WAIT, HOLD, DRAIN, IDLE}
 
 
 class Reader(Waiter):
@@ -81,7 +81,7 @@ class Reader(Waiter):
         self.log = log
         self.at: Gate | None = None
 
-    def go(self) -> None:
+    def resume(self) -> None:
         self.log.append(self.name)
         assert self.at is None or self.at.closed is (self.kind == FREEZER)
 
@@ -102,13 +102,13 @@ class Rig:
     def come(self, kind: type[Reader], name: str) -> Reader:
         waiter = kind(name, self.log)
         waiter.at = self.gate
-        if self.gate.come(waiter):
-            waiter.go()
+        if self.gate.enter(waiter):
+            waiter.resume()
         return waiter
 
     def thaw(self, at_most: int = 100) -> int:
         self.gate.thaw()
-        return self.gate.call(at_most)
+        return self.gate.drain(at_most)
 
 
 def test_an_open_gate_lets_readers_and_writers_pass() -> None:
@@ -137,10 +137,10 @@ def test_who_comes_while_the_line_is_called_goes_to_its_end() -> None:
     for number in range(5):
         rig.come(Reader, f"r{number}")
     assert rig.thaw(at_most=2) == 2
-    assert rig.gate.state == CALLED and rig.gate.closed
+    assert rig.gate.state == DRAINING and rig.gate.closed
     rig.come(Reader, "late")
-    assert rig.gate.call(2) == 2
-    assert rig.gate.call(100) == 2
+    assert rig.gate.drain(2) == 2
+    assert rig.gate.drain(100) == 2
     assert rig.log == ["f", "r0", "r1", "r2", "r3", "r4", "late"]
     assert rig.gate.state == OPEN
 
@@ -150,7 +150,7 @@ def test_a_line_called_to_its_last_needs_one_more_call_to_open() -> None:
     rig.come(Freezer, "f")
     rig.come(Reader, "r")
     assert rig.thaw(at_most=1) == 1
-    assert rig.gate.state == CALLED and rig.gate.call(1) == 0 and rig.gate.state == OPEN
+    assert rig.gate.state == DRAINING and rig.gate.drain(1) == 0 and rig.gate.state == OPEN
 
 
 def test_who_gave_up_is_not_called_and_keeps_nobody() -> None:
@@ -158,8 +158,8 @@ def test_who_gave_up_is_not_called_and_keeps_nobody() -> None:
     rig.come(Freezer, "f1")
     gone = rig.come(Freezer, "f2")
     rig.come(Reader, "r")
-    gone.give_up()
-    gone.give_up()  # twice is once
+    gone.leave_queue()
+    gone.leave_queue()  # twice is once
     assert rig.gate.waiting == 1
     rig.thaw()
     assert rig.log == ["f1", "r"] and not rig.gate.closed
@@ -167,7 +167,7 @@ def test_who_gave_up_is_not_called_and_keeps_nobody() -> None:
 
 def test_a_fault_of_one_does_not_leave_the_gate_ajar() -> None:
     class Broken(Reader):
-        def go(self) -> None:
+        def resume(self) -> None:
             raise ArithmeticError
 
     rig = Rig()
@@ -176,22 +176,22 @@ def test_a_fault_of_one_does_not_leave_the_gate_ajar() -> None:
     rig.come(Reader, "r")
     with pytest.raises(ArithmeticError):
         rig.thaw()
-    assert rig.gate.closed and rig.gate.state == CALLED
-    rig.gate.call(100)
+    assert rig.gate.closed and rig.gate.state == DRAINING
+    rig.gate.drain(100)
     assert rig.log == ["f", "r"] and not rig.gate.closed
 
 
 def test_a_thaw_needs_a_hold() -> None:
     with pytest.raises(RuntimeError, match="'thaw' for a gate that is open"):
         Gate("g").thaw()
-    assert (OPEN, THAW) not in TABLE
+    assert (OPEN, THAW) not in TRANSITIONS
 
 
 def test_a_cleared_gate_is_open_and_names_those_who_waited() -> None:
     rig = Rig()
     rig.come(Freezer, "f")
     waiting = [rig.come(Reader, "r"), rig.come(Writer, "w")]
-    rig.come(Reader, "gone").give_up()
+    rig.come(Reader, "gone").leave_queue()
     assert rig.gate.clear() == waiting
     assert not rig.gate.closed and rig.gate.waiting == 0 and rig.log == ["f"]
 
@@ -209,13 +209,13 @@ def test_whatever_comes_the_line_is_first_come_first_served(seed: int) -> None:
             waiter = rig.come(kind, str(number))
             (waiting if waiter.gate else expected).append(waiter if waiter.gate else waiter.name)  # type: ignore[arg-type]
         elif step < 0.8 and waiting:
-            waiting.pop(chance.randrange(len(waiting))).give_up()
+            waiting.pop(chance.randrange(len(waiting))).leave_queue()
         elif rig.gate.state == HELD:
             called = rig.thaw(chance.choice([1, 3, 100]))
             expected += [waiter.name for waiter in waiting[:called]]
             del waiting[:called]
-        elif rig.gate.state == CALLED:
-            called = rig.gate.call(chance.choice([1, 3, 100]))
+        elif rig.gate.state == DRAINING:
+            called = rig.gate.drain(chance.choice([1, 3, 100]))
             expected += [waiter.name for waiter in waiting[:called]]
             del waiting[:called]
         assert rig.log == expected

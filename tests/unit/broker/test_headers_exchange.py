@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsish.broker.common.header_match import Criteria, comparable
-from jmsish.broker.exchanges.registry import Exchange
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.codec import NULL, encode_described, encode_list, encode_string
 from jmsish.types import (
     Array,
@@ -289,7 +289,7 @@ def test_lavinmq_1567_unbinding_one_of_two_leaves_the_other(wiring: Wiring, exch
     assert wiring.unbind(exchange, "q0", "one")
     assert names(exchange, "", bearing(a=1)) == ["q0"]
     assert wiring.unbind(exchange, "q0", "two") and not wiring.unbind(exchange, "q0", "two")
-    assert names(exchange, "", bearing(a=1)) == [] and exchange.table.is_bare  # type: ignore[attr-defined]
+    assert names(exchange, "", bearing(a=1)) == [] and exchange.table.is_empty  # type: ignore[attr-defined]
 
 
 def test_rabbitmq_13933_criteria_belong_to_their_own_binding(wiring: Wiring, exchange: Exchange) -> None:
@@ -327,7 +327,7 @@ def test_long_values_are_matched_and_not_remembered(wiring: Wiring, exchange: Ex
         assert names(exchange, "", bearing(a="x" * 1000)) == ["q0"]
     assert not exchange.table.cache
     (bound,) = exchange.table
-    assert exchange.bound(bound.target, "").matched == 2
+    assert exchange.require_binding(bound.target, "").matched == 2
 
 
 # --- against a definition
@@ -368,7 +368,7 @@ def test_the_index_finds_what_the_definition_says(
     assert names(exchange, "", bearing(properties)) == expected
     for number in range(len(bound)):
         wiring.unbind(exchange, f"q{number}")
-    assert exchange.table.is_bare and exchange.table.size == 0  # type: ignore[attr-defined]
+    assert exchange.table.is_empty and exchange.table.size == 0  # type: ignore[attr-defined]
 
 
 @given(values, values)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from jmsish.broker import Broker
-from jmsish.broker.management.operations import answer
+from jmsish.broker.management.operations import process_request
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.codec.transactions import Declare, Discharge, encode_control
 from tests.bench.herd import CLOSE, HUGE, opening
@@ -361,7 +361,7 @@ def test_a_request_that_is_refused(operation: str, body: dict[str, object]) -> N
     room = Room()
     room.broker.declare_exchange("orders", "direct")
     room.broker.declare_queue("q")
-    leaves_nothing(lambda: answer(room.broker, request(operation, "binding", body)))
+    leaves_nothing(lambda: process_request(room.broker, request(operation, "binding", body)))
 
 
 def test_the_kinds_that_are_counted_are_there() -> None:

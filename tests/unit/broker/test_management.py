@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.management.entities import QueueKind
-from jmsish.broker.management.operations import _ON_KIND, answer
-from jmsish.broker.management.request import Kind
+from jmsish.broker.management.entities import QueueEntity
+from jmsish.broker.management.operations import _TYPE_HANDLERS, process_request
+from jmsish.broker.management.request import EntityType
 from jmsish.broker.router import entities as router_kinds
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, DATA, ReceivedMessage, encode_message
 from jmsish.codec.transactions import ACCEPTED, Target
@@ -32,7 +32,7 @@ def request(
 
 def ask(world: World, *args: Any, **named: Any) -> tuple[int, str, Any]:
     """Status, description and body of the answer."""
-    reply_to, octets = answer(world.broker, request(*args, **named))
+    reply_to, octets = process_request(world.broker, request(*args, **named))
     assert reply_to == "back"
     said = ReceivedMessage(octets)
     properties = said.application_properties()
@@ -221,7 +221,9 @@ def test_purge_leaves_what_somebody_holds(world: World) -> None:
     ("message_id", "correlation_id", "said"), [("m", None, "m"), ("m", "c", "c"), (ULong(7), None, 7)]
 )
 def test_the_answer_names_the_request(world: World, message_id: Any, correlation_id: Any, said: Any) -> None:
-    _, octets = answer(world.broker, request("GET-TYPES", NODE, message_id=message_id, correlation_id=correlation_id))
+    _, octets = process_request(
+        world.broker, request("GET-TYPES", NODE, message_id=message_id, correlation_id=correlation_id)
+    )
     assert ReceivedMessage(octets).property(CORRELATION_ID) == said
 
 
@@ -377,8 +379,8 @@ def test_a_page_of_a_query_looks_at_no_other_entities(world: World, monkeypatch:
     for number in range(20):
         world.broker.declare_queue(f"q{number}")
     looked_at: list[str] = []
-    describe = QueueKind.describe
-    monkeypatch.setattr(QueueKind, "describe", lambda kind, view: looked_at.append(view.name) or describe(kind, view))
+    describe = QueueEntity.describe
+    monkeypatch.setattr(QueueEntity, "describe", lambda kind, view: looked_at.append(view.name) or describe(kind, view))
     table = ask(world, "QUERY", NODE, {"attributeNames": ["name"]}, offset=Int(15), count=Int(2))[2]
     assert table["results"] == [["q15"], ["q16"]] and looked_at == ["q15", "q16"]
     assert ask(world, "QUERY", QUEUE, offset=ULong(2**64 - 1), count=ULong(2**64 - 1))[2]["results"] == []
@@ -388,15 +390,15 @@ METHODS = {"CREATE": "create", "READ": "read", "UPDATE": "update", "DELETE": "de
            "getStatistics": "statistics"}  # fmt: skip
 
 
-def each_kind() -> list[type[Kind[Any]]]:
+def each_kind() -> list[type[EntityType[Any]]]:
     """Those of a broker and those of a router, which the import has made."""
     assert router_kinds
-    return sorted(Kind.__subclasses__(), key=lambda kind: kind.__qualname__)
+    return sorted(EntityType.__subclasses__(), key=lambda kind: kind.__qualname__)
 
 
 @pytest.mark.parametrize("kind", each_kind(), ids=lambda kind: kind.__name__)
-def test_a_kind_can_do_all_the_operations_it_names(kind: type[Kind[Any]]) -> None:
+def test_a_kind_can_do_all_the_operations_it_names(kind: type[EntityType[Any]]) -> None:
     """The methods of the base are only a declaration: one that is asked for is there, and a row of a QUERY always."""
-    asked = [operation for operation in kind.operations if (kind.name, operation) not in _ON_KIND]
+    asked = [operation for operation in kind.operations if (kind.name, operation) not in _TYPE_HANDLERS]
     needed = {METHODS[operation] for operation in asked if operation in METHODS} | {"entities", "describe"}
-    assert [name for name in sorted(needed) if getattr(kind, name) is getattr(Kind, name)] == []
+    assert [name for name in sorted(needed) if getattr(kind, name) is getattr(EntityType, name)] == []

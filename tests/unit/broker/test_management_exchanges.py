@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.management.leases import REMEMBERED
-from jmsish.broker.management.operations import answer
+from jmsish.broker.management.leases import MAX_ENDED_LEASES
+from jmsish.broker.management.operations import process_request
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, ReceivedMessage, encode_message
 from jmsish.codec.transactions import ACCEPTED
 from tests.support.broker.world import Peer, Sender, World, in_transaction
@@ -616,7 +616,7 @@ def test_in_a_transaction_a_freeze_begins_at_the_commit(world: World) -> None:
 def test_only_so_many_leases_that_are_over_are_remembered(world: World) -> None:
     client = Client(world)
     leases = []
-    for _ in range(REMEMBERED + 10):
+    for _ in range(MAX_ENDED_LEASES + 10):
         leases.append(client.freeze("orders"))
         assert client.ask("THAW", EXCHANGE, lease=leases[-1])[0] == 200
     assert client.ask("THAW", EXCHANGE, lease=leases[0])[0] == 404
@@ -680,7 +680,7 @@ def test_an_answer_that_waits_finds_its_way_without_a_connection(world: World) -
     """What `answer` gives then is a promise of octets."""
     client = Client(world)
     lease = client.freeze("orders")
-    _, later = answer(world.broker, request("BIND", EXCHANGE, {"queue": "red"}, name="orders"))
+    _, later = process_request(world.broker, request("BIND", EXCHANGE, {"queue": "red"}, name="orders"))
     assert not isinstance(later, bytes) and not later.done()
     client.ask("THAW", EXCHANGE, lease=lease)
     assert ReceivedMessage(later.result()).application_properties()["statusCode"] == 201

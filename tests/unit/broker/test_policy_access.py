@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from jmsish.broker.common.topic_trie import covers, matches, normalised
-from jmsish.broker.config.acl import Access, check_item, check_pattern
+from jmsish.broker.config.acl import AccessList, check_item, check_pattern
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ from jmsish.broker.config.acl import Access, check_item, check_pattern
     ],
 )
 def test_lists(items: tuple[str, ...], address: str, allowed: bool) -> None:
-    assert Access(items=items).decision("joe")(address) is allowed
+    assert AccessList(items=items).predicate_for("joe")(address) is allowed
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_lists(items: tuple[str, ...], address: str, allowed: bool) -> None:
     ],
 )
 def test_the_user_in_lists(items: tuple[str, ...], user: str, address: str, allowed: bool) -> None:
-    assert Access(items=items).decision(user)(address) is allowed
+    assert AccessList(items=items).predicate_for(user)(address) is allowed
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_the_user_in_lists(items: tuple[str, ...], user: str, address: str, allo
     ],
 )
 def test_patterns(patterns: tuple[str, ...], address: str, allowed: bool) -> None:
-    assert Access(patterns=patterns).decision("joe")(address) is allowed
+    assert AccessList(patterns=patterns).predicate_for("joe")(address) is allowed
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_patterns(patterns: tuple[str, ...], address: str, allowed: bool) -> Non
     ],
 )
 def test_the_user_in_patterns(pattern: str, user: str, address: str, allowed: bool) -> None:
-    assert Access(patterns=(pattern,)).decision(user)(address) is allowed
+    assert AccessList(patterns=(pattern,)).predicate_for(user)(address) is allowed
 
 
 @pytest.mark.parametrize("item", ["", "*a", "a*b", "**", "${user}${user}", "${user}.${user}*"])
@@ -150,9 +150,13 @@ def test_a_pattern_covers_itself(pattern: str) -> None:
 
 @given(WORDS, WORDS, KEYS)
 def test_no_address_with_wildcards_is_allowed_where_one_it_stands_for_is_not(item: str, address: str, key: str) -> None:
-    for access in (Access(items=(f"{item}*",)), Access(items=(item,)), Access(patterns=(normalised(item),))):
+    for access in (
+        AccessList(items=(f"{item}*",)),
+        AccessList(items=(item,)),
+        AccessList(patterns=(normalised(item),)),
+    ):
         if item == address and access.items:
             continue  # what is written out is meant
-        is_allowed = access.decision("joe")
+        is_allowed = access.predicate_for("joe")
         if is_allowed(address) and matches(address, key) and "#" not in item and "*" not in item:
             assert is_allowed(key)

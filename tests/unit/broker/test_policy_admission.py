@@ -216,7 +216,7 @@ def test_who_is_denied_is_not_counted_among_those_who_are_there_and_closes_nobod
     second = as_user(made, "eve", container_id="same", desired_capabilities=sole,
                      properties={"sole-connection-enforcement-policy": 1})  # fmt: skip
     assert not is_let_in(second) and not first.closed
-    assert made.broker.admission.present("$default").total == 1
+    assert made.broker.admission.connection_counts("$default").total == 1
 
 
 @pytest.mark.parametrize("settings", [{"users": ["joe"]}, {"max_sessions": 1, "max_senders": 0}])

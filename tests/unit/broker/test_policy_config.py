@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from jmsish.broker import BrokerConfig, ConfigurationError
 from jmsish.broker.config.exchanges import BINDING_KEYS, EXCHANGE_KEYS
-from jmsish.broker.config.policy import GLOBAL_KEYS
+from jmsish.broker.config.policy import POLICY_KEYS
 from jmsish.broker.config.root import SECTIONS
 from jmsish.broker.config.settings import SETTING_NAMES, GroupSettings, VhostSettings
 from jmsish.broker.config.users import USER_KEYS
@@ -36,8 +36,8 @@ FULL: dict[str, Any] = {
 
 def test_a_full_one_is_read_and_told_as_it_was_written() -> None:
     vhost = BrokerConfig.from_mapping({"vhosts": {"shop": FULL}}).vhosts["shop"]
-    groups = {name: each.described() for name, each in vhost.groups.items()}
-    assert {**vhost.described(), "groups": {**groups, "$default": {}}} == FULL
+    groups = {name: each.to_mapping() for name, each in vhost.groups.items()}
+    assert {**vhost.to_mapping(), "groups": {**groups, "$default": {}}} == FULL
     assert vhost.groups["$default"] == GroupSettings()
 
 
@@ -47,7 +47,7 @@ def test_the_defaults() -> None:
     assert (vhost.max_connections, vhost.max_connections_per_user, vhost.max_connections_per_host) == (65535,) * 3
     staff = vhost.groups["staff"]
     assert (staff.max_senders, staff.max_receivers, staff.max_frame_size) == (2147483647, 2147483647, 0)
-    assert not staff.sources.decision("joe")("a") and "127.0.0.1" not in staff.remote_hosts
+    assert not staff.sources.predicate_for("joe")("a") and "127.0.0.1" not in staff.remote_hosts
     assert not (staff.allow_anonymous_sender or staff.allow_dynamic_source or staff.allow_user_id_proxy)
 
 
@@ -163,7 +163,7 @@ SCALARS = st.one_of(
     st.sampled_from(["", "*", "a", "10.0.0.1", "${user}", "topic", "True", "link", "q", "x"]), st.binary(max_size=2),
 )  # fmt: skip
 KEYS = st.sampled_from([
-    *VHOST_KEYS, *GROUP_KEYS, *GLOBAL_KEYS, *SECTIONS, *SETTING_NAMES, *EXCHANGE_KEYS, *BINDING_KEYS, *USER_KEYS,
+    *VHOST_KEYS, *GROUP_KEYS, *POLICY_KEYS, *SECTIONS, *SETTING_NAMES, *EXCHANGE_KEYS, *BINDING_KEYS, *USER_KEYS,
     "host", "port", "role", "a", "$default", "*.#", "",
 ])  # fmt: skip
 VALUES = st.recursive(

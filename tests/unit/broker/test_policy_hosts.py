@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.broker.config.hostnames import Hostnames
+from jmsish.broker.config.hostnames import HostnameIndex
 from jmsish.broker.config.remote_hosts import RemoteHosts, host_of, host_said
 
 NAMES = {
@@ -44,7 +44,7 @@ NAMES = {
     ],
 )
 def test_exact_beats_star_beats_hash(hostname: str | None, vhost: str | None) -> None:
-    assert Hostnames(NAMES).find(hostname) == vhost
+    assert HostnameIndex(NAMES).find(hostname) == vhost
 
 
 @pytest.mark.parametrize(
@@ -60,10 +60,10 @@ def test_exact_beats_star_beats_hash(hostname: str | None, vhost: str | None) ->
     ],
 )
 def test_names_that_are_given_twice_are_refused(names: dict[str, list[str]], fault: str) -> None:
-    (found,) = Hostnames.faults(names)
+    (found,) = HostnameIndex.validate(names)
     assert fault in found
     with pytest.raises(ValueError):
-        Hostnames(names)
+        HostnameIndex(names)
 
 
 @pytest.mark.parametrize(
@@ -128,8 +128,8 @@ def test_who_asks_about_a_host_by_a_name_that_is_not_looked_up_is_told_so(said: 
 @pytest.mark.parametrize("alias", ["::1", "[::1]"])
 @pytest.mark.parametrize("hostname", ["::1", "[::1]"])
 def test_an_address_of_ipv6_may_be_in_brackets(alias: str, hostname: str) -> None:
-    assert Hostnames({"shop": [alias]}).find(hostname) == "shop"
-    assert Hostnames({"[x]": []}).find("x") is None
+    assert HostnameIndex({"shop": [alias]}).find(hostname) == "shop"
+    assert HostnameIndex({"[x]": []}).find("x") is None
 
 
 @pytest.mark.parametrize(

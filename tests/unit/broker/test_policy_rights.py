@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.management.operations import RIGHTS, answer
+from jmsish.broker.management.operations import REQUIRED_PERMISSIONS, process_request
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.transactions import ACCEPTED, Rejected, Source, Target
 from tests.support.broker.policies import LINK, as_user, config, group, told, world
@@ -44,7 +44,7 @@ def served(**settings: Any) -> tuple[World, Peer]:
 
 
 def ask(peer: Peer, operation: str, kind: str, body: Any = None, **named: Any) -> tuple[int, str, Any]:
-    _, octets = answer(peer.world.broker, request(operation, kind, body, **named), peer.connection)
+    _, octets = process_request(peer.world.broker, request(operation, kind, body, **named), peer.connection)
     assert isinstance(octets, bytes) or octets.done()
     said = ReceivedMessage(octets if isinstance(octets, bytes) else octets.result())
     properties = said.application_properties()
@@ -76,12 +76,12 @@ def _picture(made: World) -> Any:
 
 def test_every_operation_of_the_node_asks_for_a_right_or_only_looks() -> None:
     changing = {operation for _, operation, _, _, _ in REQUESTS} | {"THAW", "CANCEL", "bind", "unbind"}
-    assert set(RIGHTS) == changing
+    assert set(REQUIRED_PERMISSIONS) == changing
 
 
 @pytest.mark.parametrize("operation", ["READ", "QUERY"])
 def test_who_may_only_look_is_served(operation: str) -> None:
-    _, peer = served(**dict.fromkeys(set(RIGHTS.values()), False))
+    _, peer = served(**dict.fromkeys(set(REQUIRED_PERMISSIONS.values()), False))
     assert ask(peer, operation, "queue", name="q")[0] == 200
 
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.management.entities import QueueKind
-from jmsish.broker.management.operations import answer
-from jmsish.broker.management.query import ROW
+from jmsish.broker.management.entities import QueueEntity
+from jmsish.broker.management.operations import process_request
+from jmsish.broker.management.query import ROW_COST
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.transactions import Target
 from tests.support.broker.world import Peer, Receiver, Sender, World
@@ -49,7 +49,7 @@ class Asker:
 
 
 def world_of_queues(rows: int) -> World:
-    world = World({"queues": {name: {} for name in NAMES}}, portion=rows * ROW)
+    world = World({"queues": {name: {} for name in NAMES}}, portion=rows * ROW_COST)
     world.broker.step()
     return world
 
@@ -84,9 +84,9 @@ def test_those_that_ask_are_answered_one_after_the_other() -> None:
     for asker in askers:
         asker.ask(all_queues("first"), all_queues("second"))
     described = []
-    original = QueueKind.describe
+    original = QueueEntity.describe
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(QueueKind, "describe", lambda kind, each: described.append(each.name) or original(kind, each))
+        patch.setattr(QueueEntity, "describe", lambda kind, each: described.append(each.name) or original(kind, each))
         while world.broker.unfinished:
             before = len(described)
             world.broker.step()
@@ -134,9 +134,9 @@ def test_who_has_gone_is_not_answered_and_those_behind_it_are() -> None:
 def test_what_has_no_amqp_form_is_told_and_does_not_stop_the_line(monkeypatch: pytest.MonkeyPatch) -> None:
     world = world_of_queues(1)
     asker = Asker(world)
-    original = QueueKind.describe
+    original = QueueEntity.describe
     monkeypatch.setattr(
-        QueueKind, "describe", lambda kind, each: {"name": object()} if each.name == "q5" else original(kind, each)
+        QueueEntity, "describe", lambda kind, each: {"name": object()} if each.name == "q5" else original(kind, each)
     )
     asker.ask(all_queues("first"))
     world.run()
@@ -148,7 +148,7 @@ def test_what_has_no_amqp_form_is_told_and_does_not_stop_the_line(monkeypatch: p
 
 def test_inside_the_process_it_is_answered_when_it_is_done() -> None:
     world = world_of_queues(1)
-    reply_to, later = answer(world.broker, all_queues())
+    reply_to, later = process_request(world.broker, all_queues())
     assert reply_to == "back" and not isinstance(later, bytes) and not later.done()
     world.run()
     assert told(later.result()) == (200, NAMES)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.broker.management.operations import answer
+from jmsish.broker.management.operations import process_request
 from jmsish.codec import encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
@@ -292,7 +292,7 @@ def test_consumers_that_wait_are_served(world: World) -> None:
 
 def test_by_request(world: World) -> None:
     def ask(**named: Any) -> tuple[int, Any]:
-        octets = answer(world.broker, request("REDIRECT", "queue", reply_to="r", **named))[1]
+        octets = process_request(world.broker, request("REDIRECT", "queue", reply_to="r", **named))[1]
         assert isinstance(octets, bytes)
         said = ReceivedMessage(octets)
         return int(said.application_properties()["statusCode"]), said.body()[1]
