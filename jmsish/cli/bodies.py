@@ -1,25 +1,25 @@
-"""Message bodies as the shell sees them: lines of text, JSON values, whole files, and the other way round.
+"""Converts between messages and their command-line forms: lines of text, JSON values and envelopes.
 
-Pure: nothing is read, written or sent here.
-
-A JSON line is a typed body: a string is a TextMessage, an object a MapMessage, an array a StreamMessage, null a
-plain Message. `{"base64": "…"}` alone is a BytesMessage. What `receive --json` prints is an envelope with
-`headers`, `properties`, `type` and `body`; `send --envelope` reads it back.
+An envelope is the JSON object that `receive --json` writes and `send --envelope` reads. Its keys are `headers`,
+`properties`, `type` and `body`. Binary values are written as `{"base64": "..."}`.
 """
 
 from __future__ import annotations
 
 import base64
-import binascii
 import json
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import jmsish
-from jmsish.cli.parsing import UsageError
+from jmsish.cli.errors import UsageError
+from jmsish.types import Array, ULong
 
 HEADERS = ("type", "correlation-id", "reply-to", "priority", "time-to-live", "delivery-delay", "delivery-mode")
-_TYPES: dict[str, Callable[[str], Any]] = {
+DEAD_LETTER_PREFIX = "x-opt-dead-letter-"
+
+_PROPERTY_TYPES: dict[str, Callable[[str], Any]] = {
     "string": str,
     "boolean": lambda text: {"true": True, "false": False}[text.lower()],
     "byte": lambda text: jmsish.Byte(int(text)),
@@ -29,94 +29,147 @@ _TYPES: dict[str, Callable[[str], Any]] = {
     "float": lambda text: jmsish.Float(float(text)),
     "double": lambda text: jmsish.Double(float(text)),
 }
+# These describe the original delivery. A broker may reject a message that carries another user's ID.
+_DELIVERY_PROPERTIES = ("JMSXDeliveryCount", "JMSXUserID")
+# These map to AMQP fields instead of application properties.
+_FIELD_PROPERTIES = ("JMSXGroupID", "JMSXGroupSeq", "JMS_AMQP_REPLY_TO_GROUP_ID", "JMS_AMQP_TTL")
 
 
 def parse_property(text: str) -> tuple[str, Any]:
-    """`name=value` is a string; `name:int=5` names the type."""
+    """Parse `name=value`, which is a string, or `name:type=value`."""
     left, equals, value = text.partition("=")
-    name, colon, kind = left.partition(":")
+    name, colon, type_name = left.partition(":")
     if not equals or not name:
         raise UsageError(f"--property {text!r} is not NAME=VALUE or NAME:TYPE=VALUE")
-    make = _TYPES.get(kind if colon else "string")
-    if make is None:
-        raise UsageError(f"--property {text!r}: unknown type {kind!r}, one of {', '.join(_TYPES)}")
+    convert = _PROPERTY_TYPES.get(type_name if colon else "string")
+    if convert is None:
+        raise UsageError(f"--property {text!r}: unknown type {type_name!r}; use one of {', '.join(_PROPERTY_TYPES)}")
     try:
-        return name, make(value)
+        return name, convert(value)
     except (ValueError, KeyError, OverflowError) as error:
-        raise UsageError(f"--property {text!r}: {value!r} is no {kind}") from error
+        raise UsageError(f"--property {text!r}: {value!r} is not a valid {type_name}") from error
 
 
 def parse_header(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     name = name.lower().removeprefix("jms").lstrip("_-").replace("_", "-")
     if not equals or name not in HEADERS:
-        raise UsageError(f"--header {text!r} is not NAME=VALUE with one of {', '.join(HEADERS)}")
+        raise UsageError(f"invalid --header {text!r}: expected NAME=VALUE, where NAME is one of {', '.join(HEADERS)}")
     return name, value
 
 
-def json_body(line: str) -> Any:
-    """The body that a line of JSON stands for."""
+def parse_json_message(line: str) -> jmsish.Message:
+    """Create the type of message that fits a JSON value."""
+    return _infer_message(_parse_json(line))
+
+
+def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
+    """Return the message in an envelope, and those of its headers that a sender can set."""
+    envelope = _parse_json(line)
+    if not isinstance(envelope, dict) or "body" not in envelope:
+        raise ValueError('expected an envelope: a JSON object with a "body", as written by `jmsish receive --json`')
+    headers, properties = envelope.get("headers") or {}, envelope.get("properties") or {}
+    if not isinstance(headers, dict) or not isinstance(properties, dict):
+        raise ValueError('the "headers" and "properties" of an envelope must be JSON objects')
+    message = _typed_message(envelope.get("type"), envelope["body"])
+    # Other AMQP clients send names and values that the JMS setters reject, so those setters are bypassed.
+    message._plain = False
+    for name, value in properties.items():
+        if name in _FIELD_PROPERTIES:
+            message.properties[name] = value
+        elif name not in _DELIVERY_PROPERTIES:
+            message._properties[name] = _from_json(value)
+    if headers.get("content-type"):
+        message._content_type = str(headers["content-type"])
+    return message, {name: str(value) for name, value in headers.items() if name in HEADERS and value is not None}
+
+
+def _parse_json(line: str) -> Any:
     try:
-        value = json.loads(line)
-    except ValueError as error:
-        raise ValueError(f"not JSON: {error}") from error
-    return body_of(value)
+        return json.loads(line)
+    except json.JSONDecodeError as error:
+        raise ValueError(f"not JSON: {error.msg} (column {error.colno}); expected one value per line") from error
 
 
-def body_of(value: Any) -> Any:
-    if isinstance(value, dict) and set(value) == {"base64"} and isinstance(value["base64"], str):
+def _typed_message(type_name: object, value: Any) -> jmsish.Message:
+    message: jmsish.Message
+    if type_name == "ObjectMessage":
+        message = jmsish.ObjectMessage(_from_json(value))
+    elif type_name == "MapMessage" and isinstance(value, dict | None):
+        message = jmsish.MapMessage()
+        message._body = {name: _from_json(item) for name, item in (value or {}).items()}
+    elif type_name == "StreamMessage" and isinstance(value, list | None):
+        message = jmsish.StreamMessage()
+        message._body = _from_json(value or [])
+    elif type_name == "TextMessage" and value is None:
+        message = jmsish.TextMessage()
+    elif type_name == "BytesMessage" and value is None:
+        message = jmsish.BytesMessage()
+    else:
+        message = _infer_message(value)
+    return message
+
+
+def _infer_message(value: Any) -> jmsish.Message:
+    if value is None:
+        return jmsish.Message()
+    if isinstance(value, str):
+        return jmsish.TextMessage(value)
+    if _is_binary(value):
         try:
-            return base64.b64decode(value["base64"], validate=True)
-        except binascii.Error as error:
+            return jmsish.BytesMessage(base64.b64decode(value["base64"], validate=True))
+        except ValueError as error:
             raise ValueError(f"not base64: {error}") from error
+    if not isinstance(value, dict | list):
+        raise ValueError(f"{json.dumps(value)} is not a message body: expected a string, object, array or null")
+    body = _from_json(value)
+    try:
+        return jmsish.MapMessage(body) if isinstance(body, dict) else jmsish.StreamMessage(body)
+    except (jmsish.MessageFormatError, ValueError):  # JMS maps and streams are flat, and map keys are not empty
+        return jmsish.ObjectMessage(body)
+
+
+def _is_binary(value: Any) -> bool:
+    return isinstance(value, dict) and len(value) == 1 and isinstance(value.get("base64"), str)
+
+
+def _from_json(value: Any) -> Any:
+    if _is_binary(value):
+        with suppress(ValueError):  # otherwise it is an ordinary map that happens to have this key
+            return base64.b64decode(value["base64"], validate=True)
     if isinstance(value, dict):
-        return {name: element_of(item, name) for name, item in value.items()}
+        return {name: _from_json(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [element_of(item, f"element {index}") for index, item in enumerate(value)]
-    if value is None or isinstance(value, str):
-        return value
-    raise ValueError(f"the JSON value {json.dumps(value)} is no message body: a string, object, array or null is")
+        return [_from_json(item) for item in value]
+    return ULong(value) if isinstance(value, int) and value > jmsish.Long.MAX else value
 
 
-def element_of(item: Any, where: str) -> Any:
-    if isinstance(item, dict) and set(item) == {"base64"} and isinstance(item["base64"], str):
-        return body_of(item)
-    if isinstance(item, (dict, list)):
-        raise ValueError(f"{where} is nested, and map and stream messages are flat (send it as text, without --json)")
-    return item
-
-
-def plain(value: Any) -> Any:
-    """A body or property value as JSON can hold it."""
+def to_json(value: Any) -> Any:
+    """Convert a body or property value to JSON types. Values with no JSON equivalent become strings."""
     if isinstance(value, (bytes, bytearray, memoryview)):
         return {"base64": base64.b64encode(bytes(value)).decode("ascii")}
-    if isinstance(value, Mapping):
-        return {str(name): plain(item) for name, item in value.items()}
-    if isinstance(value, Sequence) and not isinstance(value, str):
-        return [plain(item) for item in value]
     if value is None or isinstance(value, (bool, int, float, str)):
         return value
+    if isinstance(value, Mapping):
+        return {str(name): to_json(item) for name, item in value.items()}
+    if isinstance(value, (Sequence, Array)):
+        return [to_json(item) for item in value]
     return str(value)
 
 
-def text_line(body: Any) -> str:
-    """A body as one line for people and for pipes: text as it is, everything else as JSON."""
+def format_body(body: Any) -> str:
+    """Return text and UTF-8 bytes unchanged, and any other body as JSON."""
     if body is None:
         return ""
     if isinstance(body, (bytes, bytearray)):
-        try:
-            return bytes(body).decode("utf-8")
-        except UnicodeDecodeError:
-            return json.dumps(plain(body))
-    return body if isinstance(body, str) else json.dumps(plain(body), ensure_ascii=False)
+        with suppress(UnicodeDecodeError):
+            return body.decode("utf-8")
+    return body if isinstance(body, str) else json.dumps(to_json(body), ensure_ascii=False)
 
 
-DEAD_LETTER = "x-opt-dead-letter-"
-"""So begin the annotations of a dead letter: from where, why, when and how often."""
-
-
-def envelope(message: jmsish.Message) -> dict[str, Any]:
-    """A message as a JSON object: its headers that say something, its properties, its type and its body."""
+def to_envelope(message: jmsish.Message) -> dict[str, Any]:
+    """Return the envelope of a message, omitting headers that are not set."""
+    body = message.body
     mode = "persistent" if message.jms_delivery_mode == jmsish.DeliveryMode.PERSISTENT else "non-persistent"
     headers = {
         "message-id": message.jms_message_id,
@@ -131,26 +184,18 @@ def envelope(message: jmsish.Message) -> dict[str, Any]:
         "redelivered": message.jms_redelivered,
         "delivery-count": message.delivery_count,
     }
-    properties = {name: plain(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
-    died = {
-        name.removeprefix(DEAD_LETTER): plain(value)
+    if isinstance(body, bytes) and message.content_type != "application/octet-stream":
+        headers["content-type"] = message.content_type  # a serialized object is unusable without it
+    properties = {name: to_json(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
+    dead_letter = {
+        name.removeprefix(DEAD_LETTER_PREFIX): to_json(value)
         for name, value in message.annotations.items()
-        if name.startswith(DEAD_LETTER)
+        if isinstance(name, str) and name.startswith(DEAD_LETTER_PREFIX)
     }
     return {
         "headers": {name: value for name, value in headers.items() if value is not None},
         "properties": properties,
-        **({"dead-letter": died} if died else {}),
+        **({"dead-letter": dead_letter} if dead_letter else {}),
         "type": type(message).__name__,
-        "body": plain(message.body),
+        "body": to_json(body),
     }
-
-
-def read_envelope(line: str) -> tuple[Any, dict[str, Any], dict[str, str]]:
-    """Body, properties and the headers that a sender may set, from what `receive --json` printed."""
-    value = json.loads(line)
-    if not isinstance(value, dict) or "body" not in value:
-        raise ValueError('an envelope is a JSON object with at least "body" (as `jmsish receive --json` prints it)')
-    known = {name: str(item) for name, item in (value.get("headers") or {}).items() if name in HEADERS}
-    properties = {name: item for name, item in (value.get("properties") or {}).items() if not name.startswith("JMSX")}
-    return body_of(value["body"]), properties, known

@@ -1,18 +1,15 @@
-"""The collector of garbage in a process that does nothing but serve: no client waits for it.
+"""Keeps garbage collection pauses short in a standalone broker.
 
-Theory of operation.  Python frees most objects when nothing refers to them any more, and has a collector for rings of
-objects that refer to each other. From time to time that looks at all objects there are, while all threads stand still:
-a tenth of a second or two with five thousand connections. The broker leaves no rings behind, so nearly always there is
-nothing to be found; but an authenticator or a library may.
+A full collection stops all threads for 100 to 200 ms at 5,000 connections and rarely finds anything: the broker
+leaves no reference cycles, although an authenticator or a library might.
 
-So what is there at the start, and what has outlived a collection or two, is put aside (``gc.freeze``): a collection
-looks at what was made since the last one, which takes well under a millisecond, and a few where a queue has just been
-filled. A ring that was soon dropped is found by that. One that lived longer stays, and the net for it is to look from
-time to time how much memory there is beside what the broker's connections, links and messages explain. Where that is
-too much, everything is looked at after all: in a quiet moment, or at four times as much in any. What turns out to be
-no garbage is not looked for again: from then on twice as much may be unexplained.
+Objects that exist at startup or survive a couple of collections are therefore frozen (``gc.freeze``). A collection
+then scans only recent objects, which takes a few milliseconds at most and frees short-lived cycles. To catch
+long-lived cycles, the tuner periodically compares allocated memory with an estimate based on the broker's
+connections, links and messages. If the excess is over the allowance, it runs a full collection once the process is
+idle, or immediately at four times the allowance. If that frees little, the allowance doubles.
 
-All this is the process's own affair, so an embedded broker does nothing of the kind.
+These settings affect the whole process, so an embedded broker does not apply them.
 """
 
 from __future__ import annotations
@@ -29,97 +26,96 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self  # in the standard library from 3.11 on
 
-__all__ = ["Collector"]
+__all__ = ["GCTuner"]
 
 _log = logging.getLogger("jmsish.broker")
 
 THRESHOLDS: Final = (500, 2, 10)
-"""Of the generations: so many new objects from one collection of the youngest to the next, and two of these from one of
-the middle one to the next. What survives that is put aside, so the oldest never has any. So few, because one object may
-be a block of a queue, with a hundred messages to be looked at."""
+"""Thresholds for `gc.set_threshold`. They are low because one object may be a queue block of a hundred messages."""
 
-LOOK: Final = 30.0
-"""Seconds between two looks at what is unexplained."""
+CHECK_SECONDS: Final = 30.0
 
 ALLOWANCE: Final = 500_000
-"""Blocks of memory that may be unexplained at first: 50 MB or so."""
+"""Initial allowance of unexplained memory blocks, about 50 MB."""
 
-URGENT: Final = 4
-"""With so many times the allowance nobody waits for a quiet moment any more."""
+URGENT_FACTOR: Final = 4
+"""Multiple of the allowance at which a full collection runs even under load."""
 
-QUIET: Final = 0.05
-"""The share of a processor, since the last look, up to which the process has little to do."""
+IDLE_CPU_SHARE: Final = 0.05
+"""The process counts as idle if it used less than this share of a CPU since the last check."""
 
-FOUND: Final = 0.5
-"""A collection was not in vain if it freed this part of what was unexplained."""
+MIN_FREED_SHARE: Final = 0.5
+"""A full collection was worthwhile if it freed at least this share of the excess."""
 
 
-class Collector:
-    """Has the collector of this process do its work unnoticed, for the time of the block.
+class GCTuner:
+    """Context manager that applies the tuning. Call `check` every `CHECK_SECONDS` while it is active.
 
-    ``explained`` says about how many blocks of memory the broker's contents account for; it is asked only where there
-    is reason to. Whoever owns the process calls :meth:`look` every :data:`LOOK` seconds.
+    ``estimate_blocks`` returns the number of memory blocks that the broker's contents account for.
     """
 
-    def __init__(self, explained: Callable[[], int], *, allowance: int = ALLOWANCE) -> None:
-        self._explained = explained
+    def __init__(self, estimate_blocks: Callable[[], int], *, allowance: int = ALLOWANCE) -> None:
+        self._estimate_blocks = estimate_blocks
         self._allowance = allowance
-        self._floor = self._known = 0
-        self._looked = self._used = 0.0
-        self._before = gc.get_threshold()
-        self._is_at_all = False
-        """Everything is being looked at: what another thread's collection puts aside meanwhile would not be."""
+        self._baseline_blocks = self._baseline_estimate = 0
+        self._checked_at = self._cpu_time = 0.0
+        self._saved_thresholds = gc.get_threshold()
+        self._in_full_collection = False
+        """Set during a full collection, so that another thread does not freeze objects before they are scanned."""
 
     def __enter__(self) -> Self:
-        gc.callbacks.append(self._collected)
+        gc.callbacks.append(self._on_collection)
         gc.set_threshold(*THRESHOLDS)
         gc.collect()
-        self._settle()
-        self._looked, self._used = monotonic(), process_time()
+        self._reset_baseline()
+        self._checked_at, self._cpu_time = monotonic(), process_time()
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        gc.callbacks.remove(self._collected)
-        gc.set_threshold(*self._before)
+        gc.callbacks.remove(self._on_collection)
+        gc.set_threshold(*self._saved_thresholds)
         gc.unfreeze()
 
-    def _collected(self, phase: str, info: dict[str, int]) -> None:
-        """By whatever thread the collection came upon."""
-        if phase == "stop" and info["generation"] > 0 and not self._is_at_all:
+    def _on_collection(self, phase: str, info: dict[str, int]) -> None:
+        """Freeze the survivors. Runs in whichever thread triggered the collection."""
+        if phase == "stop" and info["generation"] > 0 and not self._in_full_collection:
             gc.freeze()
 
-    def look(self) -> None:
-        """Have everything looked at where too much is unexplained."""
-        is_quiet = self._is_quiet()
-        excess = sys.getallocatedblocks() - self._floor
+    def check(self) -> None:
+        """Run a full collection if too much memory is unexplained."""
+        is_idle = self._is_idle()
+        excess = sys.getallocatedblocks() - self._baseline_blocks
         if excess > self._allowance:
-            excess -= self._explained() - self._known
-        if excess > self._allowance * (1 if is_quiet else URGENT):
+            excess -= self._estimate_blocks() - self._baseline_estimate
+        if excess > self._allowance * (1 if is_idle else URGENT_FACTOR):
             self._collect_all(excess)
 
-    def _is_quiet(self) -> bool:
-        now, used = monotonic(), process_time()
-        share = (used - self._used) / max(now - self._looked, 1e-6)
-        self._looked, self._used = now, used
-        return share < QUIET
+    def _is_idle(self) -> bool:
+        now, cpu_time = monotonic(), process_time()
+        share = (cpu_time - self._cpu_time) / max(now - self._checked_at, 1e-6)
+        self._checked_at, self._cpu_time = now, cpu_time
+        return share < IDLE_CPU_SHARE
 
     def _collect_all(self, excess: int) -> None:
         before = sys.getallocatedblocks()
-        self._is_at_all = True
+        self._in_full_collection = True
         try:
             gc.unfreeze()
-            found = gc.collect()
+            unreachable = gc.collect()
         finally:
-            self._is_at_all = False
+            self._in_full_collection = False
             gc.freeze()
         freed = before - sys.getallocatedblocks()
-        _log.info("%d objects that nothing could reach were found, of %d blocks unexplained", found, excess)
-        if freed < excess * FOUND:
+        _log.info(
+            "full garbage collection found %d unreachable objects (%d memory blocks were unexplained)",
+            unreachable,
+            excess,
+        )
+        if freed < excess * MIN_FREED_SHARE:
             self._allowance *= 2
-        self._settle()
+        self._reset_baseline()
 
-    def _settle(self) -> None:
-        """What is there now is what there is to be."""
-        self._floor, self._known = sys.getallocatedblocks(), self._explained()
+    def _reset_baseline(self) -> None:
+        self._baseline_blocks, self._baseline_estimate = sys.getallocatedblocks(), self._estimate_blocks()

@@ -1,4 +1,4 @@
-"""Entry point: finds the command, runs it, and turns what goes wrong into one line and a status."""
+"""Entry point: runs the selected command and turns errors into a one-line message and an exit status."""
 
 from __future__ import annotations
 
@@ -15,32 +15,36 @@ from importlib.metadata import PackageNotFoundError, version
 from jmsish.cli.commands import bindings, broker, browse, cert, check, freeze, management, move, receive, send, user
 from jmsish.cli.demo import command as demo
 from jmsish.cli.doctor import command as doctor
-from jmsish.cli.parsing import CommandError, OneLineParser, UsageError, note
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.logs import log_to_stderr
+from jmsish.cli.output import mask_secrets, print_error
+from jmsish.cli.parsing import OneLineParser, add_diagnostic_arguments
 from jmsish.cli.topology import command as topology
 from jmsish.errors import JMSError
 
 DESCRIPTION = "JMS for Python over AMQP 1.0: a demo, a broker, and tools that talk to any AMQP 1.0 broker."
 EPILOG = """\
 examples:
-  jmsish demo                                   the main job on the orders that come with the product
-  jmsish demo orders.csv --trace                ... on a file of yours, with the life of each delivery
-  jmsish broker --port 5672                     serve the bundled broker
+  jmsish demo                                   process sample orders in transactions
+  jmsish demo orders.csv --trace                use your own file and draw a delivery timeline
+  jmsish broker --port 5672                     run the bundled broker
   echo hello | jmsish send amqp://localhost greetings
   jmsish receive amqp://localhost greetings -n 1
-  jmsish browse amqp://localhost greetings      look without taking
+  jmsish browse amqp://localhost greetings      view messages without consuming them
 
-Each command explains itself: jmsish COMMAND --help
-Status: 0 done, 1 it failed (one line on standard error says why), 2 wrong usage.
+Run `jmsish COMMAND --help` for details.
+Exit status: 0 success, 1 failure (explained on standard error), 2 invalid usage.
 """
 
+# A selector error ends with the selector and a caret, which are meaningless once joined into one line.
 CARET = re.compile(r":\n[^\n]*\n *\^")
-"""A selector with a caret below it, which says nothing in one line; the position stands before it in words."""
+BROKEN_PIPE_STATUS = 141  # 128 + SIGPIPE, which Windows does not define
 
 
 def build_parser() -> OneLineParser:
     parser = OneLineParser(prog="jmsish", description=DESCRIPTION, epilog=EPILOG)
-    parser.add_argument("--version", action="version", version=f"jmsish {own_version()}")
-    parser.add_argument("--debug", action="store_true", help="show the traceback of an error")
+    parser.add_argument("--version", action="version", version=f"jmsish {installed_version()}")
+    add_diagnostic_arguments(parser)
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=OneLineParser)
     for module in (
         demo, broker, send, receive, browse, move, management, bindings, freeze, topology, check, doctor, user, cert
@@ -49,7 +53,7 @@ def build_parser() -> OneLineParser:
     return parser
 
 
-def own_version() -> str:
+def installed_version() -> str:
     try:
         return version("jmsish")
     except PackageNotFoundError:  # run from a source tree that is not installed
@@ -57,43 +61,46 @@ def own_version() -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command line and give its status."""
-    soften_output()
+    """Run a command line and return its exit status."""
+    tolerate_unencodable_output()
     arguments = build_parser().parse_args(argv)
     try:
-        status: int = arguments.run(arguments)
+        with log_to_stderr(arguments.log_level):
+            status: int = arguments.run(arguments)
         sys.stdout.flush()
         return status
     except BrokenPipeError:
-        return quiet_exit()
+        return handle_broken_pipe()
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
-    except (JMSError, CommandError, UsageError, OSError, ValueError, TypeError, ImportError) as error:
+    except (JMSError, CommandError, UsageError, OSError, ValueError, TypeError, ImportError, MemoryError) as error:
         return report(error, arguments)
 
 
-def soften_output() -> None:
-    """A terminal that knows no UTF-8 gets escapes for what it cannot show, not an error."""
+def tolerate_unencodable_output() -> None:
+    """Make streams that are not UTF-8 escape the characters they cannot encode instead of raising."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not stream.encoding.lower().startswith("utf"):
             stream.reconfigure(errors="backslashreplace")
 
 
-def quiet_exit() -> int:
-    """Our reader has gone (`jmsish receive … | head`): nothing more can be said, nor flushed at exit."""
+def handle_broken_pipe() -> int:
+    """Discard remaining output after the reader has exited, or the flush at shutdown would fail too."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    return 128 + signal.SIGPIPE
+    return BROKEN_PIPE_STATUS
 
 
 def report(error: BaseException, arguments: argparse.Namespace) -> int:
     if arguments.debug:
-        traceback.print_exception(error)
-    note(describe(error))
+        print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
+    print_error(describe(error))
     return 2 if isinstance(error, UsageError) else 1
 
 
 def describe(error: BaseException) -> str:
-    """One sentence: what the error says, and the name of its class where that is no everyday word."""
+    """Return the error's message, with its class name where that adds information."""
+    if isinstance(error, MemoryError):
+        return "out of memory"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     text = CARET.sub("", str(error)) or type(error).__name__

@@ -1,47 +1,62 @@
-"""Commands that make many connections, one after the other: what each of them would say in the log is said once.
-
-Writing received messages: a line each, a JSON object each, or their octets to a file; flushed at once.
-"""
+"""Writes messages, results and errors, keeping control characters and secrets off the terminal."""
 
 from __future__ import annotations
 
 import json
-import logging
+import re
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import jmsish
+from jmsish._logging import escape_controls
 from jmsish.cli import bodies
 
-Write = Callable[[jmsish.Message], None]
+MessageWriter = Callable[[jmsish.Message], None]
+
+_URL_PASSWORD = re.compile(r"(://[^\s:/]*:)\S*@")
+_SECRET_OPTION = re.compile(r"(?i)((?:password|token|secret|SharedAccessKey|SharedAccessSignature)=)[^\s;]+")
 
 
-def write_line(message: jmsish.Message) -> None:
-    """Standard output is written as octets: a body may hold characters that the terminal's encoding has not."""
-    emit(bodies.text_line(message.body))
+def mask_secrets(text: str) -> str:
+    """Hide passwords and keys in an error that quotes a URL or connection string given in the wrong position."""
+    return _SECRET_OPTION.sub(r"\1***", _URL_PASSWORD.sub(r"\1***@", text))
 
 
-def write_json(message: jmsish.Message) -> None:
-    emit(json.dumps(bodies.envelope(message), ensure_ascii=False))
+def printable(text: str) -> str:
+    """Escape every unprintable character of a name, so that it is safe in a terminal, table or picture."""
+    return "".join(char if char.isprintable() else f"\\u{ord(char):04x}" for char in text)
 
 
-def emit(text: str) -> None:
+def print_error(text: str) -> None:
+    """Print an error or warning as one line on standard error."""
+    print("jmsish: " + printable(" ".join(mask_secrets(text).split())), file=sys.stderr, flush=True)
+
+
+def print_line(text: str) -> None:
+    """Print and flush a line as UTF-8, whatever the locale. Control characters are escaped only on a terminal."""
+    if sys.stdout.isatty():
+        text = escape_controls(text, keep="\n\t")
     sys.stdout.flush()
     sys.stdout.buffer.write(text.encode("utf-8", "surrogatepass") + b"\n")
     sys.stdout.buffer.flush()
 
 
-def octets(message: jmsish.Message) -> bytes:
+def write_line(message: jmsish.Message) -> None:
+    print_line(bodies.format_body(message.body))
+
+
+def write_json(message: jmsish.Message) -> None:
+    print_line(json.dumps(bodies.to_envelope(message), ensure_ascii=False))
+
+
+def _body_bytes(message: jmsish.Message) -> bytes:
     body = message.body
-    return bytes(body) if isinstance(body, (bytes, bytearray)) else bodies.text_line(body).encode("utf-8")
+    return bytes(body) if isinstance(body, (bytes, bytearray)) else bodies.format_body(body).encode("utf-8")
 
 
 class FileWriter:
-    """The body of each message as a file: `photo.jpg`, then `photo-2.jpg`, `photo-3.jpg`; none that exists is
-    overwritten.
-    """
+    """Writes each body to a new file: `photo.jpg`, `photo-2.jpg` and so on. Never overwrites a file."""
 
     def __init__(self, path: str) -> None:
         self.path = Path(path)
@@ -53,36 +68,11 @@ class FileWriter:
         if self.written > 1:
             path = path.with_name(f"{path.stem}-{self.written}{path.suffix}")
         with open(path, "xb") as stream:
-            stream.write(octets(message))
-        emit(str(path))
+            stream.write(_body_bytes(message))
+        print_line(str(path))
 
 
-def writer(*, as_json: bool, file: str | None) -> Write:
+def message_writer(*, as_json: bool, file: str | None) -> MessageWriter:
     if file is not None:
         return FileWriter(file)
     return write_json if as_json else write_line
-
-
-class _New(logging.Filter):
-    """Lets through what was not said before."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._said: set[str] = set()
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        text = record.getMessage()
-        is_new = text not in self._said
-        self._said.add(text)
-        return is_new
-
-
-@contextmanager
-def told_once() -> Iterator[None]:
-    """A broker of a ``failover:`` list that is not reached is a warning of the first connection alone."""
-    log, new = logging.getLogger("jmsish.client"), _New()
-    log.addFilter(new)
-    try:
-        yield
-    finally:
-        log.removeFilter(new)

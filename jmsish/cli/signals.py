@@ -1,4 +1,4 @@
-"""Signals that tell a command to end, or to read its files anew."""
+"""Waits for the signals that stop a command or make it reload its files."""
 
 from __future__ import annotations
 
@@ -10,57 +10,55 @@ from time import monotonic
 
 from jmsish.drivers.threads import Wakeup
 
-__all__ = ["Told", "told_by_signals"]
+__all__ = ["SignalWaiter", "handle_signals"]
 
-#: A day: longer than this no selector waits at once.
-_LONGEST_WAIT = 86400.0
+# Selectors reject very large timeouts.
+_MAX_SELECT_SECONDS = 86400.0
 
 
-class Told:
-    """What a command was told, heard by who waits for it.
+class SignalWaiter:
+    """Lets the main thread wait for a stop or reload request.
 
-    A signal is heard by the main thread in the middle of anything, of its wait for this very signal too. So what it
-    calls takes no lock, as that of an event would be: it notes what was told, and wakes. And one that comes when the
-    thread has just gone to sleep, as the interpreter sees it, and has not yet, as the system does, calls nothing until
-    the sleep is over: so the interpreter itself writes to what is waited for, as soon as it has the signal.
+    A signal handler can interrupt the main thread anywhere, including inside `wait`, so it must not take a lock as
+    `threading.Event.set` does. It sets a flag and writes to a wakeup descriptor instead. A signal that arrives just
+    before the blocking system call would not be handled until that call returns, so the interpreter is configured to
+    write to the same descriptor (`signal.set_wakeup_fd`).
     """
 
-    def __init__(self, reread: Callable[[], None] | None = None) -> None:
-        """``reread`` is called by who waits, after :meth:`hang_up`."""
-        self._reread = reread
+    def __init__(self, reload: Callable[[], None] | None = None) -> None:
+        self._reload = reload
         self._is_stopped = False
-        self._is_hung_up = False
+        self._reload_requested = False
         self._wakeup = Wakeup()
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._wakeup, selectors.EVENT_READ)
 
     @property
-    def written(self) -> int:
-        """What is written to there wakes who waits."""
+    def wakeup_fd(self) -> int:
         return self._wakeup.written
 
     def stop(self, *_: object) -> None:
-        """To end; by any thread, and by a signal."""
+        """Request a stop. Safe in any thread and in a signal handler."""
         self._is_stopped = True
         self._wakeup.set()
 
-    def hang_up(self, *_: object) -> None:
-        """To read the files anew."""
-        self._is_hung_up = True
+    def request_reload(self, *_: object) -> None:
+        """Make the waiting thread call ``reload``."""
+        self._reload_requested = True
         self._wakeup.set()
 
     def wait(self, seconds: float) -> bool:
-        """Wait until told to end, for so many seconds at most; whether it was."""
-        until = monotonic() + seconds
+        """Wait up to ``seconds`` and return whether a stop was requested."""
+        deadline = monotonic() + seconds
         while not self._is_stopped:
-            if self._is_hung_up and self._reread is not None:
-                self._is_hung_up = False
-                self._reread()
-            left = until - monotonic()
-            if left <= 0:
+            if self._reload_requested and self._reload is not None:
+                self._reload_requested = False
+                self._reload()
+            remaining = deadline - monotonic()
+            if remaining <= 0:
                 break
-            self._selector.select(min(left, _LONGEST_WAIT))
-            self._wakeup.clear()  # before it is looked at what was told
+            self._selector.select(min(remaining, _MAX_SELECT_SECONDS))
+            self._wakeup.clear()  # before the flags are read, so that no wakeup is lost
         return self._is_stopped
 
     def close(self) -> None:
@@ -69,18 +67,18 @@ class Told:
 
 
 @contextmanager
-def told_by_signals(reread: Callable[[], None] | None = None) -> Iterator[Told]:
-    """For the time of the block SIGINT and SIGTERM tell to end, and SIGHUP, where there is ``reread``, to call that."""
-    told = Told(reread)
-    written = signal.set_wakeup_fd(told.written, warn_on_full_buffer=False)
-    meant = {signal.SIGINT: told.stop, signal.SIGTERM: told.stop}
-    if reread is not None:
-        meant[signal.SIGHUP] = told.hang_up
-    before = {number: signal.signal(number, what) for number, what in meant.items()}
+def handle_signals(reload: Callable[[], None] | None = None) -> Iterator[SignalWaiter]:
+    """Treat SIGINT and SIGTERM as stop requests, and SIGHUP as a request to call ``reload``, if given."""
+    waiter = SignalWaiter(reload)
+    previous_fd = signal.set_wakeup_fd(waiter.wakeup_fd, warn_on_full_buffer=False)
+    handlers = {signal.SIGINT: waiter.stop, signal.SIGTERM: waiter.stop}
+    if reload is not None and hasattr(signal, "SIGHUP"):  # not on Windows
+        handlers[signal.SIGHUP] = waiter.request_reload
+    previous_handlers = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
-        yield told
+        yield waiter
     finally:
-        for number, action in before.items():
-            signal.signal(number, action)
-        signal.set_wakeup_fd(written)
-        told.close()
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)
+        signal.set_wakeup_fd(previous_fd)
+        waiter.close()

@@ -1,50 +1,50 @@
-"""Closing consumers, sessions and connections."""
+"""Scenarios for closing consumers, sessions and connections."""
 
 from __future__ import annotations
 
 import threading
 
 from jmsish import AcknowledgeMode
-from jmsish.conformance.stage import Difference, Stage, seen, words
-from jmsish.conformance.table import scenario, transacted
+from jmsish.conformance.registry import scenario, transacted
+from jmsish.conformance.stage import MismatchError, Stage, numbered, script_word
 from jmsish.profiles.profile import DURABLE, SELECTORS, TOPIC_CONSUMERS
 
 CLIENT = AcknowledgeMode.CLIENT
 
 
-@scenario("closing-078", "sent ahead and never read: not marked after the consumer's close")
-def unread(stage: Stage) -> None:
+@scenario("closing-078", "closing a consumer does not mark prefetched messages as redelivered")
+def consumer_releases_prefetch(stage: Stage) -> None:
     session = stage.session()
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
-    stage.prefetched(consumer, 1)
+    stage.wait_for_prefetch(consumer, 1)
     consumer.close()
-    stage.holds("m1")
+    stage.expect_queue("m1")
 
 
-@scenario("closing-079", "the same for a durable subscription", TOPIC_CONSUMERS, DURABLE)
-def unread_durable(stage: Stage) -> None:
+@scenario("closing-079", "closing a durable consumer does not mark prefetched messages", TOPIC_CONSUMERS, DURABLE)
+def durable_releases_prefetch(stage: Stage) -> None:
     connection = stage.connect(client_id=stage.client_id())
     name = stage.subscription(stage.client_id())
     session = connection.create_session()
     consumer = session.create_durable_consumer(stage.topic(), name)
     stage.send("m1", stage.topic())
-    stage.prefetched(consumer, 1)
+    stage.wait_for_prefetch(consumer, 1)
     consumer.close()
     stage.expect(session.create_durable_consumer(stage.topic(), name), "m1")
 
 
-@scenario("closing-080", "the same after the connection's close")
-def unread_connection(stage: Stage) -> None:
+@scenario("closing-080", "closing a connection does not mark prefetched messages")
+def connection_releases_prefetch(stage: Stage) -> None:
     connection = stage.connect()
     stage.send("m1")
-    stage.prefetched(connection.create_session().create_consumer(stage.queue()), 1)
+    stage.wait_for_prefetch(connection.create_session().create_consumer(stage.queue()), 1)
     connection.close()
-    stage.holds("m1")
+    stage.expect_queue("m1")
 
 
-@scenario("closing-082", "recovered twice, closed: counted each time")
-def counted(stage: Stage) -> None:
+@scenario("closing-082", "each recover and the session's close raise the delivery count")
+def recover_and_close_count(stage: Stage) -> None:
     session = stage.session(CLIENT)
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
@@ -53,43 +53,43 @@ def counted(stage: Stage) -> None:
         session.recover()
     stage.expect(consumer, "m1*3")
     session.close()
-    stage.holds("m1*4")
+    stage.expect_queue("m1*4")
 
 
-@scenario("closing-085", "acknowledged after the consumer's close")
-def acknowledged_late(stage: Stage) -> None:
+@scenario("closing-085", "messages can be acknowledged after their consumer closes")
+def acknowledge_after_close(stage: Stage) -> None:
     session = stage.session(CLIENT)
-    stage.send(words(5))
+    stage.send(numbered(5))
     consumer = session.create_consumer(stage.queue())
     messages = stage.expect(consumer, "m1 m2 m3")
     consumer.close()
     messages[-1].acknowledge()
     session.close()
-    stage.holds("m4 m5")
+    stage.expect_queue("m4 m5")
 
 
-@transacted("closing-089", "a session's close is a rollback")
-def is_rollback(stage: Stage) -> None:
+@transacted("closing-089", "closing a session rolls back its transaction")
+def close_rolls_back(stage: Stage) -> None:
     session = stage.transacted()
-    stage.send(words(5))
+    stage.send(numbered(5))
     stage.expect(session.create_consumer(stage.queue()), "m1 m2")
     session.close()
-    stage.holds("m1*2 m2*2 m3 m4 m5")
+    stage.expect_queue("m1*2 m2*2 m3 m4 m5")
 
 
-@scenario("closing-091", "one read, one unread, the connection closed")
-def one_of_two(stage: Stage) -> None:
+@scenario("closing-091", "closing a connection requeues only the unread message")
+def unread_message_remains(stage: Stage) -> None:
     connection = stage.connect()
     stage.send("m1 m2")
     consumer = connection.create_session().create_consumer(stage.queue())
-    stage.prefetched(consumer, 2)
+    stage.wait_for_prefetch(consumer, 2)
     stage.expect(consumer, "m1")
     connection.close()
-    stage.holds("m2")
+    stage.expect_queue("m2")
 
 
-@transacted("closing-094", "closing one session does not touch another's deliveries")
-def not_the_other(stage: Stage) -> None:
+@transacted("closing-094", "closing one session does not affect another's deliveries")
+def sessions_are_independent(stage: Stage) -> None:
     stage.send("m1 m2")
     one, two = (stage.connect(prefetch=0).create_session(transacted=True) for _ in range(2))
     stage.expect(one.create_consumer(stage.queue()), "m1")
@@ -97,11 +97,11 @@ def not_the_other(stage: Stage) -> None:
     one.close()
     two.commit()
     two.close()
-    stage.holds("m1*2")
+    stage.expect_queue("m1*2")
 
 
-@scenario("closing-096", "a consumer that waits is given what another session's close gives back")
-def wakes(stage: Stage) -> None:
+@scenario("closing-096", "a waiting consumer receives the messages of a closed session")
+def waiting_consumer_takes_over(stage: Stage) -> None:
     session = stage.session(CLIENT)
     stage.send("m1")
     stage.expect(session.create_consumer(stage.queue()), "m1")
@@ -110,32 +110,34 @@ def wakes(stage: Stage) -> None:
     stage.expect(waiting, "m1*2")
 
 
-@scenario("closing-098", "what a selecting consumer had unread is back for others", SELECTORS)
-def selecting(stage: Stage) -> None:
+@scenario("closing-098", "closing a consumer with a selector requeues its prefetched messages", SELECTORS)
+def selector_releases_prefetch(stage: Stage) -> None:
     session = stage.session()
     stage.send("m1 m3", properties={"colour": "red"})
     stage.send("m2", properties={"colour": "blue"})
     red = session.create_consumer(stage.queue(), "colour = 'red'")
-    stage.prefetched(red, 2)
+    stage.wait_for_prefetch(red, 2)
     red.close()
-    stage.holds("m1 m3 m2")
+    stage.expect_queue("m1 m3 m2")
 
 
-@scenario("closing-099", "a receive that waits returns nothing when its consumer closes")
-def wakes_up(stage: Stage) -> None:
+@scenario("closing-099", "a blocked receive returns None when its consumer closes")
+def close_ends_receive(stage: Stage) -> None:
     session = stage.session()
     consumer = session.create_consumer(stage.queue())
-    got: list[str] = []
-    thread = threading.Thread(target=lambda: got.append(seen(consumer.receive(timeout=stage.patience))), daemon=True)
+    actual: list[str] = []
+    thread = threading.Thread(
+        target=lambda: actual.append(script_word(consumer.receive(timeout=stage.timeout))), daemon=True
+    )
     thread.start()
-    stage.waits(consumer)
+    stage.wait_until_blocked(consumer)
     consumer.close()
-    thread.join(stage.patience)
-    if got != ["none"]:
-        raise Difference(f"the receive gave {got}")
+    thread.join(stage.timeout)
+    if actual != ["none"]:
+        raise MismatchError(f"expected receive to return None, got {actual}")
 
 
-@scenario("closing-101", "a stopped connection hands nothing over")
+@scenario("closing-101", "a stopped connection delivers no messages")
 def stopped(stage: Stage) -> None:
     connection = stage.connect(start=False)
     consumer = connection.create_session().create_consumer(stage.queue())

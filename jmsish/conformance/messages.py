@@ -1,12 +1,12 @@
-"""What a message carries comes as it went: bodies, properties, headers."""
+"""Scenarios that check that bodies, properties and headers arrive unchanged."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import jmsish
-from jmsish.conformance.stage import Stage, equal
-from jmsish.conformance.table import scenario
+from jmsish.conformance.registry import scenario
+from jmsish.conformance.stage import Stage, expect_equal
 
 BODIES: tuple[tuple[str, type[jmsish.Message], Any], ...] = (
     ("text", jmsish.TextMessage, "Grüße, 世界"),
@@ -18,50 +18,54 @@ BODIES: tuple[tuple[str, type[jmsish.Message], Any], ...] = (
 )
 
 
-def _there_and_back(stage: Stage, message: Any, **how: Any) -> jmsish.Message:
+def _round_trip(stage: Stage, message: Any, **options: Any) -> jmsish.Message:
     session = stage.session()
-    session.create_producer(stage.queue()).send(message, **how)
-    received = session.create_consumer(stage.queue()).receive(timeout=stage.patience)
+    session.create_producer(stage.queue()).send(message, **options)
+    received = session.create_consumer(stage.queue()).receive(timeout=stage.timeout)
     if received is None:
-        raise jmsish.OperationTimeoutError("the message did not come")
+        raise jmsish.OperationTimeoutError("the message did not arrive")
     session.close()
     return received
 
 
-def _enter(word: str, kind: type[jmsish.Message], body: Any) -> None:
-    @scenario(f"message-{word}", f"a {kind.__name__} of {str(body)[:20]!r}")
-    def play(stage: Stage) -> None:
-        received = _there_and_back(stage, body)
-        equal(type(received).__name__, kind.__name__, "the kind of message")
-        got = received.body
-        equal(dict(got) if isinstance(body, dict) else list(got) if isinstance(body, list) else got, body, "the body")
+def _register(suffix: str, message_class: type[jmsish.Message], body: Any) -> None:
+    @scenario(f"message-{suffix}", f"a {message_class.__name__} of {str(body)[:20]!r}")
+    def run(stage: Stage) -> None:
+        received = _round_trip(stage, body)
+        expect_equal(type(received).__name__, message_class.__name__, "the message type")
+        actual = received.body
+        expect_equal(
+            dict(actual) if isinstance(body, dict) else list(actual) if isinstance(body, list) else actual,
+            body,
+            "the body",
+        )
 
 
 for _case in BODIES:
-    _enter(*_case)
+    _register(*_case)
 
 
 @scenario("message-object", "an ObjectMessage of nested values")
 def object_message(stage: Stage) -> None:
     body = {"lines": [{"item": "lamp", "pieces": 3}, {"item": "sofa", "pieces": 1}]}
-    equal(_there_and_back(stage, jmsish.ObjectMessage(body)).body, body, "the body")
+    expect_equal(_round_trip(stage, jmsish.ObjectMessage(body)).body, body, "the body")
 
 
-@scenario("message-large", "a message of a megabyte")
+@scenario("message-large", "a 1 MiB message")
 def large(stage: Stage) -> None:
     body = bytes(range(256)) * 4096
-    got = _there_and_back(stage, body).body
-    equal((len(got), got == body), (len(body), True), "the size, and whether all octets came as they went")
+    actual = _round_trip(stage, body).body
+    expect_equal((len(actual), actual == body), (len(body), True), "the size and whether the content matches")
 
 
 @scenario("message-properties", "properties of every type")
 def properties(stage: Stage) -> None:
-    wanted = {
+    expected = {
         "flag": True, "byte": jmsish.Byte(-1), "short": jmsish.Short(300), "int": 70000, "long": jmsish.Long(1 << 40),
         "float": jmsish.Float(0.5), "double": 0.1, "text": "Grüße",
     }  # fmt: skip
-    received = _there_and_back(stage, "m1", properties=wanted)
-    equal({name: received.properties.get(name) for name in wanted}, wanted, "the properties")
+    received = _round_trip(stage, "m1", properties=expected)
+    expect_equal({name: received.properties.get(name) for name in expected}, expected, "the properties")
 
 
 @scenario("message-headers", "type, correlation id, reply-to, priority and timestamp")
@@ -69,24 +73,24 @@ def headers(stage: Stage) -> None:
     message = jmsish.TextMessage("m1")
     message.jms_type, message.jms_correlation_id = "order", "c-1"
     message.jms_reply_to = jmsish.Queue(stage.name("answers"))
-    received = _there_and_back(stage, message, priority=7)
+    received = _round_trip(stage, message, priority=7)
     for name in ("jms_type", "jms_correlation_id", "jms_reply_to", "jms_priority", "jms_timestamp", "jms_message_id"):
-        equal(getattr(received, name), getattr(message, name), name)
+        expect_equal(getattr(received, name), getattr(message, name), name)
 
 
-@scenario("message-destination", "a message says which queue it was sent to")
+@scenario("message-destination", "JMSDestination names the queue that the message was sent to")
 def destination(stage: Stage) -> None:
-    equal(_there_and_back(stage, "m1").jms_destination, stage.queue(), "jms_destination")
+    expect_equal(_round_trip(stage, "m1").jms_destination, stage.queue(), "jms_destination")
 
 
-@scenario("message-binary-correlation-id", "a correlation id of octets")
+@scenario("a binary correlation ID is preserved", "a correlation id of octets")
 def binary_correlation_id(stage: Stage) -> None:
     message = jmsish.TextMessage("m1")
     message.jms_correlation_id_bytes = b"\x00\x01\xff"
-    equal(_there_and_back(stage, message).jms_correlation_id_bytes, b"\x00\x01\xff", "jms_correlation_id_bytes")
+    expect_equal(_round_trip(stage, message).jms_correlation_id_bytes, b"\x00\x01\xff", "jms_correlation_id_bytes")
 
 
-@scenario("message-delivery-mode", "persistent and non-persistent are told apart")
+@scenario("message-delivery-mode", "the delivery mode is preserved")
 def delivery_mode(stage: Stage) -> None:
     for mode in jmsish.DeliveryMode:
-        equal(_there_and_back(stage, "m1", delivery_mode=mode).jms_delivery_mode, mode, "jms_delivery_mode")
+        expect_equal(_round_trip(stage, "m1", delivery_mode=mode).jms_delivery_mode, mode, "jms_delivery_mode")

@@ -1,46 +1,46 @@
-"""Commit and rollback with messages received: counts, order, and who gets what comes back."""
+"""Scenarios for delivery counts and ordering after commit and rollback."""
 
 from __future__ import annotations
 
 import jmsish
-from jmsish.conformance.stage import Stage, raises, words
-from jmsish.conformance.table import transacted
+from jmsish.conformance.registry import transacted
+from jmsish.conformance.stage import Stage, expect_raises, numbered
 from jmsish.profiles.profile import TOPIC_CONSUMERS
 
 
-@transacted("commit-013", "a commit after the consumer has closed")
-def ack_after_close(stage: Stage) -> None:
+@transacted("commit-013", "a commit includes messages received by a closed consumer")
+def commit_after_close(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1")
     consumer.close()
     session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("commit-016", "a commit for each of a hundred messages that lie ahead")
+@transacted("commit-016", "100 prefetched messages are committed one at a time")
 def commit_each(stage: Stage) -> None:
     session = stage.transacted()
-    stage.send(words(100))
+    stage.send(numbered(100))
     consumer = session.create_consumer(stage.queue())
-    for word in words(100).split():
-        stage.expect(consumer, word)
+    for body in numbered(100).split():
+        stage.expect(consumer, body)
         session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("commit-018", "more than the prefetch in one transaction")
+@transacted("commit-018", "a transaction can receive more messages than the prefetch")
 def beyond_prefetch(stage: Stage) -> None:
     session = stage.transacted()
-    stage.send(words(5))
-    stage.expect(session.create_consumer(stage.queue(), prefetch=1), words(5))
+    stage.send(numbered(5))
+    stage.expect(session.create_consumer(stage.queue(), prefetch=1), numbered(5))
     session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("commit-019", "the prefetch used up, rolled back, and on")
-def exhausted(stage: Stage) -> None:
+@transacted("commit-019", "delivery continues after a full prefetch window is rolled back")
+def rollback_full_prefetch(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1 m2 m3")
     consumer = session.create_consumer(stage.queue(), prefetch=2)
@@ -63,26 +63,26 @@ def acknowledge_ignored(stage: Stage) -> None:
     session.commit()
 
 
-@transacted("commit-022", "commit and rollback without work")
-def no_work(stage: Stage) -> None:
+@transacted("commit-022", "an empty transaction can be committed or rolled back")
+def empty_transaction(stage: Stage) -> None:
     session = stage.transacted()
     session.commit()
     session.rollback()
     session.commit()
 
 
-@transacted("commit-023", "commit, rollback and recover where they are not allowed")
-def illegal(stage: Stage) -> None:
+@transacted("commit-023", "commit, rollback and recover raise in the wrong session mode or state")
+def illegal_calls(stage: Stage) -> None:
     plain, session = stage.session(), stage.transacted()
-    raises(jmsish.IllegalStateError, plain.commit)
-    raises(jmsish.IllegalStateError, plain.rollback)
-    raises(jmsish.IllegalStateError, session.recover)
+    expect_raises(jmsish.IllegalStateError, plain.commit)
+    expect_raises(jmsish.IllegalStateError, plain.rollback)
+    expect_raises(jmsish.IllegalStateError, session.recover)
     session.close()
-    raises(jmsish.IllegalStateError, session.commit)
+    expect_raises(jmsish.IllegalStateError, session.commit)
 
 
-@transacted("rollback-025", "rolled back twice: counted each time")
-def three_in_a_row(stage: Stage) -> None:
+@transacted("rollback-025", "each rollback raises the delivery count")
+def repeated_rollback(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
@@ -91,23 +91,23 @@ def three_in_a_row(stage: Stage) -> None:
         session.rollback()
     stage.expect(consumer, "m1*3")
     session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("rollback-026", "two of five received and rolled back: all five in order")
-def some_of_many(stage: Stage) -> None:
+@transacted("rollback-026", "rollback after two of five messages delivers all five in order")
+def rollback_keeps_order(stage: Stage) -> None:
     session = stage.transacted()
-    stage.send(words(5))
+    stage.send(numbered(5))
     consumer = session.create_consumer(stage.queue())
-    stage.prefetched(consumer, 5)
+    stage.wait_for_prefetch(consumer, 5)
     stage.expect(consumer, "m1 m2")
     session.rollback()
     stage.expect(consumer, "m1*2 m2*2 m3 m4 m5")
     session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("rollback-027", "what lay behind a rolled-back message is not marked")
+@transacted("rollback-027", "messages after a rolled-back one are not marked as redelivered")
 def not_marked(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1 m2")
@@ -118,29 +118,29 @@ def not_marked(stage: Stage) -> None:
     session.commit()
 
 
-@transacted("rollback-029", "two hundred received and rolled back: the same order")
-def many(stage: Stage) -> None:
+@transacted("rollback-029", "200 rolled-back messages are redelivered in order")
+def large_rollback(stage: Stage) -> None:
     session = stage.transacted()
-    stage.send(words(200))
+    stage.send(numbered(200))
     consumer = session.create_consumer(stage.queue())
-    stage.expect(consumer, words(200))
+    stage.expect(consumer, numbered(200))
     session.rollback()
-    stage.expect(consumer, " ".join(f"{word}*2" for word in words(200).split()))
+    stage.expect(consumer, " ".join(f"{body}*2" for body in numbered(200).split()))
     session.commit()
 
 
-@transacted("rollback-031", "rolled back and closed: another session gets it counted once")
-def then_close(stage: Stage) -> None:
+@transacted("rollback-031", "rollback followed by close counts as one failed delivery")
+def rollback_then_close(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.rollback()
     session.close()
-    stage.holds("m1*2")
+    stage.expect_queue("m1*2")
 
 
-@transacted("rollback-032", "rolled-back messages go to a consumer of another session that waits")
-def to_who_waits(stage: Stage) -> None:
+@transacted("rollback-032", "rolled-back messages reach a waiting consumer on another session")
+def waiting_consumer_takes_over(stage: Stage) -> None:
     session, other = stage.transacted(), stage.transacted()
     stage.send("m1 m2")
     consumer = session.create_consumer(stage.queue())
@@ -149,7 +149,7 @@ def to_who_waits(stage: Stage) -> None:
     session.close()
     stage.expect(waiting, "m1*2 m2*2")
     other.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
 @transacted("rollback-033", "one transaction over two queues")
@@ -168,12 +168,12 @@ def two_queues(stage: Stage) -> None:
     session.commit()
 
 
-@transacted("rollback-034", "two consumers of one session on one queue, rolled back: a third gets all in order")
+@transacted("rollback-034", "rollback restores the order of messages shared by two consumers")
 def interleaved(stage: Stage) -> None:
     session = stage.transacted()
     first = session.create_consumer(stage.queue(), prefetch=2)
     second = session.create_consumer(stage.queue(), prefetch=2)
-    stage.send(words(4))
+    stage.send(numbered(4))
     stage.expect(first, "m1")
     first.close()
     second.close()
@@ -182,7 +182,7 @@ def interleaved(stage: Stage) -> None:
     session.commit()
 
 
-@transacted("rollback-037", "what comes back stands where it stood, not where it was sent")
+@transacted("rollback-037", "redelivery follows commit order, not send order")
 def order_of_commits(stage: Stage) -> None:
     late, early = stage.transacted(), stage.transacted()
     late.create_producer(stage.queue()).send("m2")
@@ -197,20 +197,20 @@ def order_of_commits(stage: Stage) -> None:
     session.commit()
 
 
-@transacted("rollback-042", "a rolled-back send is never seen")
-def sends(stage: Stage) -> None:
+@transacted("rollback-042", "a rolled-back send is never delivered")
+def rollback_discards_send(stage: Stage) -> None:
     session = stage.transacted()
     producer = session.create_producer(stage.queue())
     producer.send("m1")
     session.rollback()
-    stage.holds("")
+    stage.expect_queue("")
     producer.send("m2")
     session.commit()
-    stage.holds("m2")
+    stage.expect_queue("m2")
 
 
-@transacted("rollback-043", "a send and a receive in one transaction, rolled back")
-def both_ways(stage: Stage) -> None:
+@transacted("rollback-043", "rollback undoes both a send and a receive")
+def send_and_receive(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
@@ -219,17 +219,17 @@ def both_ways(stage: Stage) -> None:
     session.rollback()
     stage.expect(consumer, "m1*2 none")
     session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("rollback-044", "only what was committed is seen")
+@transacted("rollback-044", "only committed sends are delivered")
 def committed_only(stage: Stage) -> None:
     session = stage.transacted()
     producer = session.create_producer(stage.queue())
-    for word, end in (("m1", session.commit), ("x", session.rollback), ("m2", session.commit)):
-        producer.send(word)
+    for body, end in (("m1", session.commit), ("x", session.rollback), ("m2", session.commit)):
+        producer.send(body)
         end()
-    stage.holds("m1 m2")
+    stage.expect_queue("m1 m2")
 
 
 @transacted("rollback-047", "a rollback on a topic subscription", TOPIC_CONSUMERS)
@@ -253,4 +253,4 @@ def count_over_close(stage: Stage) -> None:
         session.rollback()
     stage.expect(consumer, "m1*3")
     session.close()
-    stage.holds("m1*4")
+    stage.expect_queue("m1*4")

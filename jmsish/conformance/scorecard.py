@@ -1,4 +1,4 @@
-"""Running scenarios one after the other, and what came of each."""
+"""Runs scenarios and collects their results."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from typing import Any
 
 import jmsish
 from jmsish._api.metadata import ConnectionMetaData
-from jmsish.conformance import (  # noqa: F401  # each enters its scenarios into the table
-    acknowledging,
-    closing,
-    listening,
-    messages,
-    nodes,
-    redelivery,
-    rollback,
-    selecting,
-    timing,
-    topics,
-    transactions,
+from jmsish.conformance import (
+    acknowledgement,  # noqa: F401  # importing a module registers its scenarios
+    closing,  # noqa: F401  # importing a module registers its scenarios
+    listeners,  # noqa: F401  # importing a module registers its scenarios
+    messages,  # noqa: F401  # importing a module registers its scenarios
+    nodes,  # noqa: F401  # importing a module registers its scenarios
+    redelivery,  # noqa: F401  # importing a module registers its scenarios
+    rollback,  # noqa: F401  # importing a module registers its scenarios
+    selectors,  # noqa: F401  # importing a module registers its scenarios
+    timing,  # noqa: F401  # importing a module registers its scenarios
+    topics,  # noqa: F401  # importing a module registers its scenarios
+    transactions,  # noqa: F401  # importing a module registers its scenarios
 )
-from jmsish.conformance.stage import QUIET, Difference, Stage
-from jmsish.conformance.table import TABLE, Scenario
+from jmsish.conformance.registry import REGISTRY, Scenario
+from jmsish.conformance.stage import QUIET_SECONDS, MismatchError, Stage
 from jmsish.errors import InvalidDestinationError, JMSError, UnsupportedFeatureError
 from jmsish.options import parse_url
 from jmsish.options.validators import unknown_name
@@ -34,26 +34,31 @@ PASS = "pass"
 FAIL = "fail"
 NOT_SUPPORTED = "not supported"
 
-LIMITS = {"request_timeout": 10, "close_timeout": 10, "send_timeout": 10}
-"""A broker that does not answer must not hold a check up for long."""
+DEFAULT_TIMEOUTS = {"request_timeout": 10, "close_timeout": 10, "send_timeout": 10}
+"""Keeps an unresponsive broker from stalling the run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What came of one scenario."""
+    """The result of one scenario."""
 
     scenario: str
     title: str
     result: str
     """`PASS`, `FAIL` or `NOT_SUPPORTED`."""
     why: str = ""
-    """What was otherwise, or what the broker lacks."""
+    """The reason for a failure, or the feature that the broker lacks."""
     seconds: float = 0.0
+
+    @property
+    def reason(self) -> str:
+        """Alias of `why`."""
+        return self.why
 
 
 @dataclass(slots=True)
 class Scorecard:
-    """What came of all."""
+    """The results of all scenarios that were run against a broker."""
 
     url: str
     product: str = ""
@@ -62,7 +67,7 @@ class Scorecard:
     results: list[Result] = field(default_factory=list)
 
     def _count(self, result: str) -> int:
-        return sum(each.result == result for each in self.results)
+        return sum(item.result == result for item in self.results)
 
     @property
     def passed(self) -> int:
@@ -77,28 +82,37 @@ class Scorecard:
         return self._count(NOT_SUPPORTED)
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON: the broker, the counts, and each result."""
+        """Return the broker's details, the totals and the results in a form suitable for JSON."""
         return {
             "url": self.url,
             "broker": {"product": self.product, "version": self.version, "profile": self.profile},
             "passed": self.passed,
             "failed": self.failed,
             "not_supported": self.not_supported,
-            "results": [asdict(each) for each in self.results],
+            "results": [asdict(item) for item in self.results],
         }
 
 
 def scenarios(patterns: Iterable[str] = ()) -> list[Scenario]:
-    """The scenarios whose names fit one of the patterns (``"redelivery-*"``), in their order; all without a pattern.
+    """Select scenarios by name.
 
-    `ValueError` for a pattern that fits none.
+    Args:
+        patterns: Shell-style patterns such as ``"redelivery-*"``. If empty, all scenarios are selected.
+
+    Returns:
+        The matching scenarios in execution order.
+
+    Raises:
+        ValueError: A pattern matches no scenario.
     """
     patterns = list(patterns)
     for pattern in patterns:
-        if not any(fnmatchcase(name, pattern) for name in TABLE):
-            raise ValueError(unknown_name("scenario", pattern, TABLE))
+        if not any(fnmatchcase(name, pattern) for name in REGISTRY):
+            raise ValueError(unknown_name("scenario", pattern, REGISTRY))
     return [
-        each for name, each in TABLE.items() if not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)
+        item
+        for name, item in REGISTRY.items()
+        if not patterns or any(fnmatchcase(name, pattern) for pattern in patterns)
     ]
 
 
@@ -108,73 +122,88 @@ def check(
     only: Iterable[str] = (),
     queue: str | None = None,
     patience: float = 5.0,
-    quiet: float = QUIET,
+    quiet: float = QUIET_SECONDS,
     tell: Callable[[Result], Any] | None = None,
+    timeout: float | None = None,
+    on_result: Callable[[Result], Any] | None = None,
     **options: Any,
 ) -> Scorecard:
-    """Run scenarios against the broker of `url`, and give the scorecard.
+    """Run scenarios against a broker.
 
-    `only` chooses them by patterns of their names. With `queue` they share that queue, which is emptied before each;
-    otherwise each has queues of its own, made by their first use. At a router that is a queue behind a link route of
-    it: without one, `UnsupportedFeatureError`, for a router keeps no messages. `patience` is how many seconds a message
-    may take that must come, `quiet` how long is waited where none may; `tell` is called with each result when it is
-    there. Other options are those of `jmsish.connect`, whose errors are raised where the broker cannot be reached.
+    Args:
+        url: The broker's URL.
+        only: Name patterns, as for `scenarios`.
+        queue: An existing queue to use. Its messages are deleted before each scenario. By default each scenario
+            relies on the broker to create new queues.
+        patience: Older name of ``timeout``.
+        quiet: Seconds to wait when no message is expected.
+        tell: Older name of ``on_result``.
+        timeout: Seconds to wait for each expected message (default: 5).
+        on_result: Called with each result as soon as it is available.
+        **options: Passed to `jmsish.connect`.
+
+    Returns:
+        The scorecard.
+
+    Raises:
+        ValueError: A pattern matches no scenario.
+        UnsupportedFeatureError: The peer is a router and ``queue`` was not given. Name a queue behind a link route.
+        JMSError: The connection failed.
     """
     chosen = scenarios(only)
-    options = {**LIMITS, **options}
+    timeout = patience if timeout is None else timeout
+    on_result = on_result or tell
+    options = {**DEFAULT_TIMEOUTS, **options}
     with jmsish.connect(url, **options) as connection:
-        told = connection.metadata
-    router = router_of(told)
+        metadata = connection.metadata
+    router = router_id(metadata)
     if router and queue is None:
-        raise UnsupportedFeatureError(kept_by_none(router))
-    missing = lacking(told)
-    card = Scorecard(parse_url(url).url, told.broker_product, told.broker_version, told.profile.name)
-    for each in chosen:
-        result = run_scenario(each, Stage(url, options, queue, patience, quiet), missing)
+        raise UnsupportedFeatureError(router_needs_queue(router))
+    missing = missing_features(metadata)
+    card = Scorecard(parse_url(url).url, metadata.broker_product, metadata.broker_version, metadata.profile.name)
+    for scenario in chosen:
+        result = run_scenario(scenario, Stage(url, options, queue, timeout, quiet), missing)
         card.results.append(result)
-        if tell is not None:
-            tell(result)
+        if on_result is not None:
+            on_result(result)
     return card
 
 
-def router_of(told: ConnectionMetaData) -> str:
-    """The id of the router that is connected to; empty where it is a broker."""
-    return str(told.remote_properties.get("router-id") or "")
+def router_id(metadata: ConnectionMetaData) -> str:
+    """Return the peer's router ID, or an empty string if it is a broker."""
+    return str(metadata.remote_properties.get("router-id") or "")
 
 
-def kept_by_none(router: str) -> str:
-    """Why nothing is tried at a router without a queue of a broker."""
-    return (
-        f"{router} is a router, which keeps no messages: a send waits for who receives. Name a queue behind one of its "
-        "link routes (--queue) to try the broker there"
-    )
+def router_needs_queue(router: str) -> str:
+    """Explain why scenarios cannot run on a router's own addresses."""
+    return f"{router} is a router and stores no messages; use --queue to name a queue behind a link route"
 
 
-def lacking(told: ConnectionMetaData) -> Mapping[str, str]:
-    """What the broker does not do; at a router, by whose link route one queue is reached, nor what the others are."""
-    if not router_of(told):
-        return told.missing
-    own = f"this address would be one of the router {router_of(told)} itself, which keeps no messages"
-    return {**told.missing, TEMPORARY: own, TOPIC_CONSUMERS: own}
+def missing_features(metadata: ConnectionMetaData) -> Mapping[str, str]:
+    """Return the unavailable features with their reasons. Through a router, only the given queue is usable."""
+    if not router_id(metadata):
+        return metadata.missing
+    reason = f"the address would belong to the router {router_id(metadata)}, which stores no messages"
+    return {**metadata.missing, TEMPORARY: reason, TOPIC_CONSUMERS: reason}
 
 
 def run_scenario(scenario: Scenario, stage: Stage, missing: Mapping[str, str]) -> Result:
-    """What comes of one scenario, where these features are missing; the stage is left clean."""
-    began = perf_counter()
+    """Run one scenario, unless it needs a ``missing`` feature, and clean up afterwards."""
+    started = perf_counter()
     outcome, why = PASS, ""
-    lacking = [missing[feature] for feature in scenario.needs if feature in missing]
-    if lacking:
-        return Result(scenario.name, scenario.title, NOT_SUPPORTED, lacking[0])
+    for feature in scenario.needs:
+        if feature in missing:
+            return Result(scenario.name, scenario.title, NOT_SUPPORTED, missing[feature])
     try:
         scenario.play(stage)
     except UnsupportedFeatureError as error:
         outcome, why = NOT_SUPPORTED, str(error)
-    except Difference as difference:
-        outcome, why = FAIL, str(difference)
+    except MismatchError as error:
+        outcome, why = FAIL, str(error)
     except InvalidDestinationError as error:
-        outcome, why = NOT_SUPPORTED, f"the broker has no such node and makes none: {error}"
+        outcome, why = NOT_SUPPORTED, f"the destination does not exist and the broker does not create it: {error}"
     except JMSError as error:
         outcome, why = FAIL, f"{type(error).__name__}: {error}"
     finally:
-        stage.leave()
-    return Result(scenario.name, scenario.title, outcome, why, round(perf_counter() - began, 3))
+        stage.close()
+    return Result(scenario.name, scenario.title, outcome, why, round(perf_counter() - started, 3))

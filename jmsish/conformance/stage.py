@@ -1,7 +1,7 @@
-"""What a scenario plays on: connections, queues with names of their own, and short words for what is expected.
+"""The test fixture and assertions that scenarios use.
 
-A script such as ``"m1*2 m2 none"`` says what consecutive receives give: the text of the message, behind ``*`` its
-count of deliveries where it is not the first, and ``none`` where nothing may come.
+Expected messages are written as a script such as ``"m1*2 m2 none"``. Each word is the body that the next receive
+must return, followed by ``*`` and the delivery count if that is above 1. ``none`` means that no message may arrive.
 """
 
 from __future__ import annotations
@@ -15,135 +15,153 @@ import jmsish
 from jmsish import AcknowledgeMode
 from jmsish.errors import JMSError
 
-QUIET = 0.25
-"""Seconds in which nothing may come, where nothing is expected, unless another time is given: a broker may need a
-moment to put a message back."""
+QUIET_SECONDS = 0.25
+"""Default wait when no message is expected. A broker may need some time to requeue one."""
 
 
-class Difference(Exception):
-    """The broker did otherwise than the scenario says."""
+class MismatchError(Exception):
+    """The broker did not behave as the scenario expects."""
 
 
-def seen(message: jmsish.Message | None) -> str:
-    """A received message in the words of a script.  Its flag and its count must agree (JMS 3.1, 3.4.7)."""
+def script_word(message: jmsish.Message | None) -> str:
+    """Format a message as a script word, checking that its redelivered flag matches its count (JMS 3.1, 3.4.7)."""
     if message is None:
         return "none"
     count = message.delivery_count
     if message.jms_redelivered != (count > 1):
-        raise Difference(
+        raise MismatchError(
             f"{message.body!r} has the delivery count {count} and jms_redelivered {message.jms_redelivered}"
         )
     return f"{message.body}*{count}" if count > 1 else str(message.body)
 
 
 class Stage:
-    """The surroundings of one scenario; what it opened is closed, and what it left is taken away, at its end."""
+    """The fixture for one scenario: provides connections and uniquely named destinations, and cleans them up.
+
+    Args:
+        url: The broker's URL.
+        options: Keyword arguments for `jmsish.connect`.
+        queue: An existing queue to empty and use, or None to generate queue names.
+        patience: Seconds to wait for an expected message; also available as `timeout`.
+        quiet: Seconds to wait when no message is expected.
+    """
 
     def __init__(
-        self, url: str, options: dict[str, Any], queue: str | None, patience: float = 5.0, quiet: float = QUIET
+        self, url: str, options: dict[str, Any], queue: str | None, patience: float = 5.0, quiet: float = QUIET_SECONDS
     ) -> None:
         self._url = url
         self._options = options
-        self._given = queue
+        self._fixed_queue = queue
         self.patience = patience
-        """Seconds to wait for a message that must come."""
         self.quiet = quiet
-        """Seconds to wait where none may come."""
-        self._number = uuid.uuid4().hex[:12]
-        self._names: list[str] = []
+        self._run_id = uuid.uuid4().hex[:12]
+        self._queue_names: list[str] = []
         self._connections: list[jmsish.Connection] = []
         self._subscriptions: list[tuple[str | None, str]] = []
-        self._main: jmsish.Connection | None = None
+        self._default_connection: jmsish.Connection | None = None
 
-    # -- what there is
+    @property
+    def timeout(self) -> float:
+        """Seconds to wait for an expected message."""
+        return self.patience
 
     def connect(self, *, start: bool = True, **options: Any) -> jmsish.Connection:
-        """One more connection."""
+        """Open another connection. The arguments are those of `jmsish.connect`."""
         connection = jmsish.connect(self._url, start=start, **{**self._options, **options})
         self._connections.append(connection)
         return connection
 
     @property
     def connection(self) -> jmsish.Connection:
-        """The connection that most of a scenario needs."""
-        if self._main is None:
-            self._main = self.connect()
-        return self._main
+        """The default connection, opened on first use."""
+        if self._default_connection is None:
+            self._default_connection = self.connect()
+        return self._default_connection
 
     def session(self, mode: AcknowledgeMode = AcknowledgeMode.AUTO) -> jmsish.Session:
+        """Create a session with the given acknowledge mode on the default connection."""
         return self.connection.create_session(acknowledge_mode=mode)
 
     def transacted(self) -> jmsish.Session:
+        """Create a transacted session on the default connection."""
         return self.connection.create_session(transacted=True)
 
     def name(self, word: str = "q") -> str:
-        """A name that nobody else has; of a queue, the one that was given to the check, where one was."""
-        return f"jmsish.check.{self._number}.{word}"
+        """Return a name that is unique to this scenario and ends with ``word``."""
+        return f"jmsish.check.{self._run_id}.{word}"
 
     def queue(self, word: str = "q") -> jmsish.Queue:
-        """A queue of this scenario."""
-        if self._given is not None and word != "q":
+        """Return the scenario's queue with the suffix ``word``.
+
+        Raises:
+            UnsupportedFeatureError: A second queue is requested, but the stage is limited to one existing queue.
+        """
+        if self._fixed_queue is not None and word != "q":
             raise jmsish.UnsupportedFeatureError("needs a second queue, and only one was given (--queue)")
-        name = self.name(word) if self._given is None else self._given
-        if name not in self._names:
-            self._names.append(name)
-            if self._given is not None:
-                self._empty(name)
+        name = self.name(word) if self._fixed_queue is None else self._fixed_queue
+        if name not in self._queue_names:
+            self._queue_names.append(name)
+            if self._fixed_queue is not None:
+                self._drain(name)
         return jmsish.Queue(name)
 
     def topic(self, word: str = "t") -> jmsish.Topic:
+        """Return the scenario's topic with the suffix ``word``."""
         return jmsish.Topic(self.name(word))
 
     def subscription(self, client_id: str | None = None) -> str:
-        """The name of a durable subscription, which is ended with the scenario; of the client id that holds it."""
-        name = f"jmsish-check-{self._number}-{len(self._subscriptions)}"
+        """Return a new durable subscription name, which `close` unsubscribes using ``client_id``."""
+        name = f"jmsish-check-{self._run_id}-{len(self._subscriptions)}"
         self._subscriptions.append((client_id, name))
         return name
 
     def client_id(self) -> str:
-        return f"jmsish-check-{self._number}"
+        """Return a client ID that is unique to this scenario."""
+        return f"jmsish-check-{self._run_id}"
 
-    # -- what is done again and again
-
-    def send(self, bodies: str, destination: jmsish.Destination | None = None, **how: Any) -> None:
-        """Send these texts, in a session of their own."""
+    def send(self, bodies: str, destination: jmsish.Destination | None = None, **options: Any) -> None:
+        """Send each word of ``bodies`` as a text message on a separate session, by default to the scenario's queue."""
         session = self.connection.create_session()
         producer = session.create_producer(destination or self.queue())
         for body in bodies.split():
-            producer.send(body, **how)
+            producer.send(body, **options)
         session.close()
 
     def expect(self, consumer: jmsish.MessageConsumer, script: str) -> list[jmsish.Message]:
-        """Receive as the script says; the messages.  Raises `Difference` at the first that is another."""
-        got: list[str] = []
+        """Receive the messages in ``script`` and return them.
+
+        Raises:
+            MismatchError: A receive returned something else.
+        """
+        actual: list[str] = []
         messages = []
         for word in script.split():
             message = consumer.receive(timeout=self.quiet if word == "none" else self.patience)
-            got.append(seen(message))
-            if got[-1] != word:
-                raise Difference(f"expected {script!r}, got {' '.join(got)!r}")
+            actual.append(script_word(message))
+            if actual[-1] != word:
+                raise MismatchError(f"expected {script!r}, got {' '.join(actual)!r}")
             if message is not None:
                 messages.append(message)
         return messages
 
-    def holds(self, script: str, queue: jmsish.Queue | None = None) -> None:
-        """What another connection finds on the queue, which is empty then; ``""`` for nothing."""
+    def expect_queue(self, script: str, queue: jmsish.Queue | None = None) -> None:
+        """Drain the queue on a new connection and check that it held exactly the messages in ``script``."""
         session = self.connect().create_session()
         self.expect(session.create_consumer(queue or self.queue()), f"{script} none")
         session.close()
 
-    def prefetched(self, consumer: jmsish.MessageConsumer, count: int) -> None:
-        """Wait until so many messages lie unread at the client: that is what many scenarios are about."""
+    def wait_for_prefetch(self, consumer: jmsish.MessageConsumer, count: int) -> None:
+        """Wait until the consumer has prefetched ``count`` messages."""
         core = consumer._core
-        if not self._comes(lambda: len(core.buffer) >= count):
-            raise Difference(f"{len(core.buffer)} of {count} messages were sent ahead")
+        if not self._wait_until(lambda: len(core.buffer) >= count):
+            raise MismatchError(f"only {len(core.buffer)} of {count} messages were prefetched")
 
-    def waits(self, consumer: jmsish.MessageConsumer) -> None:
-        """Wait until a thread waits for a message of this consumer; one that was started may not have run yet."""
-        if not self._comes(lambda: consumer._core.waiter is not None):
-            raise Difference("the receive does not wait")
+    def wait_until_blocked(self, consumer: jmsish.MessageConsumer) -> None:
+        """Wait until another thread is blocked in the consumer's `receive`."""
+        if not self._wait_until(lambda: consumer._core.waiter is not None):
+            raise MismatchError("receive did not block")
 
-    def _comes(self, condition: Callable[[], bool]) -> bool:
+    def _wait_until(self, condition: Callable[[], bool]) -> bool:
         pause = Event()
         waited = 0.0
         while not condition() and waited < self.patience:
@@ -151,55 +169,59 @@ class Stage:
             waited += 0.01
         return condition()
 
-    # -- the end
-
-    def leave(self) -> None:
-        """Close what is open and take away what is left."""
+    def close(self) -> None:
+        """Close the connections, remove the subscriptions and empty the queues."""
         for connection in self._connections:
-            _quietly(connection.close)
+            _ignore_errors(connection.close)
         self._connections.clear()
         for client_id, name in self._subscriptions:
-            _quietly(self._unsubscribe, client_id, name)
-        for name in self._names:
-            _quietly(self._empty, name)
+            _ignore_errors(self._unsubscribe, client_id, name)
+        for name in self._queue_names:
+            _ignore_errors(self._drain, name)
 
     def _unsubscribe(self, client_id: str | None, name: str) -> None:
         options = self._options if client_id is None else {**self._options, "client_id": client_id}
         with jmsish.connect(self._url, **options) as connection:
             connection.create_session().unsubscribe(name)
 
-    def _empty(self, name: str) -> None:
+    def _drain(self, name: str) -> None:
         with jmsish.connect(self._url, **self._options) as connection:
             consumer = connection.create_session().create_consumer(jmsish.Queue(name))
             while consumer.receive(timeout=min(self.quiet, 0.05)) is not None:
                 pass
 
+    # Older names, kept for compatibility.
+    holds = expect_queue
+    prefetched = wait_for_prefetch
+    waits = wait_until_blocked
+    leave = close
 
-def _quietly(action: Any, *arguments: Any) -> None:
-    """What was left behind may be gone already, or the broker in no state to be asked."""
+
+def _ignore_errors(action: Any, *arguments: Any) -> None:
+    """Run a cleanup step. It may fail because the resource is already gone or the broker is unavailable."""
     try:
         action(*arguments)
     except JMSError:
         pass
 
 
-def equal(got: object, wanted: object, what: str) -> None:
-    """Raise `Difference` where two are not equal."""
-    if got != wanted:
-        raise Difference(f"{what}: expected {wanted!r}, got {got!r}")
+def expect_equal(actual: object, expected: object, label: str) -> None:
+    """Raise `MismatchError` unless the values are equal."""
+    if actual != expected:
+        raise MismatchError(f"{label}: expected {expected!r}, got {actual!r}")
 
 
-def raises(kind: type[BaseException], action: Any, *arguments: Any, **options: Any) -> None:
-    """Raise `Difference` where the action does not raise this."""
+def expect_raises(error_type: type[BaseException], action: Any, *arguments: Any, **options: Any) -> None:
+    """Raise `MismatchError` unless the action raises ``error_type``."""
     try:
         action(*arguments, **options)
-    except kind:
+    except error_type:
         return
-    raise Difference(f"{getattr(action, '__name__', action)} raised nothing, where {kind.__name__} was expected")
+    raise MismatchError(f"{getattr(action, '__name__', action)} did not raise {error_type.__name__}")
 
 
-def words(count: int, first: int = 1) -> str:
-    """``"m1 m2 m3"``."""
+def numbered(count: int, first: int = 1) -> str:
+    """Return numbered bodies such as ``"m1 m2 m3"``."""
     return " ".join(f"m{number}" for number in range(first, first + count))
 
 

@@ -1,10 +1,12 @@
-"""Topics and the four kinds of subscription."""
+"""Scenarios for topics and for durable and shared subscriptions."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import jmsish
-from jmsish.conformance.stage import Difference, Stage, raises, words
-from jmsish.conformance.table import scenario
+from jmsish.conformance.registry import scenario
+from jmsish.conformance.stage import MismatchError, Stage, expect_raises, numbered
 from jmsish.profiles.profile import DURABLE, SHARED, TOPIC_CONSUMERS
 
 
@@ -17,7 +19,7 @@ def fanout(stage: Stage) -> None:
         stage.expect(consumer, "m1 m2 none")
 
 
-@scenario("topic-late", "who subscribes later gets what is published later", TOPIC_CONSUMERS)
+@scenario("topic-late", "a subscriber receives only messages published after it subscribed", TOPIC_CONSUMERS)
 def late(stage: Stage) -> None:
     session = stage.session()
     first = session.create_consumer(stage.topic())
@@ -28,7 +30,7 @@ def late(stage: Stage) -> None:
     stage.expect(second, "m2 none")
 
 
-@scenario("topic-no-local", "no_local hides what the own connection published", TOPIC_CONSUMERS)
+@scenario("topic-no-local", "no_local hides messages from the same connection", TOPIC_CONSUMERS)
 def no_local(stage: Stage) -> None:
     consumer = stage.session().create_consumer(stage.topic(), no_local=True)
     stage.send("m1", stage.topic())
@@ -37,18 +39,18 @@ def no_local(stage: Stage) -> None:
     stage.expect(consumer, "m2 none")
 
 
-@scenario("topic-durable", "a durable subscription keeps what nobody reads", TOPIC_CONSUMERS, DURABLE)
+@scenario("topic-durable", "a durable subscription keeps messages while it has no consumer", TOPIC_CONSUMERS, DURABLE)
 def durable(stage: Stage) -> None:
-    who, name = stage.client_id(), stage.subscription(stage.client_id())
-    connection = stage.connect(client_id=who)
+    owner, name = stage.client_id(), stage.subscription(stage.client_id())
+    connection = stage.connect(client_id=owner)
     connection.create_session().create_durable_consumer(stage.topic(), name).close()
     connection.close()
     stage.send("m1 m2", stage.topic())
-    session = stage.connect(client_id=who).create_session()
+    session = stage.connect(client_id=owner).create_session()
     stage.expect(session.create_durable_consumer(stage.topic(), name), "m1 m2 none")
 
 
-@scenario("topic-unsubscribe", "an ended subscription has forgotten what it kept", TOPIC_CONSUMERS, DURABLE)
+@scenario("topic-unsubscribe", "unsubscribing discards the subscription's messages", TOPIC_CONSUMERS, DURABLE)
 def unsubscribe(stage: Stage) -> None:
     name = stage.subscription(stage.client_id())
     session = stage.connect(client_id=stage.client_id()).create_session()
@@ -58,28 +60,33 @@ def unsubscribe(stage: Stage) -> None:
     stage.expect(session.create_durable_consumer(stage.topic(), name), "none")
 
 
-@scenario("topic-unsubscribe-unknown", "a subscription that does not exist cannot be ended", TOPIC_CONSUMERS, DURABLE)
+@scenario("topic-unsubscribe-unknown", "unsubscribing from an unknown subscription fails", TOPIC_CONSUMERS, DURABLE)
 def unknown(stage: Stage) -> None:
     session = stage.connect(client_id=stage.client_id()).create_session()
-    raises(jmsish.JMSError, session.unsubscribe, stage.name("never"))
+    expect_raises(jmsish.JMSError, session.unsubscribe, stage.name("never"))
 
 
-@scenario("topic-shared", "the consumers of a shared subscription divide what comes", TOPIC_CONSUMERS, SHARED)
+@scenario("topic-shared", "a shared subscription delivers each message to one consumer", TOPIC_CONSUMERS, SHARED)
 def shared(stage: Stage) -> None:
-    _divide(stage, lambda session: session.create_shared_consumer(stage.topic(), stage.name("shared")))
+    _expect_shared_delivery(stage, lambda session: session.create_shared_consumer(stage.topic(), stage.name("shared")))
 
 
-@scenario("topic-shared-durable", "the same for a durable one", TOPIC_CONSUMERS, SHARED, DURABLE)
+@scenario(
+    "topic-shared-durable",
+    "a shared durable subscription delivers each message to one consumer",
+    TOPIC_CONSUMERS,
+    SHARED,
+    DURABLE,
+)
 def shared_durable(stage: Stage) -> None:
     name = stage.subscription()
-    _divide(stage, lambda session: session.create_shared_durable_consumer(stage.topic(), name))
+    _expect_shared_delivery(stage, lambda session: session.create_shared_durable_consumer(stage.topic(), name))
 
 
-def _divide(stage: Stage, subscribe: object) -> None:
-    assert callable(subscribe)
+def _expect_shared_delivery(stage: Stage, subscribe: Callable[[jmsish.Session], jmsish.MessageConsumer]) -> None:
     consumers = [subscribe(stage.connect(prefetch=1).create_session()) for _ in range(2)]
-    stage.send(words(10), stage.topic())
-    got: list[str] = []
+    stage.send(numbered(10), stage.topic())
+    actual: list[str] = []
     quiet = 0
     while quiet < 2:
         quiet = 0
@@ -88,12 +95,12 @@ def _divide(stage: Stage, subscribe: object) -> None:
             if message is None:
                 quiet += 1
             else:
-                got.append(message.body)
-    if sorted(got) != sorted(words(10).split()):
-        raise Difference(f"together they got {' '.join(sorted(got))}")
+                actual.append(message.body)
+    if sorted(actual) != sorted(numbered(10).split()):
+        raise MismatchError(f"expected each message once, got {' '.join(sorted(actual))}")
 
 
-@scenario("topic-client-id", "a client id that is in use is refused to the second connection")
+@scenario("topic-client-id", "a second connection with the same client ID is rejected")
 def client_id(stage: Stage) -> None:
     stage.connect(client_id=stage.client_id()).create_session()
-    raises(jmsish.InvalidClientIDError, stage.connect, client_id=stage.client_id())
+    expect_raises(jmsish.InvalidClientIDError, stage.connect, client_id=stage.client_id())

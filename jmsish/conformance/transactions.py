@@ -1,14 +1,14 @@
-"""Transactions as the other sessions see them."""
+"""Scenarios for the isolation and atomicity of transactions."""
 
 from __future__ import annotations
 
 from jmsish import DeliveryMode
-from jmsish.conformance.stage import Stage, words
-from jmsish.conformance.table import transacted
+from jmsish.conformance.registry import transacted
+from jmsish.conformance.stage import Stage, numbered
 
 
-@transacted("transaction-001", "what is sent is invisible before the commit")
-def invisible(stage: Stage) -> None:
+@transacted("transaction-001", "a sent message is invisible until the commit")
+def send_is_isolated(stage: Stage) -> None:
     session = stage.transacted()
     session.create_producer(stage.queue()).send("m1")
     other = stage.connect().create_session()
@@ -18,48 +18,48 @@ def invisible(stage: Stage) -> None:
     stage.expect(consumer, "m1 none")
 
 
-@transacted("transaction-002", "what is received is nobody else's before the commit")
-def taken(stage: Stage) -> None:
+@transacted("transaction-002", "a received message is unavailable to other consumers before the commit")
+def receive_is_isolated(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     stage.expect(session.create_consumer(stage.queue()), "m1")
-    stage.holds("")
+    stage.expect_queue("")
     session.commit()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@transacted("transaction-003", "two sessions of one connection have transactions of their own")
+@transacted("transaction-003", "two sessions on one connection have independent transactions")
 def two_sessions(stage: Stage) -> None:
     one, two = stage.transacted(), stage.transacted()
     one.create_producer(stage.queue()).send("one")
     two.create_producer(stage.queue()).send("two")
     one.rollback()
     two.commit()
-    stage.holds("two")
+    stage.expect_queue("two")
 
 
-@transacted("transaction-004", "one transaction with a send for each message received")
-def moved(stage: Stage) -> None:
+@transacted("transaction-004", "one transaction receives and forwards ten messages")
+def consume_and_forward(stage: Stage) -> None:
     session = stage.transacted()
-    stage.send(words(10))
+    stage.send(numbered(10))
     consumer = session.create_consumer(stage.queue())
     producer = session.create_producer(stage.queue("q2"))
-    for word in words(10).split():
-        producer.send(stage.expect(consumer, word)[0].body)
+    for body in numbered(10).split():
+        producer.send(stage.expect(consumer, body)[0].body)
     session.commit()
-    stage.holds("")
-    stage.holds(words(10), stage.queue("q2"))
+    stage.expect_queue("")
+    stage.expect_queue(numbered(10), stage.queue("q2"))
 
 
-@transacted("transaction-005", "a connection closed in a transaction rolls back what it sent and received")
-def closed_amid(stage: Stage) -> None:
+@transacted("transaction-005", "closing a connection rolls back its sends and receives")
+def close_rolls_back(stage: Stage) -> None:
     connection = stage.connect()
     session = connection.create_session(transacted=True)
     stage.send("m1")
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.create_producer(stage.queue()).send("x")
     connection.close()
-    stage.holds("m1*2")
+    stage.expect_queue("m1*2")
 
 
 @transacted("transaction-006", "non-persistent messages in a transaction")
@@ -70,24 +70,24 @@ def not_persistent(stage: Stage) -> None:
     session.rollback()
     producer.send("m1", delivery_mode=DeliveryMode.NON_PERSISTENT)
     session.commit()
-    stage.holds("m1")
+    stage.expect_queue("m1")
 
 
-@transacted("transaction-007", "a hundred transactions one after the other")
-def hundred(stage: Stage) -> None:
+@transacted("transaction-007", "100 consecutive transactions")
+def many_transactions(stage: Stage) -> None:
     session = stage.transacted()
     producer = session.create_producer(stage.queue())
-    for word in words(100).split():
-        producer.send(word)
+    for body in numbered(100).split():
+        producer.send(body)
         session.commit()
-    stage.holds(words(100))
+    stage.expect_queue(numbered(100))
 
 
-@transacted("transaction-008", "a thousand messages in one transaction")
-def thousand(stage: Stage) -> None:
+@transacted("transaction-008", "1,000 messages in one transaction")
+def large_transaction(stage: Stage) -> None:
     session = stage.transacted()
     producer = session.create_producer(stage.queue())
-    for word in words(1000).split():
-        producer.send(word)
+    for body in numbered(1000).split():
+        producer.send(body)
     session.commit()
-    stage.holds(words(1000))
+    stage.expect_queue(numbered(1000))

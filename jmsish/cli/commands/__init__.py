@@ -1,1 +1,1 @@
-"""The command line: `jmsish demo | broker | send | receive | browse`, also as `python -m jmsish`."""
+"""Commands that fit in one module. Each module registers its commands in `add_parser`."""

@@ -1,34 +1,37 @@
-"""`jmsish bind`, `unbind` and `rebind`: what of an exchange goes to which queue, by the management node."""
+"""`jmsish bind`, `unbind` and `rebind`: change the bindings of an exchange."""
 
 from __future__ import annotations
 
 import argparse
 import json
 import sys
-from pathlib import Path
 from typing import Any
 
-from jmsish.cli.commands.management import MARK, entity, node
-from jmsish.cli.parsing import CommandError, UsageError, add_command, add_connection_arguments, connect, seconds
+from jmsish._textio import decode_text
+from jmsish.cli.connection import add_connection_arguments, connect
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.inputs import input_name, open_input
+from jmsish.cli.management import open_management
+from jmsish.cli.parsing import EXCHANGE_SCHEME, add_command, parse_entity, seconds
 
 if sys.version_info >= (3, 11):
     import tomllib
 else:
     import tomli as tomllib
 
-WAIT = 30.0
-"""Seconds to wait for an exchange that somebody else has frozen."""
+DEFAULT_TIMEOUT = 30.0
+"""Seconds to wait for an exchange that another client has frozen."""
 
 EPILOG = """\
 examples:
   jmsish bind amqp://localhost prices orders 'eu.#'
   jmsish bind amqp://localhost amq.match orders --argument x-match=all --argument colour=red
   jmsish bind amqp://localhost prices orders '#' --argument "x-filter-jms-selector=price > 100"
-  jmsish bind amqp://localhost prices exchange://news         another exchange is given what matches
+  jmsish bind amqp://localhost prices exchange://news         route matching messages to another exchange
   jmsish unbind amqp://localhost prices orders 'eu.#'
-  jmsish rebind amqp://localhost prices switch.toml           several changes in one step, or none of them
+  jmsish rebind amqp://localhost prices switch.toml           apply several changes atomically
 
-The file of a rebind is TOML or JSON, with a list to remove, a list to add, or both:
+The rebind file is TOML or JSON with a `remove` list, an `add` list, or both:
 
   [[remove]]
   queue = "blue"
@@ -37,25 +40,25 @@ The file of a rebind is TOML or JSON, with a list to remove, a list to add, or b
   queue = "green"
   key = "eu.#"                      # also: arguments = {...}, kind = "exchange", replace = true
 
-A change of an exchange that is frozen waits until it is not.
+If the exchange is frozen, the change waits until the freeze ends.
 """
 
-TEXTS = {
+COMMANDS = {
     "bind": "bind a queue to an exchange",
-    "unbind": "take a binding away",
-    "rebind": "change several bindings of an exchange in one step",
+    "unbind": "remove a binding",
+    "rebind": "change several bindings of an exchange atomically",
 }
 
 
 def add_parser(commands: Any) -> None:
-    for verb, text in TEXTS.items():
+    for verb, text in COMMANDS.items():
         description = text[0].upper() + text[1:] + "."
         parser = add_command(commands, verb, run, help=text, description=description, epilog=EPILOG)
         parser.set_defaults(verb=verb)
         parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
         parser.add_argument("exchange", metavar="EXCHANGE", help="NAME or exchange://NAME")
         if verb == "rebind":
-            parser.add_argument("file", metavar="FILE", help="what to add and remove, TOML or JSON; or - to read it")
+            parser.add_argument("file", metavar="FILE", help="TOML or JSON file of changes; - for standard input")
         else:
             parser.add_argument("queue", metavar="QUEUE", help="NAME, or exchange://NAME for another exchange")
             parser.add_argument("key", metavar="KEY", nargs="?", default="", help="key or pattern (default: empty)")
@@ -65,78 +68,82 @@ def add_parser(commands: Any) -> None:
                 metavar="NAME=VALUE",
                 action="append",
                 default=[],
-                help="an argument: a JSON value, or else a text; again for more",
+                help="binding argument, as a JSON scalar or plain text (repeatable)",
             )
-            parser.add_argument("--replace", action="store_true", help="in place of one with other arguments")
+            parser.add_argument("--replace", action="store_true", help="replace a binding that has different arguments")
         parser.add_argument(
-            "--timeout", metavar="S", type=seconds, default=WAIT, help=f"seconds to wait while it is frozen ({WAIT:g})"
+            "--timeout",
+            metavar="S",
+            type=seconds,
+            default=DEFAULT_TIMEOUT,
+            help=f"seconds to wait for a frozen exchange (default: {DEFAULT_TIMEOUT:g})",
         )
         add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    asked: dict[str, Any] = {"timeout": arguments.timeout}
-    asked.update(changes(arguments.file) if arguments.verb == "rebind" else binding(arguments))
-    name = exchange(arguments.exchange)
-    with connect(arguments) as connection, node(connection) as management:
-        said = management.ask(arguments.verb.upper(), "exchange", asked, patience=arguments.timeout, name=name)
+    attributes = read_changes(arguments.file) if arguments.verb == "rebind" else binding_attributes(arguments)
+    attributes["timeout"] = arguments.timeout
+    name = exchange_name(arguments.exchange)
+    with connect(arguments) as connection, open_management(connection) as management:
+        response = management.request(
+            arguments.verb.upper(), "exchange", attributes, extra_timeout=arguments.timeout, name=name
+        )
     if arguments.verb == "rebind":
-        print(f"{said['added']} added, {said['removed']} removed, {said['bindings']} in force", flush=True)
+        print(f"{response['added']} added, {response['removed']} removed, {response['bindings']} in force", flush=True)
     return 0
 
 
-def exchange(text: str) -> str:
-    """The name of an exchange."""
-    kind, name = entity(text if text.startswith(MARK) else MARK + text)
-    assert kind == "exchange"
-    return name
+def exchange_name(text: str) -> str:
+    """Parse ``NAME`` or ``exchange://NAME``."""
+    return parse_entity(EXCHANGE_SCHEME + text.removeprefix(EXCHANGE_SCHEME))[1]
 
 
-def binding(arguments: argparse.Namespace) -> dict[str, Any]:
-    kind, name = entity(arguments.queue)
-    if kind == "topic":
-        raise UsageError(f"{arguments.queue!r} is a topic: name a queue, or an exchange as exchange://NAME")
-    asked: dict[str, Any] = {"queue": name, "kind": kind, "key": arguments.key}
+def binding_attributes(arguments: argparse.Namespace) -> dict[str, Any]:
+    entity_type, name = parse_entity(arguments.queue)
+    if entity_type == "topic":
+        raise UsageError(f"cannot bind topic {arguments.queue!r}: expected a queue or exchange://NAME")
+    attributes: dict[str, Any] = {"queue": name, "kind": entity_type, "key": arguments.key}
     if arguments.verb == "bind":
-        asked["arguments"] = dict(argument(text) for text in arguments.argument) or None
-        asked["replace"] = arguments.replace
-    return asked
+        attributes["arguments"] = dict(parse_argument(text) for text in arguments.argument) or None
+        attributes["replace"] = arguments.replace
+    return attributes
 
 
-def argument(text: str) -> tuple[str, Any]:
-    """NAME=VALUE: a number, true, false, null or a quoted text as in JSON, or else a text as it stands."""
+def parse_argument(text: str) -> tuple[str, Any]:
+    """Parse NAME=VALUE, reading VALUE as a JSON scalar if possible and as text otherwise."""
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise UsageError(f"--argument {text!r} is not NAME=VALUE")
     try:
-        found = json.loads(value)
+        parsed = json.loads(value)
     except ValueError:
         return name, value
-    return name, value if isinstance(found, (list, dict)) else found
+    return name, value if isinstance(parsed, (list, dict)) else parsed
 
 
-def changes(path: str) -> dict[str, Any]:
-    """What a file says is to be added and removed."""
-    where = "standard input" if path == "-" else path
-    text = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
-    found = read(text, path, where)
-    unknown = [key for key in found if key not in ("add", "remove")]
-    if unknown or not found:
-        what = f"knows no {unknown[0]!r}" if unknown else "says nothing"
-        raise CommandError(f"{where} {what}: it may have the lists 'add' and 'remove'")
-    return found
+def read_changes(path: str) -> dict[str, Any]:
+    """Read a rebind file."""
+    source = input_name(path)
+    with open_input(path) as stream:
+        parsed = _parse_changes(stream.read(), path, source)
+    unknown = [key for key in parsed if key not in ("add", "remove")]
+    if unknown or not parsed:
+        problem = f"has an unknown key {unknown[0]!r}" if unknown else "is empty"
+        raise CommandError(f"{source} {problem}: expected the lists 'add' and 'remove'")
+    return parsed
 
 
-def read(octets: bytes, path: str, where: str) -> dict[str, Any]:
-    """A table in JSON or TOML, as the name of the file says, or as it can be read."""
+def _parse_changes(data: bytes, path: str, source: str) -> dict[str, Any]:
+    """Parse JSON or TOML, chosen by the file extension or, failing that, by the content."""
     try:
-        text = octets.decode("utf-8-sig")
+        text = decode_text(data, legacy=False)
         if path.endswith(".toml") or not path.endswith(".json") and not text.lstrip().startswith("{"):
-            found: Any = tomllib.loads(text)
+            parsed: Any = tomllib.loads(text)
         else:
-            found = json.loads(text)
+            parsed = json.loads(text)
     except ValueError as error:
-        raise CommandError(f"{where}: {error}") from error
-    if not isinstance(found, dict):
-        raise CommandError(f"{where}: the lists 'add' and 'remove' are expected in an object")
-    return found
+        raise CommandError(f"{source}: {error}") from error
+    if not isinstance(parsed, dict):
+        raise CommandError(f"{source}: expected an object with the lists 'add' and 'remove'")
+    return parsed

@@ -1,6 +1,6 @@
-"""`jmsish cert`: a certificate authority for development, and certificates by it.
+"""`jmsish cert`: create a development certificate authority and issue certificates from it.
 
-Certificates for development, by the library cryptography (extra `cert`), imported where one is made.
+`cryptography` is an optional dependency (the `cert` extra), so it is imported inside the functions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.cli.parsing import CommandError, add_command, positive
+from jmsish.cli.errors import CommandError
+from jmsish.cli.parsing import add_command, positive_int
 from jmsish.drivers.files import replace_file
 
 if TYPE_CHECKING:
@@ -31,41 +32,45 @@ COMMON_NAME_LENGTH: Final = 64
 
 _LABEL: Final = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]*[A-Za-z0-9_])?"
 _HOST: Final = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
-"""A port, a mask of a network or a blank is in no name that a client compares."""
+"""Rejects ports, network masks and spaces, which could never match a host name."""
 
-SKEW: Final = datetime.timedelta(hours=1)
-"""Clocks that are behind ours take it too."""
+CLOCK_SKEW: Final = datetime.timedelta(hours=1)
+"""Certificates are backdated by this much, for peers whose clocks are slow."""
 
 
-def make(directory: str, hosts: Sequence[str], clients: Sequence[str], days: int) -> Iterator[str]:
-    """Make what is asked for, a line for each file that was written."""
+def create_certificates(directory: str, hosts: Sequence[str], clients: Sequence[str], days: int) -> Iterator[str]:
+    """Write the certificates and keys, yielding a line of output for each pair."""
     from cryptography.x509.oid import ExtendedKeyUsageOID
 
-    place = Path(directory)
-    if (place / "ca.pem").exists() or (place / "ca.key").exists():
-        authority, key = _read_authority(place)
+    folder = Path(directory)
+    if (folder / "ca.pem").exists() or (folder / "ca.key").exists():
+        authority, key = _read_authority(folder)
     else:
         authority, key = _new_authority()
-        yield from _write(place, "ca", authority, key, "trust this")
-    server, server_key = _issue(authority, key, hosts[0], days, _names(hosts), ExtendedKeyUsageOID.SERVER_AUTH)
-    yield from _write(place, "server", server, server_key, f"for {', '.join(hosts)}")
+        yield from _write(folder, "ca", authority, key, "certificate authority")
+    server, server_key = _issue(
+        authority, key, hosts[0], days, _alternative_names(hosts), ExtendedKeyUsageOID.SERVER_AUTH
+    )
+    yield from _write(folder, "server", server, server_key, f"for {', '.join(hosts)}")
     for user in clients:
         client, client_key = _issue(authority, key, user, days, None, ExtendedKeyUsageOID.CLIENT_AUTH)
-        yield from _write(place, f"client-{user}", client, client_key, f"for the user {user}")
+        yield from _write(folder, f"client-{user}", client, client_key, f"for the user {user}")
 
 
-def _read_authority(place: Path) -> tuple[x509.Certificate, Key]:
+def _read_authority(folder: Path) -> tuple[x509.Certificate, Key]:
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
 
     try:
-        authority = x509.load_pem_x509_certificate((place / "ca.pem").read_bytes())
-        key = serialization.load_pem_private_key((place / "ca.key").read_bytes(), password=None)
+        authority = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
+        key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
     except (ValueError, TypeError) as error:
-        raise CommandError(f"{place / 'ca.pem'} and ca.key are no certificate authority made here") from error
+        raise CommandError(
+            f"cannot read {folder / 'ca.pem'} and ca.key: expected files created by `jmsish cert`"
+        ) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != authority.public_key():
-        raise CommandError(f"{place / 'ca.key'} is not the key of ca.pem, or was not made here")
+        raise CommandError(f"{folder / 'ca.key'} does not match ca.pem, or was not created by `jmsish cert`")
     return authority, key
 
 
@@ -75,15 +80,15 @@ def _new_authority() -> tuple[x509.Certificate, Key]:
     from cryptography.hazmat.primitives.asymmetric import ec
 
     key = ec.generate_private_key(ec.SECP256R1())
-    # Its own serial number in its name, so that two of them in one store are told apart.
+    # The random suffix distinguishes two development CAs in one trust store.
     name = _subject(f"jmsish development CA {x509.random_serial_number() & 0xFFFFFF:06x}")
-    made = (
-        _begun(name, name, key, _now() + datetime.timedelta(days=CA_DAYS))
+    builder = (
+        _certificate_builder(name, name, key, _now() + datetime.timedelta(days=CA_DAYS))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs_certificates=True), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
-    return made.sign(key, hashes.SHA256()), key
+    return builder.sign(key, hashes.SHA256()), key
 
 
 def _issue(
@@ -99,39 +104,41 @@ def _issue(
     from cryptography.hazmat.primitives.asymmetric import ec
 
     key = ec.generate_private_key(ec.SECP256R1())
-    # The name of a host may be longer than a common name, and then stands in its own place only.
+    # A host name that is too long for the common name appears only as a subject alternative name.
     subject = _subject(name if names is None or len(name) <= COMMON_NAME_LENGTH else None)
-    begun = _begun(subject, authority.subject, key, _good_until(days, authority))
-    made = (
-        begun.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(signs_certificates=False), critical=True)
+    base = _certificate_builder(subject, authority.subject, key, _expiry(days, authority))
+    builder = (
+        base.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([purpose]), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key()), critical=False)
     )
     if names is not None:
-        made = made.add_extension(names, critical=False)
-    return made.sign(authority_key, hashes.SHA256()), key
+        builder = builder.add_extension(names, critical=False)
+    return builder.sign(authority_key, hashes.SHA256()), key
 
 
 def _now() -> datetime.datetime:
     return datetime.datetime.now(datetime.timezone.utc)
 
 
-def _good_until(days: int, authority: x509.Certificate) -> datetime.datetime:
-    """A certificate that outlives its authority would end with it, whatever stands in it."""
-    last = authority.not_valid_after_utc
-    left = (last - _now()).days
-    if days > left:
+def _expiry(days: int, authority: x509.Certificate) -> datetime.datetime:
+    """Return the expiry time, which must not be later than the CA's."""
+    ca_expiry = authority.not_valid_after_utc
+    days_left = (ca_expiry - _now()).days
+    if days > days_left:
         raise CommandError(
-            f"a certificate of {days} days would outlive its authority, ca.pem, which is good until {last:%Y-%m-%d}: "
-            + (f"--days {left} is the most, or " if left > 0 else "")
-            + "move ca.pem and ca.key away, and a new one is made"
+            f"a certificate valid for {days} days would outlive ca.pem, which expires on {ca_expiry:%Y-%m-%d}: "
+            + (f"use at most --days {days_left}, or " if days_left > 0 else "")
+            + "remove ca.pem and ca.key to create a new CA"
         )
     return _now() + datetime.timedelta(days=days)
 
 
-def _begun(subject: x509.Name, issuer: x509.Name, key: Key, until: datetime.datetime) -> x509.CertificateBuilder:
+def _certificate_builder(
+    subject: x509.Name, issuer: x509.Name, key: Key, until: datetime.datetime
+) -> x509.CertificateBuilder:
     from cryptography import x509
 
     return (
@@ -140,7 +147,7 @@ def _begun(subject: x509.Name, issuer: x509.Name, key: Key, until: datetime.date
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_now() - SKEW)
+        .not_valid_before(_now() - CLOCK_SKEW)
         .not_valid_after(until)
     )
 
@@ -155,10 +162,10 @@ def _subject(name: str | None) -> x509.Name:
             parts.append(x509.NameAttribute(NameOID.COMMON_NAME, name))
         return x509.Name(parts)
     except ValueError as error:  # at most 64 characters
-        raise CommandError(f"a certificate for {name!r}: {error}") from error
+        raise CommandError(f"cannot create a certificate for {name!r}: {error}") from error
 
 
-def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
+def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     from cryptography import x509
 
     return x509.KeyUsage(
@@ -174,7 +181,7 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _names(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
+def _alternative_names(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
     from cryptography import x509
 
     names: list[x509.GeneralName] = []
@@ -185,24 +192,24 @@ def _names(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
         try:
             name = host.encode("idna").decode()
         except UnicodeError as error:
-            raise CommandError(f"{host!r} is no name of a host") from error
+            raise CommandError(f"{host!r} is not a valid host name") from error
         if not _HOST.fullmatch(name):
-            raise CommandError(f"{host!r} is no name of a host, nor an address")
+            raise CommandError(f"{host!r} is not a valid host name or IP address")
         names.append(x509.DNSName(name))
     return x509.SubjectAlternativeName(names)
 
 
-def _write(place: Path, name: str, certificate: x509.Certificate, key: Key, what: str) -> Iterator[str]:
-    """The key first: who finds a new certificate finds its key too."""
+def _write(folder: Path, name: str, certificate: x509.Certificate, key: Key, description: str) -> Iterator[str]:
+    """Write the key first, so that a broker that notices the new certificate also finds its key."""
     from cryptography.hazmat.primitives import serialization
 
-    secret = key.private_bytes(
+    key_pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    replace_file(os.fspath(place / f"{name}.key"), secret.decode())
-    shown = certificate.public_bytes(serialization.Encoding.PEM).decode()
-    replace_file(os.fspath(place / f"{name}.pem"), shown, mode=0o644)
-    yield f"{place / name}.pem and .key: {what}"
+    replace_file(os.fspath(folder / f"{name}.key"), key_pem.decode())
+    certificate_pem = certificate.public_bytes(serialization.Encoding.PEM).decode()
+    replace_file(os.fspath(folder / f"{name}.pem"), certificate_pem, mode=0o644)
+    yield f"{folder / name}.pem and .key: {description}"
 
 
 EPILOG = """\
@@ -210,16 +217,16 @@ examples:
   jmsish cert certs                                     a CA, and a certificate for this machine (localhost)
   jmsish cert certs --host broker.example --host 10.0.0.7 --client alice
 
-Makes, in the directory: ca.pem and ca.key, once; server.pem and server.key, anew each time; client-NAME.pem and
-client-NAME.key. Keys are readable for their owner alone. Then:
+Creates ca.pem and ca.key unless they exist, a new server.pem and server.key, and client-NAME.pem and
+client-NAME.key for each --client. Keys are readable only by their owner. To use them:
 
   jmsish broker --cert certs/server.pem --key certs/server.key --port 5671
   jmsish receive amqps://localhost orders --ca certs/ca.pem
 
-This is for development and tests: who has ca.key can be anybody to those who trust ca.pem. A broker that runs takes a
-new server.pem by itself.
+For development and tests only: anyone with ca.key can impersonate any host or user to peers that trust ca.pem.
+A running broker reloads server.pem automatically.
 """
-DAYS = 365
+DEFAULT_DAYS = 365
 
 
 def add_parser(commands: Any) -> None:
@@ -227,36 +234,42 @@ def add_parser(commands: Any) -> None:
         commands,
         "cert",
         run,
-        help="make certificates for development",
-        description="Make a certificate authority for development, and certificates by it (extra `cert`).",
+        help="create development certificates",
+        description="Create a development certificate authority and issue certificates (requires the `cert` extra).",
         epilog=EPILOG,
     )
-    parser.add_argument("directory", metavar="DIRECTORY", help="where to make them; it is made if it is not there")
+    parser.add_argument("directory", metavar="DIRECTORY", help="output directory, created if necessary")
     parser.add_argument(
         "--host",
         metavar="NAME",
         action="append",
         default=[],
-        help="a name or address of the broker; again for more (default: localhost, 127.0.0.1 and ::1)",
+        help="host name or address of the broker (repeatable; default: localhost, 127.0.0.1 and ::1)",
     )
     parser.add_argument(
         "--client",
         metavar="USER",
         action="append",
         default=[],
-        help="a certificate for this user; again for more",
+        help="also issue a client certificate for this user (repeatable)",
     )
-    parser.add_argument("--days", metavar="N", type=positive, default=DAYS, help=f"how long it is good ({DAYS})")
+    parser.add_argument(
+        "--days",
+        metavar="N",
+        type=positive_int,
+        default=DEFAULT_DAYS,
+        help=f"days of validity (default: {DEFAULT_DAYS})",
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
     if find_spec("cryptography") is None:
-        raise CommandError("this takes the library cryptography, which is not there: pip install 'jmsish[cert]'")
+        raise CommandError("this command requires the cryptography package: pip install 'jmsish[cert]'")
     for name in arguments.client:
         if not name.isprintable() or not name or os.sep in name or name.startswith("."):
-            raise CommandError(f"a certificate for {name!r} could not be kept in a file of that name")
+            raise CommandError(f"invalid --client {name!r}: the name must be usable in a file name")
     os.makedirs(arguments.directory, exist_ok=True)
     hosts = arguments.host or ["localhost", "127.0.0.1", "::1"]
-    for line in make(arguments.directory, hosts, arguments.client, arguments.days):
+    for line in create_certificates(arguments.directory, hosts, arguments.client, arguments.days):
         print(line)
     return 0

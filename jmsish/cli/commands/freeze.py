@@ -1,4 +1,4 @@
-"""`jmsish freeze`: hold exchanges still while a command runs, or until told to go on."""
+"""`jmsish freeze`: pause exchanges while a command runs, or until interrupted."""
 
 from __future__ import annotations
 
@@ -11,22 +11,26 @@ import threading
 from collections.abc import Sequence
 from typing import Any
 
-from jmsish.cli.commands.bindings import changes, exchange
-from jmsish.cli.commands.management import Management, node
-from jmsish.cli.parsing import CommandError, UsageError, add_command, add_connection_arguments, connect, note, seconds
-from jmsish.cli.signals import told_by_signals
+from jmsish.cli.commands.bindings import exchange_name, read_changes
+from jmsish.cli.connection import add_connection_arguments, connect
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.management import ManagementClient, open_management
+from jmsish.cli.output import print_error, printable
+from jmsish.cli.parsing import add_command, seconds
+from jmsish.cli.signals import handle_signals
 
 EPILOG = """\
 examples:
-  jmsish freeze amqp://localhost orders -- ./backup.sh            while the command runs; its status is ours
-  jmsish freeze amqp://localhost orders prices --hold 300         until interrupted, or standard input ends
+  jmsish freeze amqp://localhost orders -- ./backup.sh            freeze while the command runs; return its status
+  jmsish freeze amqp://localhost orders prices --hold 300         freeze until interrupted or standard input ends
   jmsish freeze amqp://localhost orders --rebind switch.toml -- ./drain-blue.sh
 
-While exchanges are frozen, what is sent to them waits, in order; nothing is lost or refused. Queues go on: their
-consumers receive, and what is sent straight to them arrives. When it ends, what waited is routed before all that
-comes later. Changes of bindings by others wait too; those of --rebind (a file as for jmsish rebind, where each item
-has an 'exchange' if there are several) are in force before the first message that waited, and not at all if the
-COMMAND fails or the limit of the hold passes. The freeze ends with this process, in whatever way that ends.
+Messages sent to a frozen exchange wait in order and are routed first when the freeze ends. Binding changes by
+other clients wait too. Queues keep delivering, and accept messages that are sent to them directly.
+
+--rebind takes a file in the format of `jmsish rebind`; with several exchanges, each entry needs an 'exchange' key.
+The changes apply before any waiting message is routed. They are discarded if COMMAND fails or --hold expires.
+The freeze always ends when this process exits.
 """
 
 
@@ -35,88 +39,97 @@ def add_parser(commands: Any) -> None:
         commands,
         "freeze",
         run,
-        help="hold exchanges still while a command runs",
-        description="Hold exchanges still while a command runs, or until interrupted, or standard input ends.",
+        help="pause exchanges while a command runs",
+        description="Pause exchanges while a command runs, or until an interrupt or the end of standard input.",
         usage="jmsish freeze [options] URL EXCHANGE [EXCHANGE ...] [-- COMMAND ...]",
         epilog=EPILOG,
     )
     parser.takes_command = True
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("exchanges", metavar="EXCHANGE", nargs="+", help="NAME or exchange://NAME")
-    parser.add_argument("--timeout", metavar="S", type=seconds, help="fail unless held within S seconds")
-    parser.add_argument("--hold", metavar="S", type=seconds, help="the broker lifts it after S seconds (30)")
-    parser.add_argument("--rebind", metavar="FILE", help="change bindings when it ends, in one step")
+    parser.add_argument("--timeout", metavar="S", type=seconds, help="fail if not frozen within S seconds")
+    parser.add_argument(
+        "--max-hold",
+        "--hold",
+        dest="hold",
+        metavar="S",
+        type=seconds,
+        help="seconds after which the broker ends the freeze (default: 30)",
+    )
+    parser.add_argument("--rebind", metavar="FILE", help="binding changes to apply atomically when the freeze ends")
     add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
     if arguments.hold == 0:
         raise UsageError("--hold must be more than 0 seconds")
-    staged = {} if arguments.rebind is None else changes(arguments.rebind)
-    asked: dict[str, Any] = {"exchanges": [exchange(text) for text in arguments.exchanges]}
-    asked.update({"timeout": arguments.timeout} if arguments.timeout is not None else {})
-    asked.update({"max_hold": arguments.hold} if arguments.hold is not None else {})
-    with connect(arguments) as connection, node(connection) as management:
-        held = management.ask("FREEZE", "exchange", asked, patience=arguments.timeout)
-        end = End(management, str(held["lease"]), staged)
+    staged = {} if arguments.rebind is None else read_changes(arguments.rebind)
+    attributes: dict[str, Any] = {"exchanges": [exchange_name(text) for text in arguments.exchanges]}
+    attributes.update({"timeout": arguments.timeout} if arguments.timeout is not None else {})
+    attributes.update({"max_hold": arguments.hold} if arguments.hold is not None else {})
+    with connect(arguments) as connection, open_management(connection) as management:
+        response = management.request("FREEZE", "exchange", attributes, extra_timeout=arguments.timeout)
+        freeze = ActiveFreeze(management, str(response["lease"]), staged)
         if arguments.command:
-            return hold_for(arguments.command, end)
-        interrupted = wait(f"frozen: {', '.join(held['exchanges'])}", float(held["max_hold"]))
-        end(commit=not interrupted)
+            return run_while_frozen(arguments.command, freeze)
+        interrupted = wait_for_end(
+            f"frozen: {printable(', '.join(response['exchanges']))}", float(response["max_hold"])
+        )
+        freeze.release(commit=not interrupted)
     return 128 + signal.SIGINT if interrupted and staged else 0
 
 
-class End:
-    """The end of a freeze, with what is to change then."""
+class ActiveFreeze:
+    """An active freeze and the binding changes staged for its end."""
 
-    def __init__(self, management: Management, lease: str, staged: dict[str, Any]) -> None:
+    def __init__(self, management: ManagementClient, lease: str, staged: dict[str, Any]) -> None:
         self._management = management
         self._lease = lease
         self.staged = staged
 
-    def __call__(self, *, commit: bool) -> None:
-        """Thaw. One that was lifted before is an error: what was to be held still was not."""
+    def release(self, *, commit: bool) -> None:
+        """End the freeze. Raises `CommandError` if it already expired, since routing then resumed too early."""
         if commit or not self.staged:
-            self._management.ask("THAW", "exchange", {"lease": self._lease, **self.staged})
+            self._management.request("THAW", "exchange", {"lease": self._lease, **self.staged})
         else:
-            self._management.ask("CANCEL", "exchange", {"lease": self._lease})
+            self._management.request("CANCEL", "exchange", {"lease": self._lease})
 
 
-def hold_for(command: Sequence[str], end: End) -> int:
-    """Run a command; its status, or as a shell has it, 128 and the signal that ended it."""
+def run_while_frozen(command: Sequence[str], freeze: ActiveFreeze) -> int:
+    """Run a command and return its exit status, or 128 plus the number of the signal that killed it."""
     status = subprocess.call(command)
     status = 128 - status if status < 0 else status
-    if status and end.staged:
-        note(f"{command[0]} ended with status {status}: the bindings stay as they were")
+    if status and freeze.staged:
+        print_error(f"{command[0]} exited with status {status}; the bindings are unchanged")
     try:
-        end(commit=not status)
+        freeze.release(commit=not status)
     except CommandError as error:
         if not status:
             raise
-        note(str(error))
+        print_error(str(error))
     return status
 
 
-def wait(line: str, longest: float) -> bool:
-    """Say so, and wait until standard input ends, or the freeze has been lifted anyway; True when interrupted."""
-    with told_by_signals() as told:
+def wait_for_end(line: str, max_hold: float) -> bool:
+    """Print ``line`` and wait for end of input, a signal or ``max_hold`` seconds. Return True for a signal."""
+    with handle_signals() as signals:
         ended = threading.Event()
 
         def read() -> None:
-            drain()
+            drain_stdin()
             ended.set()
-            told.stop()
+            signals.stop()
 
-        print(line, flush=True)  # whoever reads it may interrupt from now on
+        print(line, flush=True)  # only now is it safe for the reader to send a signal
         threading.Thread(target=read, name="jmsish-standard-input", daemon=True).start()
-        return told.wait(longest) and not ended.is_set()
+        return signals.wait(max_hold) and not ended.is_set()
 
 
-def drain() -> None:
-    """Read standard input to its end; by its descriptor, as its buffer must not be in use when the program ends."""
+def drain_stdin() -> None:
+    """Read standard input to its end, bypassing its buffer, which must not be locked at interpreter exit."""
     try:
         descriptor = sys.stdin.fileno()
     except (AttributeError, OSError, ValueError):
-        return  # closed, or no file
+        return  # closed, or not a real file
     while os.read(descriptor, 1 << 16):
         pass

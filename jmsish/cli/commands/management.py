@@ -1,31 +1,18 @@
-"""`jmsish list`, `create`, `update`, `delete` and `purge`: a broker's queues and exchanges, by its management node."""
+"""`jmsish list`, `create`, `update`, `delete` and `purge`: manage queues and exchanges."""
 
 from __future__ import annotations
 
 import argparse
 import json
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from typing import Any
 
-import jmsish
-from jmsish.cli.output import emit
-from jmsish.cli.parsing import (
-    CommandError,
-    UsageError,
-    add_command,
-    add_connection_arguments,
-    connect,
-    destination,
-    visible,
-)
+from jmsish.cli.connection import add_connection_arguments, connect
+from jmsish.cli.errors import UsageError
+from jmsish.cli.management import ManagementClient, open_management
+from jmsish.cli.output import print_line, printable
+from jmsish.cli.parsing import add_command, parse_entity
 
-ADDRESS = "$management"
-MARK = "exchange://"
-TIMEOUT = 15.0
-"""Seconds to wait for an answer."""
-
-COLUMNS = {
+BROKER_COLUMNS = {
     "queue": ("name", "depth", "available", "acquired", "consumer_count", "enqueued", "dequeued", "dead_lettered"),
     "exchange": ("name", "exchange_type", "bindings", "received", "routed", "dropped", "rejected", "released"),
     "binding": ("identity", "matched", "arguments"),
@@ -56,7 +43,7 @@ EPILOG = """\
 examples:
   jmsish list amqp://localhost                                   queues, exchanges, bindings and subscriptions
   jmsish list amqp://router                                      routers, neighbours, addresses, connections and links
-  jmsish list amqp://localhost --policy                          limits, and how often they refused something
+  jmsish list amqp://localhost --policy                          limits and denial counts
   jmsish create amqp://localhost orders max_delivery_attempts=5 dead_letter=orders.dead
   jmsish update amqp://localhost orders max_messages=10000 overflow=block
   jmsish create amqp://localhost topic://prices
@@ -65,170 +52,96 @@ examples:
   jmsish purge amqp://localhost orders
   jmsish delete amqp://localhost orders
 
-They ask the management node ($management) of the bundled broker, or of a router, which can be listed only.
-A destination is queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue. An exchange is of the type direct,
-topic, fanout or headers.
+These commands use the management node ($management) of the bundled broker. A router supports only `list`.
+A destination is queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue.
+Exchange types: direct, topic, fanout, headers.
 """
 
-TEXTS = {
-    "list": "show queues, exchanges, bindings and subscriptions; what a router knows",
-    "create": "make a queue, a topic or another exchange",
+COMMANDS = {
+    "list": "list queues, exchanges, bindings and subscriptions, or a router's state",
+    "create": "create a queue, topic or exchange",
     "update": "change the settings of a queue or an exchange",
-    "delete": "delete a queue, a topic or another exchange with all it holds",
-    "purge": "remove the available messages of a queue",
+    "delete": "delete a queue, topic or exchange and its contents",
+    "purge": "remove all available messages from a queue",
 }
 
 
 def add_parser(commands: Any) -> None:
-    for verb, text in TEXTS.items():
+    for verb, text in COMMANDS.items():
         description = text[0].upper() + text[1:] + "."
         parser = add_command(commands, verb, run, help=text, description=description, epilog=EPILOG)
         parser.set_defaults(verb=verb)
         parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
         if verb == "list":
-            parser.add_argument("--json", action="store_true", help="all attributes, one JSON object a line")
-            parser.add_argument("--policy", action="store_true", help="virtual hosts, groups, and what was refused")
+            parser.add_argument("--json", action="store_true", help="print all attributes, one JSON object per line")
+            parser.add_argument("--policy", action="store_true", help="list virtual hosts, groups and denial counts")
         else:
-            helps = "queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue"
-            parser.add_argument("destination", metavar="DESTINATION", help=helps)
+            help_text = "queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue"
+            parser.add_argument("destination", metavar="DESTINATION", help=help_text)
         if verb in ("create", "update"):
-            parser.add_argument("settings", metavar="NAME=VALUE", nargs="*", help="settings of it")
+            parser.add_argument("settings", metavar="NAME=VALUE", nargs="*", help="queue or exchange settings")
         add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    with connect(arguments) as connection, node(connection) as management:
+    with connect(arguments) as connection, open_management(connection) as management:
         if arguments.verb == "list":
-            show(management, arguments.policy, as_json=arguments.json)
+            list_entities(management, arguments.policy, as_json=arguments.json)
         else:
-            change(management, arguments)
+            change_entity(management, arguments)
     return 0
 
 
-def change(management: Management, arguments: argparse.Namespace) -> None:
-    kind, name = entity(arguments.destination)
-    settings = dict(setting(text) for text in getattr(arguments, "settings", ()))
-    said = management.ask(arguments.verb.upper(), kind, settings, name=name)
+def change_entity(management: ManagementClient, arguments: argparse.Namespace) -> None:
+    entity_type, name = parse_entity(arguments.destination)
+    settings = dict(parse_setting(text) for text in getattr(arguments, "settings", ()))
+    response = management.request(arguments.verb.upper(), entity_type, settings, name=name)
     if arguments.verb == "purge":
-        print(f"{said['purged']} removed from {kind}://{name}", flush=True)
+        print(f"{response['purged']} removed from {entity_type}://{printable(name)}", flush=True)
 
 
-def entity(text: str) -> tuple[str, str]:
-    """The type and the name of what is managed: a destination, or ``exchange://NAME``."""
-    mark, name = text[: len(MARK)], text[len(MARK) :]
-    if mark == MARK and name:
-        return "exchange", name
-    place = destination(text)
-    return ("queue" if isinstance(place, jmsish.Queue) else "topic"), place.name
-
-
-def setting(text: str) -> tuple[str, Any]:
-    """NAME=VALUE: a number, true or false where it is one, else a text."""
+def parse_setting(text: str) -> tuple[str, Any]:
+    """Parse NAME=VALUE, reading VALUE as a number or boolean if possible."""
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise UsageError(f"{text!r} is not NAME=VALUE")
     try:
-        found = json.loads(value)
+        parsed = json.loads(value)
     except ValueError:
         return name, value
-    return name, found if isinstance(found, (bool, int, float)) else value
+    return name, parsed if isinstance(parsed, (bool, int, float)) else value
 
 
-def show(management: Management, policy: bool, *, as_json: bool) -> None:
-    shown = POLICY_COLUMNS if policy else ROUTER_COLUMNS if is_router(management) else COLUMNS
-    for kind, columns in shown.items():
-        rows = management.rows(kind)
+def list_entities(management: ManagementClient, policy: bool, *, as_json: bool) -> None:
+    tables = POLICY_COLUMNS if policy else ROUTER_COLUMNS if management.is_router() else BROKER_COLUMNS
+    for entity_type, columns in tables.items():
+        rows = management.query(entity_type)
         if as_json:
             for row in rows:
-                told = {name: value for name, value in row.items() if value is not None}
-                emit(json.dumps(told, ensure_ascii=False, default=str))
+                attributes = {name: value for name, value in row.items() if value is not None}
+                print_line(json.dumps(attributes, ensure_ascii=False, default=str))
         elif rows:
-            print_table([(kind, *columns[1:]), *(tuple(cell(row[name]) for name in columns) for row in rows)])
+            print_table(
+                [(entity_type, *columns[1:]), *(tuple(format_cell(row[name]) for name in columns) for row in rows)]
+            )
 
 
-def cell(value: Any) -> str:
+def format_cell(value: Any) -> str:
     if isinstance(value, list):
-        return " ".join(visible(str(each)) for each in value)
+        return " ".join(printable(str(item)) for item in value)
     if isinstance(value, dict):
-        return json.dumps(value, ensure_ascii=False, default=str)
-    return "-" if value is None else str(value).lower() if isinstance(value, bool) else visible(str(value))
+        return printable(json.dumps(value, ensure_ascii=False, default=str))
+    return "-" if value is None else str(value).lower() if isinstance(value, bool) else printable(str(value))
 
 
 def print_table(rows: list[tuple[str, ...]]) -> None:
-    """Numbers and the like stand at the right of their columns, texts at the left."""
+    """Print a table with numbers and booleans aligned right and text aligned left."""
     columns = list(zip(*rows, strict=True))
     widths = [max(map(len, column)) for column in columns]
-    texts = [any(not (each.isdigit() or each in ("-", "true", "false")) for each in column[1:]) for column in columns]
+    is_text = [any(not (item.isdigit() or item in ("-", "true", "false")) for item in column[1:]) for column in columns]
     for row in rows:
         cells = [
             text.ljust(width) if left else text.rjust(width)
-            for text, width, left in zip(row, widths, texts, strict=True)
+            for text, width, left in zip(row, widths, is_text, strict=True)
         ]
-        emit("  ".join(cells).rstrip())
-
-
-class Management:
-    """Requests to the management node over a session of its own.
-
-    The answers come by a link from the node itself: that takes no queue, nor the right to make one.
-    """
-
-    def __init__(self, session: jmsish.Session) -> None:
-        self.session = session
-        node = session.create_queue(ADDRESS)
-        self.producer = session.create_producer(node)
-        self.consumer = session.create_consumer(node)
-
-    @property
-    def answers(self) -> jmsish.Destination:
-        """Where answers are wanted: what is for the target of a link that receives from the node comes by that link."""
-        link = self.consumer._core.link
-        if link is None:
-            raise CommandError("the broker's management node does not answer any more")
-        return self.session.create_queue(link.name)
-
-    def ask(
-        self,
-        operation: str,
-        kind: str,
-        attributes: Mapping[str, Any] | None = None,
-        *,
-        patience: float | None = 0.0,
-        **named: str,
-    ) -> Any:
-        """The body of the answer, which may take ``patience`` seconds longer than others (None: as long as it takes).
-
-        Raises `CommandError` with what the broker said where it refused.
-        """
-        request = self.session.create_object_message(dict(attributes or {}))
-        request.jms_reply_to = self.answers
-        for name, value in {"operation": operation, "type": kind, **named}.items():
-            request.set_string_property(name, value)
-        self.producer.send(request)
-        answer = self.consumer.receive(timeout=None if patience is None else TIMEOUT + patience)
-        if answer is None:
-            raise CommandError(f"the broker's management node did not answer within {TIMEOUT:g} s")
-        status = answer.get_int_property("statusCode")
-        if not 200 <= status < 300:
-            raise CommandError(f"{answer.get_string_property('statusDescription')} (status {status})")
-        return answer.body
-
-    def rows(self, kind: str) -> list[dict[str, Any]]:
-        """The attributes of each entity of a type."""
-        table = self.ask("QUERY", "org.amqp.management", entityType=kind)
-        return [dict(zip(table["attributeNames"], row, strict=True)) for row in table["results"]]
-
-
-def is_router(management: Management) -> bool:
-    """Whether it is a router that answers, and not a broker."""
-    kinds = management.ask("GET-TYPES", "org.amqp.management")
-    return "join" in kinds and "queue" not in kinds
-
-
-@contextmanager
-def node(connection: jmsish.Connection) -> Iterator[Management]:
-    session = connection.create_session()
-    try:
-        yield Management(session)
-    except jmsish.InvalidDestinationError as error:
-        raise CommandError(f"the broker has no management node: {error}") from error
+        print_line("  ".join(cells).rstrip())

@@ -1,37 +1,47 @@
-"""`jmsish move`: take messages from one queue and put them on another, dead letters back to where they died."""
+"""`jmsish move`: move messages to another destination or broker, or return dead letters to their original queues."""
 
 from __future__ import annotations
 
 import argparse
+import copy
 import time
 from collections import Counter
+from contextlib import suppress
 from typing import Any
 
 import jmsish
-from jmsish.cli.parsing import (
-    CommandError,
-    UsageError,
-    add_command,
+from jmsish.cli.connection import (
     add_connection_arguments,
     connect,
-    destination,
-    note,
-    positive,
-    visible,
+    connection_options,
+    credentials,
+    parse_target,
+    url_with_options,
 )
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.output import print_error, printable
+from jmsish.cli.parsing import add_command, parse_destination, positive_int, seconds
+from jmsish.cli.sending import send_confirmed
 
-DEAD_FROM = "x-opt-dead-letter-from"
+ORIGINAL_QUEUE = "x-opt-dead-letter-from"
+ACK_TYPE_RELEASED = 3
+DEFAULT_TIMEOUT = 30.0
 
 EPILOG = """\
 examples:
-  jmsish move amqp://localhost DLQ                          each dead letter back to the queue it died in
-  jmsish move amqp://localhost DLQ orders -n 10             ten of them, to a queue of your choice
+  jmsish move amqp://localhost DLQ                          return dead letters to their original queues
+  jmsish move amqp://localhost DLQ orders -n 10             move ten messages to the queue "orders"
   jmsish move amqp://localhost DLQ --selector "colour = 'red'"
   jmsish move amqp://localhost orders topic://news
+  jmsish move amqp://old orders --to-url amqp://new         move to the queue of the same name on another broker
 
-In transactions of --batch messages: a message is taken and put in one step, so an interrupted move loses
-and doubles none. It ends when the queue is empty, or when a message comes by that it has moved already.
-Headers, properties and body go on as they are; message id and timestamp are new, attempts count from zero.
+Within one broker, messages move in transactions, so an interrupted move neither loses nor duplicates any.
+With --to-url, each message is acknowledged only after the target has accepted it. An interrupted move loses none,
+but may leave the most recent ones on both brokers. This also works on brokers without transactions, such as
+RabbitMQ: give the same URL twice. The source's credentials and options are never used for the target.
+
+The move ends when the queue is empty or a moved message comes back. If the target refuses a message, it stops with
+status 1. Headers, properties and body are kept; the message ID, timestamp and delivery count are reset.
 """
 
 
@@ -40,121 +50,191 @@ def add_parser(commands: Any) -> None:
         commands,
         "move",
         run,
-        help="move messages from a queue to another, dead letters back",
+        help="move messages to another queue or broker",
         description="Move messages from one queue to another destination.",
         epilog=EPILOG,
     )
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("source", metavar="FROM", help="queue://NAME or NAME")
-    parser.add_argument("target", metavar="TO", nargs="?", help="where to; without it each dead letter goes back")
-    parser.add_argument("-n", "--count", metavar="N", type=positive, help="end after N messages")
-    parser.add_argument("--selector", metavar="TEXT", help="a JMS selector, as \"colour = 'red'\"")
-    parser.add_argument("--batch", metavar="N", type=positive, default=100, help="messages a transaction (100)")
+    parser.add_argument(
+        "target",
+        metavar="TO",
+        nargs="?",
+        help="target (default: each dead letter's original queue; with --to-url, the same name as FROM)",
+    )
+    parser.add_argument("-n", "--count", metavar="N", type=positive_int, help="stop after N messages")
+    parser.add_argument("--selector", metavar="TEXT", help="JMS selector, such as \"colour = 'red'\"")
+    parser.add_argument(
+        "--batch", metavar="N", type=positive_int, default=100, help="messages per transaction (default: 100)"
+    )
+    parser.add_argument(
+        "--timeout", metavar="S", type=seconds, help=f"seconds to wait for a full target (default: {DEFAULT_TIMEOUT:g})"
+    )
     add_connection_arguments(parser)
+    group = parser.add_argument_group("target broker")
+    group.add_argument("--to-url", metavar="URL", help="move the messages to this broker")
+    group.add_argument("--to-username", metavar="NAME", help="user name (default: $JMSISH_TO_USERNAME, then the URL)")
+    group.add_argument(
+        "--to-password", metavar="PASSWORD", help="password (default: $JMSISH_TO_PASSWORD, then the URL)"
+    )
+    group.add_argument(
+        "--to-option",
+        metavar="NAME=VALUE",
+        action="append",
+        default=[],
+        help="connection option, such as tls_ca=FILE (repeatable)",
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
-    source = destination(arguments.source)
-    target = None if arguments.target is None else destination(arguments.target)
+    source = parse_destination(arguments.source)
+    target = None if arguments.target is None else parse_destination(arguments.target)
     if not isinstance(source, jmsish.Queue):
-        raise UsageError(f"{arguments.source!r} is a topic; messages are moved from queues")
-    if source == target:
-        raise UsageError(f"{arguments.source!r} is where the messages are")
-    with connect(arguments) as connection:
-        move = Move(connection, source, target, arguments)
-        moved = move.run()
-    for place, count in sorted(moved.items()):
-        print(f"{count} to {visible(place)}", flush=True)
-    if move.stuck is not None:
-        raise move.stuck
+        raise UsageError(f"{arguments.source!r} is a topic; messages can be moved only from a queue")
+    if arguments.to_url is None:
+        if source == target:
+            raise UsageError(f"FROM and TO are the same queue: {arguments.source!r}")
+        if arguments.to_username or arguments.to_password or arguments.to_option:
+            raise UsageError("--to-username, --to-password and --to-option require --to-url")
+    moved: Counter[str] = Counter()
+    try:
+        if arguments.to_url is None:
+            move_within_broker(arguments, source, target, moved)
+        else:
+            move_between_brokers(arguments, source, target or source, moved)
+    finally:
+        for name, count in sorted(moved.items()):
+            print(f"{count} to {printable(name)}", flush=True)
     if not moved:
-        note(f"nothing to move on {source}")
+        print_error(f"nothing to move on {source}")
     return 0
 
 
-class Move:
-    """One move, batch by batch."""
+def send_timeout(arguments: argparse.Namespace, url: str, options: dict[str, Any]) -> float:
+    """Return --timeout, the URL's send timeout or the default. Without one, a full target would block for ever."""
+    configured = parse_target(url, options).options.send_timeout
+    return float(arguments.timeout or configured or DEFAULT_TIMEOUT)
+
+
+def send_options(message: jmsish.Message) -> dict[str, Any]:
+    """Return the arguments of `send` that preserve a message's delivery mode, priority and expiration time."""
+    expiration = message.jms_expiration
+    time_to_live = max(expiration / 1000 - time.time(), 0.001) if expiration else 0
+    return {"delivery_mode": message.jms_delivery_mode, "priority": message.jms_priority, "time_to_live": time_to_live}
+
+
+def move_between_brokers(
+    arguments: argparse.Namespace, source: jmsish.Queue, target: jmsish.Destination, moved: Counter[str]
+) -> None:
+    """Send, wait and acknowledge one message at a time, so that no message can overtake a rejected one."""
+    url, options = url_with_options(arguments.to_url, arguments.to_option), credentials(arguments, "to_")
+    timeout = send_timeout(arguments, url, options)
+    with jmsish.connect(url, send_timeout=timeout, **options) as outbound, connect(arguments) as inbound:
+        producer = outbound.create_session().create_producer(target)
+        session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        consumer = session.create_consumer(source, arguments.selector)
+        sent_ids: set[str] = set()
+        while moved.total() != arguments.count and (message := consumer.receive_no_wait()) is not None:
+            if message.jms_message_id in sent_ids:
+                release(consumer, message)
+                raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
+            try:
+                # An asynchronous send locks its message, which could then not be released after a timeout.
+                outgoing = copy.copy(message)
+                send_confirmed(producer, outgoing, timeout, **send_options(message))
+            except (jmsish.JMSError, CommandError) as error:
+                release(consumer, message)
+                raise CommandError(f"cannot move to {target}: {error}; the rest remain on {source}") from error
+            moved[str(target)] += 1
+            message.acknowledge()
+            if outgoing.jms_message_id is not None:
+                sent_ids.add(outgoing.jms_message_id)
+
+
+def release(consumer: jmsish.MessageConsumer, message: jmsish.Message) -> None:
+    """Requeue a message without using up one of its delivery attempts."""
+    with suppress(jmsish.JMSError):  # if the connection is lost, the broker requeues it anyway
+        message.set_int_property("JMS_AMQP_ACK_TYPE", ACK_TYPE_RELEASED)
+        consumer.close()
+        message.acknowledge()
+
+
+def move_within_broker(
+    arguments: argparse.Namespace, source: jmsish.Queue, target: jmsish.Destination | None, moved: Counter[str]
+) -> None:
+    timeout = send_timeout(arguments, url_with_options(arguments.url, arguments.option), connection_options(arguments))
+    with connect(arguments, send_timeout=timeout) as connection:
+        try:
+            session = connection.create_session(transacted=True)
+        except jmsish.UnsupportedFeatureError as error:
+            raise CommandError(f"{error}; to move without transactions, pass the same URL as --to-url") from error
+        TransactedMove(session, source, target, arguments).run(moved)
+
+
+class TransactedMove:
+    """Moves messages within one broker, one transaction per batch."""
 
     def __init__(
         self,
-        connection: jmsish.Connection,
+        session: jmsish.Session,
         source: jmsish.Queue,
         target: jmsish.Destination | None,
         arguments: argparse.Namespace,
     ) -> None:
-        self.source = source
-        self.target = target
-        self.limit: int | None = arguments.count
-        self.batch = min(arguments.batch, self.limit or arguments.batch)
-        self.session = connection.create_session(transacted=True)
-        self.consumer = self.session.create_consumer(source, arguments.selector, prefetch=self.batch)
-        self.producer = self.session.create_producer()
-        self.seen: set[str] = set()
-        """Ids of what is moved: one that is back already has died again, and is not moved in circles."""
-        self.stuck: CommandError | None = None
-        """What ended the move: a message that has no place to go to."""
-        self.places: dict[str, jmsish.Queue] = {}
+        self._session = session
+        self._source = source
+        self._target = target
+        self._limit: int | None = arguments.count
+        self._batch_size = min(arguments.batch, self._limit or arguments.batch)
+        # Attach to the target first: if it is missing or forbidden, no message has used up a delivery attempt.
+        self._producers = {} if target is None else {target: session.create_producer(target)}
+        self._consumer = session.create_consumer(source, arguments.selector, prefetch=self._batch_size)
+        self._sent_ids: set[str] = set()  # detects a message that was dead-lettered again, to avoid an endless loop
+        self._unroutable: CommandError | None = None
 
-    def run(self) -> Counter[str]:
-        moved: Counter[str] = Counter()
-        while self.limit is None or sum(moved.values()) < self.limit:
-            left = self.batch if self.limit is None else min(self.batch, self.limit - sum(moved.values()))
-            batch, more = self._move_some(left)
-            self.session.commit()
-            moved += batch
-            if not more:
-                break
-        return moved
+    def run(self, moved: Counter[str]) -> None:
+        """Move the messages, counting those that were committed in ``moved``."""
+        more = True
+        while more and moved.total() != self._limit:
+            size = self._batch_size if self._limit is None else min(self._batch_size, self._limit - moved.total())
+            batch, more = self._move_batch(size)
+            self._session.commit()
+            moved.update(batch)
+        if self._unroutable is not None:
+            raise self._unroutable
 
-    def _move_some(self, count: int) -> tuple[Counter[str], bool]:
-        """Move so many in one transaction; what went where, and whether there may be more."""
+    def _move_batch(self, size: int) -> tuple[Counter[str], bool]:
+        """Receive and send up to ``size`` messages. Return the count per target, and whether to continue."""
         batch: Counter[str] = Counter()
-        for taken in range(count):
-            message = self.consumer.receive_no_wait()
+        for index in range(size):
+            message = self._consumer.receive_no_wait()
             if message is None:
                 return batch, False
-            place = None if message.jms_message_id in self.seen else self._place_of(message)
-            if place is None:
-                # It must stay, so what was taken with it is taken once more without it.
-                self.session.rollback()
-                return self._move_some(taken)[0], False
-            self._send(message, place)
-            batch[str(place)] += 1
+            target = None if message.jms_message_id in self._sent_ids else self._target or self._original_queue(message)
+            if target is None:
+                # This message must stay on the queue, so repeat the batch without it.
+                self._session.rollback()
+                return self._move_batch(index)[0], False
+            self._producers[target].send(message, **send_options(message))
+            if message.jms_message_id is not None:
+                self._sent_ids.add(message.jms_message_id)
+            batch[str(target)] += 1
         return batch, True
 
-    def _send(self, message: jmsish.Message, place: jmsish.Destination) -> None:
-        expires = message.jms_expiration
-        left = max(expires / 1000 - time.time(), 0.001) if expires else 0
-        self.producer.send(
-            message,
-            destination=place,
-            delivery_mode=message.jms_delivery_mode,
-            priority=message.jms_priority,
-            time_to_live=left,
-        )
-        if message.jms_message_id is not None:
-            self.seen.add(message.jms_message_id)
-
-    def _place_of(self, message: jmsish.Message) -> jmsish.Destination | None:
-        """Where it goes; None, and ``stuck`` says why, where there is no such place."""
-        if self.target is not None:
-            return self.target
-        name = message.annotations.get(DEAD_FROM)
-        if not isinstance(name, str) or not name:
-            self._stick(message, "does not say where it died")
-            return None
-        if name not in self.places:
-            place = jmsish.Queue(name)
+    def _original_queue(self, message: jmsish.Message) -> jmsish.Queue | None:
+        """Return a dead letter's original queue, or record why it cannot be used and return None."""
+        name = message.annotations.get(ORIGINAL_QUEUE)
+        problem = "is unknown"
+        if isinstance(name, str) and name:
+            queue = jmsish.Queue(name)
             try:
-                self.session.create_producer(place).close()
+                if queue not in self._producers:
+                    self._producers[queue] = self._session.create_producer(queue)
+                return queue
             except jmsish.InvalidDestinationError as error:
-                self._stick(message, f"died in a queue that is no more ({error})")
-                return None
-            self.places[name] = place
-        return self.places[name]
-
-    def _stick(self, message: jmsish.Message, why: str) -> None:
-        self.stuck = CommandError(
-            f"{message.jms_message_id} on {self.source} {why}: say where it is to go, "
-            f"with --selector \"JMSMessageID = '{message.jms_message_id}'\" for it alone"
+                problem = f"no longer exists ({error})"
+        self._unroutable = CommandError(
+            f"the original queue of {message.jms_message_id} on {self._source} {problem}; give TO, and "
+            f"--selector \"JMSMessageID = '{message.jms_message_id}'\" to move only this message"
         )
+        return None

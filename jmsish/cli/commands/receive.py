@@ -1,4 +1,4 @@
-"""`jmsish receive`: take messages from a destination and print them."""
+"""`jmsish receive`: consume messages and print them."""
 
 from __future__ import annotations
 
@@ -6,32 +6,26 @@ import argparse
 from typing import Any
 
 import jmsish
-from jmsish.cli.output import Write, writer
-from jmsish.cli.parsing import (
-    CommandError,
-    UsageError,
-    add_command,
-    add_connection_arguments,
-    connect,
-    destination,
-    positive,
-    seconds,
-    whole,
-)
+from jmsish.cli.connection import add_connection_arguments, connect
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.output import MessageWriter, message_writer
+from jmsish.cli.parsing import add_command, non_negative_int, parse_destination, positive_int, seconds
 
 EPILOG = """\
 examples:
   jmsish receive amqp://localhost greetings -n 1            wait for one message
-  jmsish receive amqp://localhost orders --timeout 2        all there is, until none came for two seconds
-  jmsish receive amqp://localhost orders                    on and on, until interrupted
-  jmsish receive amqp://localhost orders -n 5 --json        headers, properties and body, one JSON object a line
+  jmsish receive amqp://localhost orders --timeout 2        stop after two seconds without a message
+  jmsish receive amqp://localhost orders                    run until interrupted
+  jmsish receive amqp://localhost orders -n 5 --json        headers, properties and body, one JSON object per line
   jmsish receive amqp://localhost photos -n 1 --file cat.jpg
-  jmsish receive amqp://localhost topic://news              a topic: what is published from now on
+  jmsish receive amqp://localhost topic://news              subscribe to a topic
   jmsish receive amqp://localhost orders -n 100 --transacted --batch 10
-  jmsish receive amqp://localhost orders -n 3 --rollback    take three, show them, and give them back (counted)
+  jmsish receive amqp://localhost orders -n 3 --rollback    print three, then requeue them (counts as a delivery)
+  jmsish receive amqp://localhost orders -n 1 --include-unreadable --file broken.bin
 
-A message is acknowledged (or its transaction committed) only after it was printed, so an interrupted
-pipe loses none. Status 1 when -n asked for more than came within --timeout.
+A message is acknowledged once it has been written, whether or not the next program in a pipe reads it. If that
+program fails, messages are lost. To transfer messages safely, use `jmsish move`.
+The exit status is 1 if --timeout expires before -n messages have arrived.
 """
 
 
@@ -40,40 +34,52 @@ def add_parser(commands: Any) -> None:
         commands,
         "receive",
         run,
-        help="take messages and print them",
-        description="Receive messages from a destination, one body a line.",
+        help="consume messages and print them",
+        description="Consume messages from a destination and print one body per line.",
         epilog=EPILOG,
     )
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("destination", metavar="DESTINATION", help="queue://NAME, topic://NAME, or NAME (a queue)")
-    parser.add_argument("-n", "--count", metavar="N", type=positive, help="end after N messages")
-    parser.add_argument("--timeout", metavar="S", type=seconds, help="end when no message came for S seconds")
-    parser.add_argument("--selector", metavar="TEXT", help="a JMS selector, as \"colour = 'red'\"")
-    parser.add_argument("--prefetch", metavar="N", type=whole, help="messages fetched ahead (1000, at most -n)")
-    how = parser.add_mutually_exclusive_group()
-    how.add_argument("--json", action="store_true", help="print headers, properties and body as JSON")
-    how.add_argument("--file", metavar="FILE", help="write bodies to FILE, FILE-2 ... and print their names")
-    parser.add_argument("--transacted", action="store_true", help="in transactions of --batch messages")
-    parser.add_argument("--batch", metavar="N", type=positive, default=1, help="messages a transaction (1)")
-    parser.add_argument("--rollback", action="store_true", help="give everything back at the end, in one transaction")
+    parser.add_argument("-n", "--count", metavar="N", type=positive_int, help="stop after N messages")
+    parser.add_argument("--timeout", metavar="S", type=seconds, help="stop after S seconds without a message")
+    parser.add_argument("--selector", metavar="TEXT", help="JMS selector, such as \"colour = 'red'\"")
+    parser.add_argument(
+        "--prefetch", metavar="N", type=non_negative_int, help="messages to fetch ahead (default: at most -n)"
+    )
+    output_format = parser.add_mutually_exclusive_group()
+    output_format.add_argument("--json", action="store_true", help="print headers, properties and body as JSON")
+    output_format.add_argument("--file", metavar="FILE", help="write bodies to FILE, FILE-2 ... and print their names")
+    parser.add_argument("--transacted", action="store_true", help="consume in transactions of --batch messages")
+    parser.add_argument(
+        "--batch", metavar="N", type=positive_int, default=1, help="messages per transaction (default: 1)"
+    )
+    parser.add_argument("--rollback", action="store_true", help="use one transaction and roll it back at the end")
+    parser.add_argument(
+        "--include-unreadable",
+        action="store_true",
+        help="also consume malformed messages, with their raw AMQP encoding as the body",
+    )
     add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
     if arguments.batch != 1 and not arguments.transacted:
-        raise UsageError("--batch goes with --transacted")
-    source = destination(arguments.destination)
-    write = writer(as_json=arguments.json, file=arguments.file)
+        raise UsageError("--batch requires --transacted")
+    source = parse_destination(arguments.destination)
+    write = message_writer(as_json=arguments.json, file=arguments.file)
     with connect(arguments) as connection:
         session = open_session(connection, arguments)
         consumer = session.create_consumer(source, arguments.selector, prefetch=prefetch(arguments))
+        consumer._core.include_unreadable = arguments.include_unreadable
         received = receive_all(session, consumer, write, arguments)
         if arguments.rollback:
             session.rollback()
         elif session.transacted:
             session.commit()
     if arguments.count is not None and received < arguments.count:
-        raise CommandError(f"received {received} of {arguments.count} messages: none came for {arguments.timeout:g} s")
+        raise CommandError(
+            f"received {received} of {arguments.count} messages: timed out after {arguments.timeout:g} s"
+        )
     return 0
 
 
@@ -84,15 +90,15 @@ def open_session(connection: jmsish.Connection, arguments: argparse.Namespace) -
 
 
 def prefetch(arguments: argparse.Namespace) -> int | None:
-    """No more than we shall take: what lies in our buffer is out of reach for others."""
-    wanted: int | None = arguments.prefetch
-    if wanted is None and arguments.count is not None:
+    """Limit the prefetch to the message count, since prefetched messages are unavailable to other consumers."""
+    requested: int | None = arguments.prefetch
+    if requested is None and arguments.count is not None:
         return min(int(arguments.count), 1000)
-    return wanted
+    return requested
 
 
 def receive_all(
-    session: jmsish.Session, consumer: jmsish.MessageConsumer, write: Write, arguments: argparse.Namespace
+    session: jmsish.Session, consumer: jmsish.MessageConsumer, write: MessageWriter, arguments: argparse.Namespace
 ) -> int:
     received = 0
     while arguments.count is None or received < arguments.count:

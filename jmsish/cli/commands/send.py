@@ -1,27 +1,25 @@
-"""`jmsish send`: lines, JSON values or a whole file to a destination."""
+"""`jmsish send`: send lines, JSON values or a whole file."""
 
 from __future__ import annotations
 
 import argparse
-import sys
+import shutil
+import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Any, TextIO
+from typing import Any, BinaryIO
 
 import jmsish
 from jmsish.cli import bodies
-from jmsish.cli.parsing import (
-    CommandError,
-    UsageError,
-    add_command,
-    add_connection_arguments,
-    connect,
-    destination,
-    positive,
-    seconds,
-)
+from jmsish.cli.connection import add_connection_arguments, connect
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
+from jmsish.cli.output import print_error
+from jmsish.cli.parsing import add_command, parse_destination, positive_int, seconds
+from jmsish.cli.sending import send_confirmed
+
+MAX_LINE_LENGTH = 64 * 1024 * 1024
 
 EPILOG = """\
 examples:
@@ -29,12 +27,14 @@ examples:
   jmsish send amqp://localhost orders orders.txt               a message for each line of the file
   jmsish send amqp://localhost orders -m "one order" --count 5 the same text five times
   jmsish send amqp://localhost photos --file cat.jpg           the whole file as one bytes message
-  jmsish send amqp://localhost orders --json < orders.jsonl    objects as map messages, arrays as stream messages ...
+  jmsish send amqp://localhost orders --json < orders.jsonl    one JSON value per line
   jmsish send amqp://localhost orders -m x --property colour=red --property weight:int=5 --header priority=9
-  jmsish send amqp://localhost orders big.txt --transacted     all or nothing; --batch 100: a commit each 100
-  jmsish receive amqp://a old --json --timeout 1 | jmsish send amqp://b new --envelope
+  jmsish send amqp://localhost orders big.txt --transacted     all or nothing
+  jmsish send amqp://localhost orders --envelope saved.jsonl   resend the output of `browse --json` or `receive --json`
 
 A destination is queue://NAME or topic://NAME; a bare name is a queue.
+With --json, a string becomes a TextMessage, a flat object a MapMessage, a flat array a StreamMessage, a nested value
+an ObjectMessage, {"base64": "..."} a BytesMessage, and null a message without a body.
 Property types: string (default), boolean, byte, short, int, long, float, double.
 Headers: type, correlation-id, reply-to, priority, time-to-live (seconds), delivery-delay (seconds),
 delivery-mode (persistent or non-persistent).
@@ -47,157 +47,136 @@ def add_parser(commands: Any) -> None:
         "send",
         run,
         help="send lines, JSON or files",
-        description="Send messages to a destination: one for each line.",
+        description="Send each line of the input as a message.",
         epilog=EPILOG,
     )
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("destination", metavar="DESTINATION", help="queue://NAME, topic://NAME, or NAME (a queue)")
     parser.add_argument("lines", metavar="FILE", nargs="?", default="-", help="lines to send; - is standard input")
-    what = parser.add_mutually_exclusive_group()
-    what.add_argument("-m", "--message", metavar="TEXT", help="send this text instead of lines")
-    what.add_argument("--file", metavar="FILE", help="send the whole file as one bytes message")
-    parser.add_argument("--text", action="store_true", help="with --file: as a text message (UTF-8)")
-    parser.add_argument("--json", action="store_true", help="each line is JSON and gives a typed body")
-    parser.add_argument("--envelope", action="store_true", help="each line is what `receive --json` printed")
+    source = parser.add_mutually_exclusive_group()
+    source.add_argument("-m", "--message", metavar="TEXT", help="send this text instead of lines")
+    source.add_argument("--file", metavar="FILE", help="stream the whole file as one bytes message")
+    parser.add_argument("--text", action="store_true", help="send --file as a text message")
+    parser.add_argument("--json", action="store_true", help="parse each line as a JSON body")
+    parser.add_argument("--envelope", action="store_true", help="parse each line as output of `receive --json`")
     parser.add_argument("--property", metavar="NAME[:TYPE]=VALUE", action="append", default=[], help="set a property")
     parser.add_argument("--header", metavar="NAME=VALUE", action="append", default=[], help="set a header")
-    parser.add_argument("--count", metavar="N", type=positive, default=1, help="send everything N times")
-    parser.add_argument("--transacted", action="store_true", help="in one transaction, or one for each --batch")
-    parser.add_argument("--batch", metavar="N", type=positive, help="commit each N messages (implies --transacted)")
-    parser.add_argument("--timeout", metavar="S", type=seconds, help="give up when a send takes longer")
+    parser.add_argument("--count", metavar="N", type=positive_int, default=1, help="send everything N times")
+    parser.add_argument("--transacted", action="store_true", help="send in a transaction")
+    parser.add_argument(
+        "--batch", metavar="N", type=positive_int, help="commit every N messages (implies --transacted)"
+    )
+    parser.add_argument("--timeout", metavar="S", type=seconds, help="fail if a send takes longer than S seconds")
+    add_encoding_argument(parser)
+    parser.add_argument(
+        "--max-line-length",
+        metavar="N",
+        type=positive_int,
+        help=f"longest input line, in characters (default: {MAX_LINE_LENGTH}; no limit with --envelope)",
+    )
     add_connection_arguments(parser)
 
 
 @dataclass
-class Parcel:
-    """One message to send: its body, its properties, and headers by their names on the command line."""
+class Outgoing:
+    """A message, its headers by their command-line names, and optionally a stream that supplies its body."""
 
-    body: Any
-    properties: dict[str, Any] = field(default_factory=dict)
+    message: jmsish.Message
     headers: dict[str, str] = field(default_factory=dict)
+    stream: BinaryIO | None = None
 
 
 def run(arguments: argparse.Namespace) -> int:
-    check(arguments)
+    check_arguments(arguments)
     properties = dict(bodies.parse_property(text) for text in arguments.property)
     headers = dict(bodies.parse_header(text) for text in arguments.header)
-    target = destination(arguments.destination)
-    if arguments.timeout is not None:
-        arguments.option.append(f"send_timeout={arguments.timeout}")
-    # The input is opened first: a file that is not there needs no broker to be missed.
-    with source_of(arguments) as parcels, connect(arguments) as connection:
-        transacted = arguments.transacted or arguments.batch is not None
-        sender = Sender(connection.create_session(transacted=transacted), target, arguments.batch)
-        for parcel in parcels:
-            sender.send(parcel, properties, headers)
-        sender.finish()
+    target = parse_destination(arguments.destination)
+    overrides = {} if arguments.timeout is None else {"send_timeout": arguments.timeout}
+    with ExitStack() as stack:
+        messages = open_messages(arguments, stack)  # report a missing file before connecting
+        connection = stack.enter_context(connect(arguments, **overrides))
+        session = connection.create_session(transacted=arguments.transacted or arguments.batch is not None)
+        producer = session.create_producer(target)
+        sent = 0
+        for sent, outgoing in enumerate(messages, 1):
+            options = apply_headers(outgoing.message, outgoing.headers | headers)
+            options.update(properties=properties, stream=outgoing.stream)
+            if not session.transacted and options.get("delivery_mode") == jmsish.DeliveryMode.NON_PERSISTENT:
+                send_confirmed(producer, outgoing.message, arguments.timeout, **options)
+            else:
+                producer.send(outgoing.message, **options)
+            if arguments.batch and sent % arguments.batch == 0:
+                session.commit()
+        if session.transacted:
+            session.commit()
+    if not sent:
+        print_error("nothing was sent: the input is empty")
     return 0
 
 
-def check(arguments: argparse.Namespace) -> None:
-    single = arguments.message is not None or arguments.file is not None
-    if single and arguments.lines != "-":
-        raise UsageError("FILE gives lines; it does not go with --message or --file")
+def check_arguments(arguments: argparse.Namespace) -> None:
+    if (arguments.message is not None or arguments.file is not None) and arguments.lines != "-":
+        raise UsageError("FILE cannot be combined with --message or --file")
     if arguments.text and not arguments.file:
-        raise UsageError("--text goes with --file")
+        raise UsageError("--text requires --file")
     if arguments.json and arguments.envelope:
-        raise UsageError("--json and --envelope are two readings of the same line: choose one")
+        raise UsageError("--json cannot be combined with --envelope")
     if arguments.file and (arguments.json or arguments.envelope):
-        raise UsageError("--file sends the file as it is; --json and --envelope read lines (give FILE without --file)")
+        raise UsageError("--file cannot be combined with --json or --envelope; give FILE without --file")
+    if arguments.file and arguments.encoding and not arguments.text:
+        raise UsageError("--file sends bytes unchanged; add --text to decode them with --encoding")
 
 
-@contextmanager
-def source_of(arguments: argparse.Namespace) -> Iterator[Iterable[Parcel]]:
-    """What is to be sent, parcel by parcel, as it is read."""
-    if arguments.file is not None:
-        data = Path(arguments.file).read_bytes()
-        yield [Parcel(text_of(data, arguments.file) if arguments.text else data)] * arguments.count
-    elif arguments.message is not None:
-        yield parse_lines([arguments.message] * arguments.count, arguments, "--message")
-    else:
-        with opened(arguments.lines) as (stream, name):
-            yield parse_lines(repeated(stream, arguments.count), arguments, name)
+def open_messages(arguments: argparse.Namespace, stack: ExitStack) -> Iterator[Outgoing]:
+    """Open the input now and return an iterator that reads it lazily."""
+    if arguments.message is not None:
+        return parse_lines([arguments.message] * arguments.count, arguments, "--message")
+    path = arguments.lines if arguments.file is None else arguments.file
+    stream = stack.enter_context(open_input(path))
+    if arguments.count > 1 and not stream.seekable():
+        spool = stack.enter_context(tempfile.TemporaryFile())
+        shutil.copyfileobj(stream, spool)
+        spool.seek(0)
+        stream = spool
+    return read_messages(stream, path, arguments)
 
 
-def repeated(stream: Iterable[str], count: int) -> Iterable[str]:
-    """Once is as the lines come; more often needs them all first."""
-    return stream if count == 1 else list(stream) * count
+def read_messages(stream: BinaryIO, path: str, arguments: argparse.Namespace) -> Iterator[Outgoing]:
+    start = stream.tell() if arguments.count > 1 else 0
+    # An envelope holds a whole message, and any message that was saved must be readable again.
+    max_length = arguments.max_line_length or (None if arguments.envelope else MAX_LINE_LENGTH)
+    for repetition in range(arguments.count):
+        if repetition:
+            stream.seek(start)
+        if arguments.file is None:
+            yield from parse_lines(
+                input_lines(stream, path, arguments.encoding, max_length), arguments, input_name(path)
+            )
+        elif arguments.text:
+            text = "".join(input_lines(stream, path, arguments.encoding, translate_newlines=False))
+            yield Outgoing(jmsish.TextMessage(text))
+        else:
+            yield Outgoing(jmsish.BytesMessage(), stream=stream)
 
 
-@contextmanager
-def opened(path: str) -> Iterator[tuple[TextIO, str]]:
-    """Standard input or a file as UTF-8 text; an octet that is none is named with its place."""
-    if path == "-":
-        if hasattr(sys.stdin, "reconfigure"):
-            sys.stdin.reconfigure(encoding="utf-8")
-        yield sys.stdin, "standard input"
-        return
-    with open(path, encoding="utf-8") as stream:
-        yield stream, path
-
-
-def text_of(data: bytes, name: str) -> str:
-    try:
-        return data.decode("utf-8")
-    except UnicodeDecodeError as error:
-        raise CommandError(f"{name} is no UTF-8 text: {error.reason} at octet {error.start}") from error
-
-
-def parse_lines(lines: Iterable[str], arguments: argparse.Namespace, name: str) -> Iterator[Parcel]:
-    try:
-        for number, line in enumerate(lines, 1):
-            text = line[:-1] if line.endswith("\n") else line
-            if (arguments.json or arguments.envelope) and not text.strip():
-                continue
-            try:
-                yield parse_line(text, arguments)
-            except ValueError as error:
-                raise CommandError(f"{name}, line {number}: {error}") from error
-    except UnicodeDecodeError as error:
-        raise CommandError(f"{name} is no UTF-8 text ({error.reason}); --file sends octets as they are") from error
-
-
-def parse_line(text: str, arguments: argparse.Namespace) -> Parcel:
-    if arguments.envelope:
-        return Parcel(*bodies.read_envelope(text))
-    return Parcel(bodies.json_body(text) if arguments.json else text)
-
-
-class Sender:
-    """Sends parcels, and commits each `batch` of them (None: all at the end) when its session is transacted."""
-
-    def __init__(self, session: jmsish.Session, target: jmsish.Destination, batch: int | None) -> None:
-        self.session = session
-        self.producer = session.create_producer(target)
-        self.batch = batch
-        self.pending = 0
-
-    def send(self, parcel: Parcel, properties: dict[str, Any], headers: dict[str, str]) -> None:
-        message = self.message(parcel.body)
-        message.properties.update({**parcel.properties, **properties})
-        options = apply_headers(message, {**parcel.headers, **headers})
-        self.producer.send(message, **options)
-        self.pending += 1
-        if self.session.transacted and self.pending == self.batch:
-            self.session.commit()
-            self.pending = 0
-
-    def finish(self) -> None:
-        if self.session.transacted:
-            self.session.commit()
-
-    def message(self, body: Any) -> jmsish.Message:
-        if isinstance(body, str):
-            return self.session.create_text_message(body)
-        if isinstance(body, bytes):
-            return self.session.create_bytes_message(body)
-        if isinstance(body, dict):
-            return self.session.create_map_message(body)
-        return self.session.create_message() if body is None else self.session.create_stream_message(body)
+def parse_lines(lines: Iterable[str], arguments: argparse.Namespace, name: str) -> Iterator[Outgoing]:
+    for number, line in enumerate(lines, 1):
+        text = line.removesuffix("\n")
+        if (arguments.json or arguments.envelope) and not text.strip():
+            continue
+        try:
+            if arguments.envelope:
+                yield Outgoing(*bodies.parse_envelope(text))
+            else:
+                yield Outgoing(bodies.parse_json_message(text) if arguments.json else jmsish.TextMessage(text))
+        except (ValueError, jmsish.MessageFormatError) as error:
+            raise CommandError(f"{name}, line {number}: {error}") from error
+        except RecursionError:
+            raise CommandError(f"{name}, line {number}: the JSON value is nested too deeply") from None
 
 
 def apply_headers(message: jmsish.Message, headers: dict[str, str]) -> dict[str, Any]:
-    """Sets the headers that belong to the message; gives those that belong to the send."""
+    """Set the headers that belong to the message, and return the others as arguments for `send`."""
     options: dict[str, Any] = {}
     for name, value in headers.items():
         try:
@@ -207,7 +186,8 @@ def apply_headers(message: jmsish.Message, headers: dict[str, str]) -> dict[str,
                 case "correlation-id":
                     message.jms_correlation_id = value
                 case "reply-to":
-                    message.jms_reply_to = destination(value)
+                    # Unlike a destination argument, this may name a temporary queue or topic.
+                    message.jms_reply_to = jmsish.destination.parse_destination(value)
                 case "priority":
                     options["priority"] = int(value)
                 case "time-to-live" | "delivery-delay":

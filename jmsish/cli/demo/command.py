@@ -1,4 +1,4 @@
-"""`jmsish demo`: the command line of the demo."""
+"""Arguments, setup and output of `jmsish demo`."""
 
 from __future__ import annotations
 
@@ -13,56 +13,48 @@ import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import resources
-from pathlib import Path
 from typing import Any
 
 import jmsish
-from jmsish.cli.demo import stage_aio, stage_threads
-from jmsish.cli.demo.conservation import Conservation, plain_table, table_rows
-from jmsish.cli.demo.ledger import Ledger
-from jmsish.cli.demo.orders import FORMATS, OrderFile, read_orders
+from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
+from jmsish.cli.demo import aio_runner, sync_runner
+from jmsish.cli.demo.audit import Audit, plain_table, table_rows
+from jmsish.cli.demo.orders import FORMATS, OrderFile, parse_orders
 from jmsish.cli.demo.plan import Plan
-from jmsish.cli.demo.progress import showing
+from jmsish.cli.demo.progress import show_progress
 from jmsish.cli.demo.run import Run
-from jmsish.cli.demo.story import Queues, StoryError
-from jmsish.cli.demo.trace import LOGGER, TraceCollector, completed, draw
-from jmsish.cli.parsing import (
-    CommandError,
-    UsageError,
-    add_command,
-    add_connection_arguments,
-    connection_options,
-    positive,
-    read_target,
-    seconds,
-    url_with_options,
-    whole,
-)
+from jmsish.cli.demo.trace import LOGGER, TraceCollector, add_inferred_events, draw
+from jmsish.cli.demo.tracker import OrderTracker
+from jmsish.cli.demo.workflow import Queues, WorkflowError
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
+from jmsish.cli.output import print_error, printable
+from jmsish.cli.parsing import add_command, non_negative_int, positive_int, seconds
 
 DEFAULT_FILE = "orders.csv"
-TRACED = 12
+DEFAULT_TRACED_ORDERS = 12
 
 DESCRIPTION = """\
-The main job, start to end. Each line of FILE is an order. A producer sends the orders in transacted batches. Two
-consumers of one transacted session take an order, send its result and commit: one transaction for both. Every k-th
-order fails: it is rolled back, comes again before all later ones with a higher count, and after --max-attempts goes
-to the dead-letter queue. On the way one consumer is closed and one connection is cut in mid-transaction.
+Process each line of FILE as an order. A producer sends the orders in transacted batches. Two consumers on one
+transacted session each receive an order, send a result and commit. Every K-th order fails: it is rolled back,
+redelivered ahead of later orders, and dead-lettered after --max-attempts. The demo also closes a consumer and cuts
+a connection in the middle of a transaction.
 
-At the end a table proves that every order was processed once or dead-lettered once; the last line of standard
-output says the same in JSON, and the status is 0 only if it holds."""
+A final table shows whether every order was processed or dead-lettered exactly once. The last line of output repeats
+it as JSON. The exit status is 0 only if all checks pass."""
 
 EPILOG = """\
 examples:
-  jmsish demo                             the orders that come with the product, a broker in memory
-  jmsish demo orders.csv --tcp            a file of yours (text, CSV, JSON lines), the broker over TCP
-  jmsish demo --trace                     draw the lives of the first orders
-  jmsish demo --trace 196-204             ... and of those around the cut
-  jmsish demo --aio                       the same work by the asyncio face
-  jmsish demo --url amqp://localhost      the same work by a broker of yours (its queues have names of their own)
+  jmsish demo                             sample orders and an in-process broker
+  jmsish demo orders.csv --tcp            your own file (text, CSV or JSON Lines), over TCP
+  jmsish demo --trace                     draw a timeline of the first orders
+  jmsish demo --trace 196-204             draw the orders around the connection failure
+  jmsish demo --aio                       use the asyncio API
+  jmsish demo --url amqp://localhost      use your own broker, with uniquely named queues
   jmsish demo --fail-every 2 --max-attempts 5 --prefetch 1
 
-With --url the demo itself moves an order to its dead-letter queue at the last attempt, in the same transaction,
-since it cannot know that broker's limits; a limit below --max-attempts there shows up as orders lost.
+With --url the demo cannot configure the broker, so it dead-letters an order itself on the last attempt. If the
+broker's own delivery limit is below --max-attempts, failing orders are reported as lost.
 """
 
 
@@ -71,68 +63,81 @@ def add_parser(commands: Any) -> None:
         commands,
         "demo",
         run,
-        help="the main job, with a proof at its end",
+        help="process orders in transactions and verify the result",
         description=DESCRIPTION,
         epilog=EPILOG,
     )
-    parser.add_argument("file", metavar="FILE", nargs="?", help="orders: any text, CSV or JSON-lines file; - is stdin")
-    parser.add_argument("--url", metavar="URL", help="work against this broker instead of one of our own")
-    parser.add_argument("--tcp", action="store_true", help="reach our own broker over TCP instead of in memory")
-    parser.add_argument("--aio", action="store_true", help="use the asyncio face")
+    parser.add_argument("file", metavar="FILE", nargs="?", help="text, CSV or JSON Lines file; - for standard input")
+    parser.add_argument("--url", metavar="URL", help="use this broker instead of an embedded one")
+    parser.add_argument("--tcp", action="store_true", help="connect to the embedded broker over TCP")
+    parser.add_argument("--aio", action="store_true", help="use the asyncio API")
+    add_encoding_argument(parser)
     add_work_arguments(parser)
-    add_view_arguments(parser)
+    add_output_arguments(parser)
     add_connection_arguments(parser)
 
 
 def add_work_arguments(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("work")
+    group = parser.add_argument_group("workload")
     group.add_argument(
-        "--batch", metavar="N", type=positive, default=10, help="orders in a producer's transaction (10)"
+        "--batch", metavar="N", type=positive_int, default=10, help="orders per producer transaction (default: 10)"
     )
-    group.add_argument("--fail-every", metavar="K", type=whole, default=7, help="every K-th order fails; 0: none (7)")
-    group.add_argument("--max-attempts", metavar="N", type=positive, default=3, help="then it is dead-lettered (3)")
-    group.add_argument("--prefetch", metavar="N", type=whole, default=50, help="what a consumer fetches ahead (50)")
-    group.add_argument("--limit", metavar="N", type=whole, help="take only the first N orders")
-    group.add_argument("--format", choices=FORMATS, default="auto", help="what FILE is (default: by its name)")
-    group.add_argument("--timeout", metavar="S", type=seconds, default=30.0, help="seconds without an order (30)")
+    group.add_argument(
+        "--fail-every",
+        metavar="K",
+        type=non_negative_int,
+        default=7,
+        help="fail every K-th order; 0 for none (default: 7)",
+    )
+    group.add_argument(
+        "--max-attempts", metavar="N", type=positive_int, default=3, help="attempts before dead-lettering (default: 3)"
+    )
+    group.add_argument(
+        "--prefetch", metavar="N", type=non_negative_int, default=50, help="consumer prefetch (default: 50)"
+    )
+    group.add_argument("--limit", metavar="N", type=non_negative_int, help="use only the first N orders")
+    group.add_argument("--format", choices=FORMATS, default="auto", help="format of FILE (default: detect)")
+    group.add_argument(
+        "--timeout", metavar="S", type=seconds, default=30.0, help="seconds to wait for an order (default: 30)"
+    )
 
 
-def add_view_arguments(parser: argparse.ArgumentParser) -> None:
-    group = parser.add_argument_group("view")
+def add_output_arguments(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("output")
     group.add_argument(
         "--trace",
         metavar="N",
         nargs="?",
-        const=str(TRACED),
-        help=f"draw the lives of the first N orders ({TRACED}), or of some: 95-105",
+        const=str(DEFAULT_TRACED_ORDERS),
+        help=f"draw a timeline of the first N orders (default: {DEFAULT_TRACED_ORDERS}) or of a range such as 95-105",
     )
-    group.add_argument("--width", metavar="N", type=positive, help="columns of the drawing (the terminal's)")
-    group.add_argument("--quiet", action="store_true", help="print the line of JSON alone")
+    group.add_argument("--width", metavar="N", type=positive_int, help="timeline width (default: terminal width)")
+    group.add_argument("--quiet", action="store_true", help="print only the JSON result")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    settle_trace(arguments)
+    parse_trace(arguments)
     if arguments.tcp and arguments.url:
-        raise UsageError("--tcp is about our own broker; it does not go with --url")
-    file = load(arguments)
+        raise UsageError("--tcp applies to the embedded broker and cannot be combined with --url")
+    file = load_orders(arguments)
     with ExitStack() as stack:
-        work = prepare(arguments, file, stack)
-        collector = stack.enter_context(tracing(work, arguments.trace)) if arguments.trace else None
-        say(arguments, opening(arguments, file, work))
+        demo = prepare(arguments, file, stack)
+        collector = stack.enter_context(tracing(demo, arguments.trace)) if arguments.trace else None
+        print_unless_quiet(arguments, format_heading(arguments, file, demo))
         started = time.monotonic()
-        with showing(len(file.orders), quiet=arguments.quiet) as progress:
-            work.report = progress.update
-            perform(work, aio=arguments.aio)
+        with show_progress(len(file.orders), quiet=arguments.quiet) as progress:
+            demo.report = progress.update
+            perform(demo, aio=arguments.aio)
         elapsed = time.monotonic() - started
-    proof = work.proof()
+    audit = demo.audit()
     if collector is not None:
-        say(arguments, picture(arguments, work, collector))
-    conclude(arguments, proof, elapsed)
-    return 0 if proof.holds else 1
+        print_unless_quiet(arguments, format_timeline(arguments, demo, collector))
+    print_result(arguments, audit, elapsed)
+    return 0 if audit.holds else 1
 
 
-def settle_trace(arguments: argparse.Namespace) -> None:
-    """`--trace FILE` reads FILE as the number that may follow; what is no number was meant as the file."""
+def parse_trace(arguments: argparse.Namespace) -> None:
+    """Convert --trace to a range. In `--trace FILE`, argparse takes FILE for the option's value."""
     text = arguments.trace
     if text is None:
         arguments.trace = range(0)
@@ -141,67 +146,75 @@ def settle_trace(arguments: argparse.Namespace) -> None:
     if last.isdecimal() and (first or "1").isdecimal():
         arguments.trace = range(int(first or 1), int(last) + 1)
     elif arguments.file is None:
-        arguments.file, arguments.trace = text, range(1, TRACED + 1)
+        arguments.file, arguments.trace = text, range(1, DEFAULT_TRACED_ORDERS + 1)
     if not isinstance(arguments.trace, range) or not arguments.trace or arguments.trace[0] < 1:
-        raise UsageError(f"argument --trace: {text!r} is neither a number of 1 or more nor a range as 95-105")
+        raise UsageError(f"argument --trace: {text!r} is not a positive integer or a range such as 95-105")
 
 
-def perform(work: Run, *, aio: bool) -> None:
+def perform(demo: Run, *, aio: bool) -> None:
     try:
         if aio:
-            asyncio.run(stage_aio.perform(work))
+            asyncio.run(aio_runner.perform(demo))
         else:
-            stage_threads.perform(work)
-    except StoryError as error:
+            sync_runner.perform(demo)
+    except WorkflowError as error:
         raise CommandError(str(error)) from error
 
 
-def load(arguments: argparse.Namespace) -> OrderFile:
+def load_orders(arguments: argparse.Namespace) -> OrderFile:
     if arguments.file is None:
-        data, name = resources.files(__package__).joinpath("data").joinpath(DEFAULT_FILE).read_bytes(), DEFAULT_FILE
-    elif arguments.file == "-":
-        data, name = sys.stdin.buffer.read(), ""
+        text, name = (
+            resources.files(__package__).joinpath("data").joinpath(DEFAULT_FILE).read_text("utf-8"),
+            DEFAULT_FILE,
+        )
     else:
-        data, name = Path(arguments.file).read_bytes(), arguments.file
-    return read_orders(data, name, format=arguments.format, limit=arguments.limit)
+        with open_input(arguments.file) as stream:
+            text, name = "".join(input_lines(stream, arguments.file, arguments.encoding)), input_name(arguments.file)
+    file = parse_orders(text, name, format=arguments.format, limit=arguments.limit)
+    if file.skipped_rows:
+        print_error(f"{name}: skipped {file.skipped_rows} title row(s) above the header")
+    if not file.orders and arguments.limit != 0:
+        raise CommandError(f"no orders in {name}")
+    return file
 
 
 def prepare(arguments: argparse.Namespace, file: OrderFile, stack: ExitStack) -> Run:
-    """The run, and the broker it works against: ours with its limit declared, or the one asked for."""
+    """Set up the run, starting an embedded broker unless --url is given."""
     total = len(file.orders)
     plan = Plan(total, arguments.fail_every, arguments.max_attempts)
     queues = Queues.named(f"jmsish-demo-{uuid.uuid4().hex[:8]}")
-    own = arguments.url is None
-    url = url_with_options(start_broker(arguments, queues, stack) if own else arguments.url, arguments.option)
-    read_target(url, {})
+    embedded = arguments.url is None
+    url = url_with_options(start_broker(arguments, queues, stack) if embedded else arguments.url, arguments.option)
+    parse_target(url, {})
     return Run(
         url=url,
         orders=file.orders,
         plan=plan,
-        ledger=Ledger(total, arguments.max_attempts, broker_limit=own),
+        tracker=OrderTracker(total, arguments.max_attempts, broker_limit=embedded),
         queues=queues,
-        options={"prefetch": arguments.prefetch, **({} if own else connection_options(arguments))},
+        options={"prefetch": arguments.prefetch, **({} if embedded else connection_options(arguments))},
         batch=arguments.batch,
         timeout=arguments.timeout,
-        counts_bind=own,
+        strict_counts=embedded,
     )
 
 
 def start_broker(arguments: argparse.Namespace, queues: Queues, stack: ExitStack) -> str:
-    # The demo cuts a connection on purpose: the warnings of its own broker and client would read as faults.
-    logger = logging.getLogger("jmsish")
-    stack.callback(logger.setLevel, logger.level)
-    logger.setLevel(logging.ERROR)
+    if arguments.log_level is None:
+        # The demo cuts a connection on purpose, and the resulting warnings would look like real problems.
+        logger = logging.getLogger("jmsish")
+        stack.callback(logger.setLevel, logger.level)
+        logger.setLevel(logging.ERROR)
     broker = stack.enter_context(jmsish.EmbeddedBroker())
     broker.declare_queue(queues.orders, max_delivery_attempts=arguments.max_attempts, dead_letter=queues.dead)
     return broker.listen().url if arguments.tcp else broker.url
 
 
 @contextmanager
-def tracing(work: Run, lanes: range) -> Iterator[TraceCollector]:
-    """Listens to the client's trace for the time of the block."""
-    collector = TraceCollector(work.queues.orders, lanes)
-    work.labelled = lanes
+def tracing(demo: Run, lanes: range) -> Iterator[TraceCollector]:
+    """Collect the client's trace events for the orders numbered in ``lanes``."""
+    collector = TraceCollector(demo.queues.orders, lanes)
+    demo.labelled = lanes
     logger = logging.getLogger(LOGGER)
     level, propagate = logger.level, logger.propagate
     logger.addHandler(collector)
@@ -215,36 +228,38 @@ def tracing(work: Run, lanes: range) -> Iterator[TraceCollector]:
         logger.propagate = propagate
 
 
-def picture(arguments: argparse.Namespace, work: Run, collector: TraceCollector) -> str:
-    events = completed(collector.events, work.plan.max_attempts if work.ledger.broker_limit else 0)
+def format_timeline(arguments: argparse.Namespace, demo: Run, collector: TraceCollector) -> str:
+    events = add_inferred_events(collector.events, demo.plan.max_attempts if demo.tracker.broker_limit else 0)
     colour = sys.stdout.isatty() and not os.environ.get("NO_COLOR")
-    return draw(events, work.labels, width=columns(arguments), plain=not is_unicode(), colour=colour)
+    return draw(events, demo.labels, width=output_width(arguments), plain=not is_unicode(), colour=colour)
 
 
-def opening(arguments: argparse.Namespace, file: OrderFile, work: Run) -> str:
-    what = {"csv": "CSV with a header" if file.header else "CSV", "jsonl": "JSON lines", "text": "text"}[file.format]
-    name = arguments.file or f"{DEFAULT_FILE} (comes with the product)"
-    own = "the embedded broker, " + ("over TCP" if arguments.tcp else "in memory")
-    where = own if work.counts_bind else arguments.url
-    fails = f"every {work.plan.fail_every}th fails" if work.plan.fail_every else "none fails by itself"
+def format_heading(arguments: argparse.Namespace, file: OrderFile, demo: Run) -> str:
+    file_format = {"csv": "CSV with a header" if file.header else "CSV", "jsonl": "JSON lines", "text": "text"}[
+        file.format
+    ]
+    name = printable(arguments.file or f"the sample {DEFAULT_FILE}")
+    embedded = "the embedded broker, " + ("over TCP" if arguments.tcp else "in memory")
+    broker_label = embedded if arguments.url is None else parse_target(arguments.url, {}).url  # omits the credentials
+    fails = f"1 in {demo.plan.fail_every} fails" if demo.plan.fail_every else "no order fails"
     return (
-        f"{len(file.orders):,} orders from {name} ({what}); {where}; "
-        f"{fails}, {work.plan.max_attempts} attempts, prefetch {arguments.prefetch}"
+        f"{len(file.orders):,} orders from {name} ({file_format}); {broker_label}; "
+        f"{fails}, {demo.plan.max_attempts} attempts, prefetch {arguments.prefetch}"
     )
 
 
-def conclude(arguments: argparse.Namespace, proof: Conservation, elapsed: float) -> None:
-    say(arguments, table(table_rows(proof)))
-    for remark in proof.notes:
-        say(arguments, f"note: {remark}")
-    verdict = "conservation holds" if proof.holds else "CONSERVATION DOES NOT HOLD"
-    rate = f", {proof.sent / elapsed:,.0f} orders/s" if elapsed > 0 else ""
-    say(arguments, f"{verdict}: {elapsed:.2f} s{rate}")
-    print(proof.as_json(seconds=round(elapsed, 3)), flush=True)
+def print_result(arguments: argparse.Namespace, audit: Audit, elapsed: float) -> None:
+    print_unless_quiet(arguments, table(table_rows(audit)))
+    for text in audit.notes:
+        print_unless_quiet(arguments, f"note: {text}")
+    verdict = "all orders accounted for" if audit.holds else "VERIFICATION FAILED"
+    rate = f", {audit.sent / elapsed:,.0f} orders/s" if elapsed > 0 else ""
+    print_unless_quiet(arguments, f"{verdict}: {elapsed:.2f} s{rate}")
+    print(audit.as_json(seconds=round(elapsed, 3)), flush=True)
 
 
 def table(rows: list[tuple[str, str, str]]) -> str:
-    """By rich on a terminal, where it is installed; in plain characters elsewhere."""
+    """Format the table with rich if it is installed and the output is a terminal, otherwise in ASCII."""
     if not sys.stdout.isatty():
         return plain_table(rows)
     try:  # optional extra: jmsish[cli]
@@ -252,24 +267,24 @@ def table(rows: list[tuple[str, str, str]]) -> str:
         from rich import table as tables
     except ImportError:
         return plain_table(rows)
-    drawn = tables.Table(box=box.ROUNDED, show_header=False)
+    rich_table = tables.Table(box=box.ROUNDED, show_header=False)
     for justify in ("left", "right", "left"):
-        drawn.add_column(justify=justify)
+        rich_table.add_column(justify=justify)
     for name, figure, verdict in rows:
-        drawn.add_row(name, figure, f"[{'red' if verdict == 'WRONG' else 'green'}]{verdict}[/]" if verdict else "")
+        rich_table.add_row(name, figure, f"[{'red' if verdict == 'WRONG' else 'green'}]{verdict}[/]" if verdict else "")
     screen = console.Console()
     with screen.capture() as captured:
-        screen.print(drawn)
+        screen.print(rich_table)
     return captured.get().rstrip("\n")
 
 
-def say(arguments: argparse.Namespace, text: str) -> None:
+def print_unless_quiet(arguments: argparse.Namespace, text: str) -> None:
     if not arguments.quiet:
         print(text, flush=True)
 
 
-def columns(arguments: argparse.Namespace) -> int:
-    return int(arguments.width or shutil.get_terminal_size((100, 24)).columns)
+def output_width(arguments: argparse.Namespace) -> int:
+    return int(arguments.width or shutil.get_terminal_size((100, 24)).output_width)
 
 
 def is_unicode() -> bool:

@@ -1,8 +1,7 @@
-"""Orders: the lines of a text file, the rows of a CSV file, the values of a JSON-lines file.
+"""Parses text, CSV and JSON Lines files into orders.
 
-Pure: text in, `Order` values out. What an order carries as a message body follows from the file: a line of text is
-a `str` (TextMessage), a CSV row under a header and a flat JSON object are a `dict` (MapMessage); every other JSON
-value travels as its text, so that no file is refused for the shape of its data.
+A CSV row under a header and a flat JSON object become a `dict` (MapMessage). Everything else is sent as text, so no
+file is rejected for the shape of its data.
 """
 
 from __future__ import annotations
@@ -12,19 +11,24 @@ import hashlib
 import io
 import json
 import math
+import re
+from collections import Counter
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 Body = str | dict[str, Any]
 
 FORMATS = ("auto", "text", "csv", "jsonl")
 _SUFFIXES = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
-_LONG = 1 << 63
+_LONG_LIMIT = 1 << 63
+_DELIMITERS = "\t;|,"  # in order of preference: commas also occur in prose and numbers
+_SAMPLE_ROWS = 50
 
 
 @dataclass(frozen=True)
 class Order:
-    """One order: its number in the file (from 1) and the body of its message."""
+    """An order's position in the file, counted from 1, and its message body."""
 
     number: int
     body: Body
@@ -36,45 +40,35 @@ class Order:
 
 @dataclass(frozen=True)
 class OrderFile:
-    """What was read: the orders, how they were understood, and the header of a CSV file that has one."""
+    """The parsed orders and the format in which they were read."""
 
     orders: tuple[Order, ...]
     format: str
     header: tuple[str, ...] = ()
+    skipped_rows: int = 0
+    """Title rows above the CSV header."""
 
 
 def digest(body: object) -> str:
-    """A short fingerprint of a body; equal bodies have equal fingerprints whatever the order of their keys."""
+    """Return a short hash of a body that does not depend on key order."""
     text = body if isinstance(body, str) else json.dumps(body, sort_keys=True, ensure_ascii=False, default=str)
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]
 
 
-def decode(data: bytes) -> str:
-    """The text of a file: UTF-8 (with or without a mark) or UTF-16 with a mark, else Latin-1, which takes any
-    octets.
-    """
-    if data.startswith((b"\xff\xfe", b"\xfe\xff")):
-        return data.decode("utf-16", "replace")
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return data.decode("latin-1")
-
-
-def read_orders(data: bytes, name: str = "", *, format: str = "auto", limit: int | None = None) -> OrderFile:
-    """The orders in `data`; `format` "auto" goes by the ending of the name, then by what the first line looks like."""
-    text = decode(data)
+def parse_orders(text: str, name: str = "", *, format: str = "auto", limit: int | None = None) -> OrderFile:
+    """Parse a file's text. The format "auto" is chosen by the extension of ``name``, then by the first line."""
     chosen = detect_format(text, name) if format == "auto" else format
+    skipped_rows = 0
     if chosen == "csv":
-        bodies, header = _csv_bodies(text, "\t" if name.lower().endswith(".tsv") else None)
+        bodies, header, skipped_rows = _csv_bodies(text, "\t" if name.lower().endswith(".tsv") else None)
     elif chosen == "jsonl":
         bodies, header = _json_bodies(text), ()
     elif chosen == "text":
         bodies, header = list(split_lines(text)), ()
     else:
-        raise ValueError(f"unknown format {format!r}: one of {', '.join(FORMATS)}")
+        raise ValueError(f"unknown format {format!r}: expected one of {', '.join(FORMATS)}")
     orders = tuple(Order(number, body) for number, body in enumerate(bodies[:limit], 1))
-    return OrderFile(orders, chosen, header)
+    return OrderFile(orders, chosen, header, skipped_rows)
 
 
 def detect_format(text: str, name: str = "") -> str:
@@ -87,58 +81,79 @@ def detect_format(text: str, name: str = "") -> str:
 
 
 def split_lines(text: str) -> list[str]:
-    """Lines as an editor counts them: ended by LF, CR LF or CR. (`str.splitlines` would also cut at form feeds.)"""
+    """Split at LF, CRLF or CR only; `str.splitlines` also splits at form feeds and other separators."""
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     if lines[-1] == "":
         lines.pop()
     return lines
 
 
-def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str, ...]]:
-    mark = delimiter or _delimiter(text)
-    rows = _csv_rows(text, mark)
-    if not rows:
-        return [], ()
-    if not has_header(rows):
-        return [mark.join(row) for row in rows], ()
-    header = tuple(name.strip() for name in rows[0])
-    return [_row_body(header, row) for row in rows[1:]], header
-
-
-def _csv_rows(text: str, mark: str) -> list[list[str]]:
-    """All rows but blank ones."""
+def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str, ...], int]:
+    """Return the bodies, the column names (empty without a header) and the number of title rows."""
     csv.field_size_limit(max(csv.field_size_limit(), len(text) + 1))
-    reader = csv.reader(io.StringIO(text, newline=""), delimiter=mark)
+    if hint := re.match(r'(?i)"?sep=(.)"?(?=[\r\n])', text):  # Excel's delimiter declaration
+        delimiter, text = hint[1], text[hint.end() :]
+    delimiter = delimiter or max(_DELIMITERS, key=lambda candidate: _delimiter_score(text, candidate))
+    rows = _csv_rows(text, delimiter)
+    # A title has one cell, or fewer than half as many as the table below it.
+    widths = [sum(bool(cell.strip()) for cell in row) for row in rows[:_SAMPLE_ROWS]]
+    title_rows = next((index for index, width in enumerate(widths) if width >= max(2, max(widths) / 2)), 0)
+    for start in (title_rows, 0):
+        table = _drop_unnamed_columns(rows[start:])
+        if table and has_header(table):
+            header = tuple(name.strip() for name in table[0])
+            return [_row_body(header, row) for row in table[1:]], header, start
+    return [delimiter.join(row) for row in rows], (), 0
+
+
+def _drop_unnamed_columns(rows: list[list[str]]) -> list[list[str]]:
+    """Drop unnamed columns that are empty or hold row numbers, and name a leading one that holds other labels."""
+    if not rows:
+        return rows
+    header, dropped = list(rows[0]), set()
+    for index in range(max(map(len, rows))):
+        if index < len(header) and header[index].strip():
+            continue
+        cells = [row[index].strip() for row in rows[1:] if index < len(row)]
+        is_numbering = any(all(cell == str(n) for n, cell in enumerate(cells, first)) for first in (0, 1))
+        if not any(cells) or (index == 0 and is_numbering):
+            dropped.add(index)
+        elif index == 0:
+            header[0] = "column_1"
+    return [[cell for index, cell in enumerate(row) if index not in dropped] for row in (header, *rows[1:])]
+
+
+def _csv_rows(text: str, delimiter: str, limit: int | None = None) -> list[list[str]]:
+    """Return the rows that are not blank."""
+    reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter)
     try:
-        return [row for row in reader if any(cell.strip() for cell in row)]
+        return list(islice((row for row in reader if any(cell.strip() for cell in row)), limit))
     except csv.Error as error:
-        raise ValueError(
-            f"line {reader.line_num} is not CSV: {error} (--format text takes lines as they are)"
-        ) from error
+        raise ValueError(f"line {reader.line_num} is not CSV: {error} (use --format text for plain lines)") from error
 
 
 def _row_body(header: tuple[str, ...], row: list[str]) -> dict[str, Any]:
-    """A row under its header; cells beyond the header get a name of their own, so that none is dropped."""
+    """Map column names to cells. Extra cells get generated names, so that none is dropped."""
     names = [*header, *(f"column_{index + 1}" for index in range(len(header), len(row)))]
     return dict(zip(names, [*row, *[""] * (len(header) - len(row))], strict=False))
 
 
-def _delimiter(text: str) -> str:
-    """The mark that the first line has most of; a comma where it has none."""
-    first = text.lstrip("\r\n").partition("\n")[0]
-    return max(",;\t|", key=first.count) if any(mark in first for mark in ",;\t|") else ","
+def _delimiter_score(text: str, delimiter: str) -> tuple[int, int]:
+    """Return how many sampled rows the delimiter splits into the same number of cells, and that number."""
+    widths = Counter(len(row) for row in _csv_rows(text, delimiter, _SAMPLE_ROWS) if len(row) > 1)
+    return max(((count, width) for width, count in widths.items()), default=(0, 0))
 
 
 def has_header(rows: list[list[str]]) -> bool:
-    """Whether the first row names columns: all names, no two alike, and in some column unlike what stands below.
+    """Guess whether the first row is a header.
 
-    A row of names over columns that are all words cannot be told from data; it counts as a header when its names
-    look like identifiers and none of them occurs again in its own column.
+    Its cells must be distinct, non-empty and non-numeric. It is a header if some column below it is numeric, or if
+    its cells look like identifiers and none recurs in its own column.
     """
     names = [cell.strip() for cell in rows[0]]
     if not all(names) or len(set(names)) < len(names) or any(_is_number(name) for name in names):
         return False
-    below = [row for row in rows[1:51] if len(row) >= len(names)]
+    below = [row for row in rows[1 : _SAMPLE_ROWS + 1] if len(row) >= len(names)]
     if not below:
         return len(names) > 1 and all(_is_identifier(name) for name in names)
     for index in range(len(names)):
@@ -168,9 +183,7 @@ def _json_bodies(text: str) -> list[Body]:
             continue
         value = _json_or_none(line)
         if value is None and line.strip() != "null":
-            raise ValueError(
-                f"line {number} is not JSON: {line.strip()[:60]!r} (--format text takes lines as they are)"
-            )
+            raise ValueError(f"line {number} is not JSON: {line.strip()[:60]!r} (use --format text for plain lines)")
         bodies.append(value if is_map_body(value) else line.strip())
     return bodies
 
@@ -183,17 +196,15 @@ def _json_or_none(line: str) -> Any:
 
 
 def is_map_body(value: object) -> bool:
-    """Whether a JSON value fits a MapMessage: an object with names, whose values are text, numbers, truth values or
-    null.
-    """
-    return isinstance(value, dict) and bool(value) and all(name and _is_plain(item) for name, item in value.items())
+    """Return whether a JSON value fits a MapMessage: a non-empty object with non-empty keys and scalar values."""
+    return isinstance(value, dict) and bool(value) and all(name and _is_scalar(item) for name, item in value.items())
 
 
-def _is_plain(item: object) -> bool:
+def _is_scalar(item: object) -> bool:
     if isinstance(item, bool) or item is None:
         return True
     if isinstance(item, str):
-        return not any("\ud800" <= sign <= "\udfff" for sign in item)  # a lone surrogate cannot be written as UTF-8
+        return not any("\ud800" <= char <= "\udfff" for char in item)  # a lone surrogate cannot be written as UTF-8
     if isinstance(item, int):
-        return -_LONG <= item < _LONG
+        return -_LONG_LIMIT <= item < _LONG_LIMIT
     return isinstance(item, float) and math.isfinite(item)

@@ -1,9 +1,4 @@
-"""What goes wrong in a demo, decided beforehand: which orders fail, where a consumer is closed, where the
-connection is cut.
-
-Pure. The plan knows the numbers of the orders and nothing of messages, so a run can be foretold: `expected_dead`
-orders end on the dead-letter queue, all others are processed.
-"""
+"""Decides in advance which orders fail, when a consumer is closed and when the connection is cut."""
 
 from __future__ import annotations
 
@@ -12,9 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Plan:
-    """`fail_every`: every k-th order fails each time it comes (0: none does). `max_attempts`: then it is dead-
-    lettered.
-    """
+    """Every ``fail_every``-th order (0 for none) always fails and is dead-lettered after ``max_attempts``."""
 
     total: int
     fail_every: int = 7
@@ -37,17 +30,17 @@ class Plan:
     @property
     def close_at(self) -> int | None:
         """The order whose consumer is closed while its transaction is open: about a third of the way."""
-        return self._sound_order(self.total // 3 or 1)
+        return self._nearest_good_order(self.total // 3 or 1)
 
     @property
     def cut_at(self) -> int | None:
         """The order in whose transaction the connection is cut: about two thirds of the way."""
-        return self._sound_order(self.total * 2 // 3 or 1)
+        return self._nearest_good_order(self.total * 2 // 3 or 1)
 
-    def _sound_order(self, wanted: int) -> int | None:
-        """The first order from `wanted` on that does not fail by itself; the order itself where all do."""
+    def _nearest_good_order(self, preferred: int) -> int | None:
+        """Return an order at or near ``preferred`` that does not fail, or ``preferred`` if all orders fail."""
         if not self.incidents or self.total < 1:
             return None
-        ahead = (number for number in range(wanted, self.total + 1) if not self.fails(number))
-        behind = (number for number in range(wanted, 0, -1) if not self.fails(number))
-        return next(ahead, next(behind, wanted))
+        later = (number for number in range(preferred, self.total + 1) if not self.fails(number))
+        earlier = (number for number in range(preferred, 0, -1) if not self.fails(number))
+        return next(later, next(earlier, preferred))

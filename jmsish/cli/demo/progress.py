@@ -1,8 +1,4 @@
-"""How far the demo is: a bar by rich where it is installed, a bar of plain characters on other terminals, nothing
-elsewhere.
-
-Bars go to standard error, so that standard output holds the table and the line of JSON alone.
-"""
+"""The demo's progress bar. It is drawn on standard error, and only if that is a terminal."""
 
 from __future__ import annotations
 
@@ -12,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, TextIO
 
-from jmsish.cli.demo.ledger import Ledger
+from jmsish.cli.demo.tracker import OrderTracker
 
-REFRESH = 0.1
+REFRESH_SECONDS = 0.1
 
 
 def plain_bar(done: int, total: int, tail: str = "", width: int = 30) -> str:
@@ -22,15 +18,15 @@ def plain_bar(done: int, total: int, tail: str = "", width: int = 30) -> str:
     return f"[{'#' * filled}{'-' * (width - filled)}] {done:,}/{total:,}{tail}"
 
 
-def tail_of(ledger: Ledger) -> str:
-    return f"  {ledger.rollbacks} rolled back, {ledger.dead_lettered} dead-lettered"
+def _failure_counts(tracker: OrderTracker) -> str:
+    return f"  {tracker.rollbacks} rolled back, {tracker.dead_lettered} dead-lettered"
 
 
 class Progress:
-    """Shows nothing; the parent of those that do."""
+    """Base class that displays nothing."""
 
-    def update(self, ledger: Ledger) -> None:
-        """The work has got this far."""
+    def update(self, tracker: OrderTracker) -> None:
+        """Show the tracker's current totals."""
 
 
 class PlainProgress(Progress):
@@ -38,14 +34,14 @@ class PlainProgress(Progress):
 
     def __init__(self, stream: TextIO) -> None:
         self.stream = stream
-        self.due = 0.0
+        self.next_refresh = 0.0
 
-    def update(self, ledger: Ledger) -> None:
+    def update(self, tracker: OrderTracker) -> None:
         now = time.monotonic()
-        if now < self.due and not ledger.done:
+        if now < self.next_refresh and not tracker.done:
             return
-        self.due = now + REFRESH
-        bar = plain_bar(ledger.processed + ledger.dead_lettered, ledger.total, tail_of(ledger))
+        self.next_refresh = now + REFRESH_SECONDS
+        bar = plain_bar(tracker.processed + tracker.dead_lettered, tracker.total, _failure_counts(tracker))
         self.stream.write("\r" + bar)
         self.stream.flush()
 
@@ -60,19 +56,21 @@ class RichProgress(Progress):
     def __init__(self, bar: Any, total: int) -> None:
         self.bar = bar
         self.task = bar.add_task("orders", total=total, tail="")
-        self.due = 0.0
+        self.next_refresh = 0.0
 
-    def update(self, ledger: Ledger) -> None:
+    def update(self, tracker: OrderTracker) -> None:
         now = time.monotonic()
-        if now < self.due and not ledger.done:
+        if now < self.next_refresh and not tracker.done:
             return
-        self.due = now + REFRESH
-        self.bar.update(self.task, completed=ledger.processed + ledger.dead_lettered, tail=tail_of(ledger))
+        self.next_refresh = now + REFRESH_SECONDS
+        self.bar.update(
+            self.task, add_inferred_events=tracker.processed + tracker.dead_lettered, tail=_failure_counts(tracker)
+        )
 
 
 @contextmanager
-def showing(total: int, *, quiet: bool = False, stream: TextIO | None = None) -> Iterator[Progress]:
-    """A bar for the time of the block, as good as the terminal allows."""
+def show_progress(total: int, *, quiet: bool = False, stream: TextIO | None = None) -> Iterator[Progress]:
+    """Show a progress bar, using rich if it is installed."""
     target = stream or sys.stderr
     if quiet or not target.isatty():
         yield Progress()

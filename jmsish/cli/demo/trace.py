@@ -1,9 +1,7 @@
-"""The life of each delivery, drawn as a timeline.
+"""Draws a timeline of deliveries from the client's `jmsish.trace` log records.
 
-Pure, except that `TraceCollector` is a logging handler: the client core reports on the logger `jmsish.trace` at
-DEBUG, with the fields of `TraceEvent` as attributes of the record. A lane is one message; time runs to the right,
-one column per moment (events of different messages that happened in one stroke share it), and the line between two
-signs says where the message was meanwhile.
+Each message has a lane, and time runs to the right. Consecutive events of the same type share a column. The line
+between two symbols shows where the message was in the meantime.
 """
 
 from __future__ import annotations
@@ -19,9 +17,7 @@ LOGGER = "jmsish.trace"
 
 @dataclass(frozen=True)
 class TraceEvent:
-    """One event in the life of a message. `time` is in seconds; `count` is JMSXDeliveryCount where it is known,
-    else 0.
-    """
+    """One event of a message. ``time`` is in seconds; ``count`` is JMSXDeliveryCount, or 0 if unknown."""
 
     time: float
     event: str
@@ -33,10 +29,8 @@ class TraceEvent:
 
 
 @dataclass(frozen=True)
-class Sign:
-    """How an event is drawn, and the line that follows it until the next one (its plain twin for terminals without
-    UTF-8).
-    """
+class EventStyle:
+    """An event's symbol and the line that follows it. ``plain_line`` is the ASCII fallback."""
 
     mark: str
     line: str
@@ -44,40 +38,38 @@ class Sign:
     meaning: str
 
 
-QUEUE, BUFFER, HAND, GONE = "·", "─", "━", " "
-_PLAIN = {QUEUE: ".", BUFFER: "-", HAND: "=", GONE: " "}
+QUEUE, BUFFER, APPLICATION, GONE = "·", "─", "━", " "
+_PLAIN = {QUEUE: ".", BUFFER: "-", APPLICATION: "=", GONE: " "}
 
 
-def _sign(mark: str, line: str, meaning: str) -> Sign:
-    return Sign(mark, line, _PLAIN[line], meaning)
+def _style(mark: str, line: str, meaning: str) -> EventStyle:
+    return EventStyle(mark, line, _PLAIN[line], meaning)
 
 
-SIGNS: dict[str, Sign] = {
-    "sent": _sign("s", QUEUE, "sent"),
-    "prefetched": _sign("p", BUFFER, "prefetched, unread"),
-    "handed_over": _sign("1", HAND, "handed over (the digit: which delivery)"),
-    "enlisted": _sign("e", HAND, "enlisted in the transaction"),
-    "committed": _sign("C", GONE, "committed"),
-    "acknowledged": _sign("A", GONE, "acknowledged"),
-    "rolled_back": _sign("X", QUEUE, "rolled back, counted"),
-    "released": _sign("r", QUEUE, "released, not counted"),
-    "modified": _sign("m", QUEUE, "given back, counted"),
-    "lost": _sign("!", QUEUE, "its connection was cut"),
-    "dead_lettered": _sign("D", GONE, "dead-lettered"),
+STYLES: dict[str, EventStyle] = {
+    "sent": _style("s", QUEUE, "sent"),
+    "prefetched": _style("p", BUFFER, "prefetched, unread"),
+    "handed_over": _style("1", APPLICATION, "received (the digit is the delivery count)"),
+    "enlisted": _style("e", APPLICATION, "enlisted in the transaction"),
+    "committed": _style("C", GONE, "committed"),
+    "acknowledged": _style("A", GONE, "acknowledged"),
+    "rolled_back": _style("X", QUEUE, "rolled back, counted"),
+    "released": _style("r", QUEUE, "released, not counted"),
+    "modified": _style("m", QUEUE, "requeued, counted"),
+    "lost": _style("!", QUEUE, "connection lost"),
+    "dead_lettered": _style("D", GONE, "dead-lettered"),
 }
-_OTHER = _sign("?", QUEUE, "other")
+_OTHER = _style("?", QUEUE, "other")
 COLOURS = {"X": "31;1", "D": "31;1", "!": "35;1", "C": "32;1", "A": "32;1", "r": "33", "m": "33", "s": "36", "p": "34"}
 COLOURS |= dict.fromkeys("123456789+", "1")
 HELD = ("prefetched", "handed_over", "enlisted")
-LONGEST_NAME = 28
-WIDEST_STEP = 3
+MAX_LABEL_LENGTH = 28
+MAX_COLUMN_WIDTH = 3
 RULER_STEP = 20
 
 
 class TraceCollector(logging.Handler):
-    """Keeps the events of some of the messages sent to `queue`, by their place (from 1), so that a long run stays
-    small.
-    """
+    """Collects the events of the messages sent to ``queue`` whose positions, counted from 1, are in ``lanes``."""
 
     def __init__(self, queue: str, lanes: range) -> None:
         super().__init__(logging.DEBUG)
@@ -88,7 +80,7 @@ class TraceCollector(logging.Handler):
         self._kept: set[str] = set()
 
     def emit(self, record: logging.LogRecord) -> None:
-        event = event_of(record)
+        event = parse_record(record)
         if event is None or event.queue not in ("", self.queue):
             return
         if event.event == "sent":
@@ -99,40 +91,39 @@ class TraceCollector(logging.Handler):
             self.events.append(event)
 
 
-def completed(events: Sequence[TraceEvent], limit: int = 0) -> list[TraceEvent]:
-    """The events with those that the client cannot tell.
+def add_inferred_events(events: Sequence[TraceEvent], limit: int = 0) -> list[TraceEvent]:
+    """Add the events that the client cannot observe.
 
-    When a connection is cut, the client is told nothing of the deliveries it had; so a message that is prefetched again
-    while it was still held was lost before, and so was everything else held at that time. And where the broker
-    dead-letters (`limit`), the attempt that reaches the limit is the last.
+    If a message is prefetched again while still held, the connection was lost, along with every other held delivery.
+    If the broker has a delivery ``limit``, the attempt that reaches it dead-letters the message.
     """
     held: dict[str, TraceEvent] = {}
     attempts: Counter[str] = Counter()
-    told: list[TraceEvent] = []
+    result: list[TraceEvent] = []
     for event in events:
         if event.event == "prefetched" and event.message_id in held:
             for last in held.values():
                 lost = replace(last, time=event.time, event="lost")
-                told += with_end(lost, attempts, limit, is_attempt=last.event != "prefetched")
+                result += _with_dead_letter(lost, attempts, limit, is_attempt=last.event != "prefetched")
             held.clear()
         if event.event in HELD:
             held[event.message_id] = event
         else:
             held.pop(event.message_id, None)
-        told += with_end(event, attempts, limit, is_attempt=event.event == "rolled_back")
-    return told
+        result += _with_dead_letter(event, attempts, limit, is_attempt=event.event == "rolled_back")
+    return result
 
 
-def with_end(event: TraceEvent, attempts: Counter[str], limit: int, *, is_attempt: bool) -> list[TraceEvent]:
-    """The event, and the dead-lettering that it brings about if it is one failed attempt too many."""
+def _with_dead_letter(event: TraceEvent, attempts: Counter[str], limit: int, *, is_attempt: bool) -> list[TraceEvent]:
+    """Return the event, followed by a dead-letter event if it is the last allowed attempt."""
     attempts[event.message_id] += is_attempt
     if is_attempt and attempts[event.message_id] == limit:
         return [event, replace(event, event="dead_lettered")]
     return [event]
 
 
-def event_of(record: logging.LogRecord) -> TraceEvent | None:
-    """The event a log record tells, or None if it tells none."""
+def parse_record(record: logging.LogRecord) -> TraceEvent | None:
+    """Return the event in a log record, or None if it has none."""
     fields: Mapping[str, object] = record.__dict__
     event, message_id = fields.get("event"), fields.get("message_id")
     if not isinstance(event, str) or not message_id:
@@ -150,20 +141,18 @@ def event_of(record: logging.LogRecord) -> TraceEvent | None:
 
 
 def bare_name(queue: object) -> str:
-    """A destination's name, whether it is given as a value, as `queue://name` or bare."""
+    """Return the name of a destination given as an object, as `queue://name` or as a bare name."""
     name = str(getattr(queue, "name", queue) or "")
     return name.partition("://")[2] or name
 
 
 def columns(events: Sequence[TraceEvent]) -> list[int]:
-    """The column of each event: a new one when the kind changes or the message already has an event in the present
-    one.
-    """
+    """Assign a column to each event, advancing when the event type changes or a message repeats."""
     placed: list[int] = []
-    column, kind, present = -1, "", set[str]()
+    column, event_type, present = -1, "", set[str]()
     for event in events:
-        if event.event != kind or event.message_id in present:
-            column, kind = column + 1, event.event
+        if event.event != event_type or event.message_id in present:
+            column, event_type = column + 1, event.event
             present.clear()
         present.add(event.message_id)
         placed.append(column)
@@ -183,74 +172,74 @@ def draw(
     if not ordered:
         return "no events were traced"
     lanes = list(dict.fromkeys(event.message_id for event in ordered))
-    names = {lane: (labels or {}).get(lane, lane)[-LONGEST_NAME:] for lane in lanes}
+    names = {lane: (labels or {}).get(lane, lane)[-MAX_LABEL_LENGTH:] for lane in lanes}
     margin = max(map(len, names.values()))
-    room = max(width - margin - 3, 20)
-    grid = _Grid(ordered, room, plain)
+    lane_width = max(width - margin - 3, 20)
+    grid = _Grid(ordered, lane_width, plain)
     bar = "|" if plain else "│"
     blocks = []
-    for start in range(0, grid.width, room):
-        rows = {lane: grid.row(lane)[start : start + room].rstrip() for lane in lanes}
+    for start in range(0, grid.width, lane_width):
+        rows = {lane: grid.row(lane)[start : start + lane_width].rstrip() for lane in lanes}
         block = [
             f"{names[lane]:>{margin}} {bar} {coloured(row) if colour else row}" for lane, row in rows.items() if row
         ]
         if block:
-            blocks.append("\n".join([grid.ruler(start, room, margin), *block]))
+            blocks.append("\n".join([grid.ruler(start, lane_width, margin), *block]))
     return "\n\n".join([*blocks, legend(ordered, width=width, plain=plain)])
 
 
 class _Grid:
-    """Lanes as rows of characters over all columns; a short story is drawn at a wider step."""
+    """Renders lanes as rows of characters. Short timelines get wider columns."""
 
-    def __init__(self, events: Sequence[TraceEvent], room: int, plain: bool) -> None:
+    def __init__(self, events: Sequence[TraceEvent], lane_width: int, plain: bool) -> None:
         self.plain = plain
         placed = columns(events)
-        self.step = max(1, min(WIDEST_STEP, room // (placed[-1] + 1)))
+        self.step = max(1, min(MAX_COLUMN_WIDTH, lane_width // (placed[-1] + 1)))
         self.width = (placed[-1] + 1) * self.step
         self.times: dict[int, float] = {}
-        self.lives: dict[str, list[tuple[int, TraceEvent]]] = {}
+        self.events_by_lane: dict[str, list[tuple[int, TraceEvent]]] = {}
         for column, event in zip(placed, events, strict=True):
             self.times.setdefault(column, event.time - events[0].time)
-            self.lives.setdefault(event.message_id, []).append((column * self.step, event))
+            self.events_by_lane.setdefault(event.message_id, []).append((column * self.step, event))
 
     def row(self, lane: str) -> str:
         cells = [" "] * self.width
-        life = self.lives[lane]
-        ends = [column for column, _ in life[1:]] + [self.width]
-        for (column, event), end in zip(life, ends, strict=True):
-            sign = SIGNS.get(event.event, _OTHER)
+        lane_events = self.events_by_lane[lane]
+        ends = [column for column, _ in lane_events[1:]] + [self.width]
+        for (column, event), end in zip(lane_events, ends, strict=True):
+            symbol = STYLES.get(event.event, _OTHER)
             cells[column] = mark(event)
             for index in range(column + 1, end):
-                cells[index] = sign.plain_line if self.plain else sign.line
+                cells[index] = symbol.plain_line if self.plain else symbol.line
         return "".join(cells)
 
-    def ruler(self, start: int, room: int, margin: int) -> str:
-        """Milliseconds since the first event, every twenty columns."""
+    def ruler(self, start: int, lane_width: int, margin: int) -> str:
+        """Return a ruler that shows the milliseconds since the first event."""
         text = ""
-        for column in range(start, min(start + room, self.width), RULER_STEP):
+        for column in range(start, min(start + lane_width, self.width), RULER_STEP):
             text = text.ljust(column - start) + f"{self.times.get(column // self.step, 0.0) * 1000:.1f} ms"
         return " " * (margin + 3) + text
 
 
 def coloured(row: str) -> str:
-    """The row with its signs in colour (ANSI)."""
-    return "".join(f"\x1b[{COLOURS[sign]}m{sign}\x1b[0m" if sign in COLOURS else sign for sign in row)
+    """Add ANSI colours to the symbols in a row."""
+    return "".join(f"\x1b[{COLOURS[symbol]}m{symbol}\x1b[0m" if symbol in COLOURS else symbol for symbol in row)
 
 
 def mark(event: TraceEvent) -> str:
-    """The sign of an event; a hand-over shows which delivery it was."""
+    """Return an event's symbol. A receive is shown as its delivery count."""
     if event.event == "handed_over" and event.count:
         return str(event.count) if event.count < 10 else "+"
-    return SIGNS.get(event.event, _OTHER).mark
+    return STYLES.get(event.event, _OTHER).mark
 
 
 def legend(events: Sequence[TraceEvent], *, width: int = 100, plain: bool = False) -> str:
-    """The signs that occur, and the lines between them."""
-    met = list(dict.fromkeys(event.event for event in events))
-    known = [name for name in SIGNS if name in met]
-    others = [name for name in met if name not in SIGNS]
-    signs = [f"{SIGNS[name].mark} {SIGNS[name].meaning}" for name in known]
-    signs += [f"{_OTHER.mark} {', '.join(others)}"] if others else []
-    waits = [(QUEUE, "on the queue"), (BUFFER, "in a consumer's buffer"), (HAND, "in the application's hands")]
-    lines = [f"{(_PLAIN[line] if plain else line) * 3} {meaning}" for line, meaning in waits]
-    return "\n".join(textwrap.fill("; ".join(texts), width) for texts in (signs, lines))
+    """Explain the symbols that occur and the line styles."""
+    occurring = list(dict.fromkeys(event.event for event in events))
+    known = [name for name in STYLES if name in occurring]
+    others = [name for name in occurring if name not in STYLES]
+    symbols = [f"{STYLES[name].mark} {STYLES[name].meaning}" for name in known]
+    symbols += [f"{_OTHER.mark} {', '.join(others)}"] if others else []
+    locations = [(QUEUE, "on the queue"), (BUFFER, "in a consumer's buffer"), (APPLICATION, "held by the application")]
+    lines = [f"{(_PLAIN[line] if plain else line) * 3} {meaning}" for line, meaning in locations]
+    return "\n".join(textwrap.fill("; ".join(texts), width) for texts in (symbols, lines))

@@ -1,4 +1,4 @@
-"""The command: examines a broker and prints what was found, as lines or as JSON."""
+"""Arguments and output of `jmsish doctor`."""
 
 from __future__ import annotations
 
@@ -12,20 +12,14 @@ from typing import Any
 import jmsish
 from jmsish._api.credentials import tls_context
 from jmsish._api.metadata import ConnectionMetaData
-from jmsish.cli.doctor.findings import FAILED, MISSING, OK, SKIPPED, Examination, Finding, Stop
-from jmsish.cli.doctor.stages import Approach
+from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
+from jmsish.cli.doctor.findings import FAILED, MISSING, OK, SKIPPED, Finding, Report, StageError
+from jmsish.cli.doctor.stages import ConnectionProbe
 from jmsish.cli.doctor.trials import TRIALS
-from jmsish.cli.output import told_once
-from jmsish.cli.parsing import (
-    add_command,
-    add_connection_arguments,
-    connection_options,
-    read_target,
-    seconds,
-    url_with_options,
-    visible,
-)
-from jmsish.conformance import scorecard
+from jmsish.cli.logs import suppress_repeated_logs
+from jmsish.cli.output import print_line, printable
+from jmsish.cli.parsing import add_command, seconds
+from jmsish.conformance import Scenario, scorecard
 from jmsish.conformance.stage import Stage
 from jmsish.errors import JMSError, JMSSecurityError, OperationTimeoutError
 from jmsish.options import ConnectionTarget
@@ -34,15 +28,15 @@ EPILOG = """\
 examples:
   jmsish doctor amqp://localhost
   jmsish doctor amqps://broker.example.org --ca ca.pem --username alice
-  jmsish doctor amqp://rabbit --queue scratch     at a broker that makes no queues by itself
+  jmsish doctor amqp://rabbit --queue scratch     for a broker that does not create queues automatically
   jmsish doctor amqp://localhost --json
 
-Stages: resolve, connect, TLS, protocol, open; then the broker, and trials on scratch addresses (jmsish.check.…), which
-are left empty. With --queue the trials use that queue, which is emptied first.
-Status: 0 all works that the broker has, 1 a trial failed, 2 wrong usage, 3 the broker was not reached (resolve,
-connect, TLS or protocol failed), 4 it did not let us in (open failed).
+Checks name resolution, TCP, TLS, the protocol and the login. Then tries each feature on scratch addresses named
+jmsish.check.*, which are left empty. With --queue, the trials use that queue and DELETE ITS MESSAGES first.
+Exit status: 0 success, 1 a trial failed or no message could be sent and received, 2 invalid usage,
+3 the broker is unreachable, 4 the broker refused the connection.
 """
-MARKS = {OK: "ok  ", MISSING: "-   ", FAILED: "FAIL", SKIPPED: "    "}
+LABELS = {OK: "ok  ", MISSING: "-   ", FAILED: "FAIL", SKIPPED: "    "}
 
 
 def add_parser(commands: Any) -> None:
@@ -50,125 +44,130 @@ def add_parser(commands: Any) -> None:
         commands,
         "doctor",
         run,
-        help="find out what works with a broker, and why it does not",
-        description="Connect to a broker stage by stage, and say what works there and what is missing.",
+        help="diagnose a connection and test a broker's features",
+        description="Connect to a broker step by step and report which features work.",
         epilog=EPILOG,
     )
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
-    parser.add_argument("--queue", metavar="NAME", help="use this queue, which is emptied, for all trials")
-    parser.add_argument("--timeout", metavar="S", type=seconds, default=5.0, help="give each stage S seconds (5)")
+    parser.add_argument("--queue", metavar="NAME", help="use this existing queue; its messages are deleted")
+    parser.add_argument("--timeout", metavar="S", type=seconds, default=5.0, help="seconds per stage (default: 5)")
     parser.add_argument("--no-trials", action="store_true", help="connect only, and send nothing")
-    parser.add_argument("--json", action="store_true", help="print what was found as one line of JSON")
+    parser.add_argument("--json", action="store_true", help="print the findings as one line of JSON")
     add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
     url = url_with_options(arguments.url, arguments.option)
     options = connection_options(arguments)
-    target = read_target(url, options)
-    examination = Examination(target.url)
-    with told_once():
-        _examine(examination, target, url, options, arguments)
+    target = parse_target(url, options)
+    report = Report(target.url)
+    with suppress_repeated_logs():
+        _diagnose(report, target, url, options, arguments)
     if arguments.json:
-        print(json.dumps(_as_dict(examination), ensure_ascii=False))
+        print_line(json.dumps(_as_dict(report), ensure_ascii=False))
     else:
-        print(examination.summary())
-    return examination.status
+        print(report.summary())
+    return report.status
 
 
-def _as_dict(examination: Examination) -> dict[str, Any]:
+def _as_dict(report: Report) -> dict[str, Any]:
     return {
-        "url": examination.url,
-        "status": examination.status,
-        "summary": examination.summary(),
-        "findings": [asdict(each) for each in examination.findings],
+        "url": report.url,
+        "status": report.status,
+        "summary": report.summary(),
+        "findings": [asdict(finding) for finding in report.findings],
     }
 
 
-def _print_new(examination: Examination, first: int) -> None:
-    for each in examination.findings[first:]:
-        print(f"{MARKS[each.result]} {each.what:21} {visible(each.detail)}")
-        if each.advice:
-            print(f"{'':26} {visible(each.advice)}")
+def _print_new(report: Report, first: int) -> None:
+    for finding in report.findings[first:]:
+        print(f"{LABELS[finding.result]} {finding.what:21} {printable(finding.detail)}")
+        if finding.advice:
+            print(f"{'':26} {printable(finding.advice)}")
     sys.stdout.flush()
 
 
-def _examine(
-    examination: Examination, target: ConnectionTarget, url: str, options: dict[str, Any], arguments: argparse.Namespace
+def _diagnose(
+    report: Report, target: ConnectionTarget, url: str, options: dict[str, Any], arguments: argparse.Namespace
 ) -> None:
-    patience = arguments.timeout
+    timeout = arguments.timeout
 
-    def step(action: Any, *terms: Any) -> Any:
-        first = len(examination.findings)
+    def step(action: Any, *args: Any) -> Any:
+        first = len(report.findings)
         try:
-            return action(*terms)
+            return action(*args)
         finally:
             if not arguments.json:
-                _print_new(examination, first)
+                _print_new(report, first)
 
     try:
-        step(_approach, examination, target, patience)
-        limits = {"connect_timeout": patience, **scorecard.LIMITS, **options}
-        told = step(_open, examination, url, limits)
-    except Stop:
+        step(_probe, report, target, timeout)
+        limits = {"connect_timeout": timeout, **scorecard.DEFAULT_TIMEOUTS, **options}
+        metadata = step(_open, report, url, limits)
+    except StageError:
         return
-    router = scorecard.router_of(told)
+    router = scorecard.router_id(metadata)
     if router and arguments.queue is None and not arguments.no_trials:
-        step(examination.add, Finding("trials", SKIPPED, scorecard.kept_by_none(router)))
+        step(report.add, Finding("trials", FAILED, scorecard.router_needs_queue(router)))
     elif not arguments.no_trials:
-        missing = scorecard.lacking(told)
+        missing = scorecard.missing_features(metadata)
         for trial in TRIALS:
-            stage = Stage(url, limits, arguments.queue, patience)
-            step(_try, examination, trial, stage, missing)
+            stage = Stage(url, limits, arguments.queue, timeout)
+            step(_run_trial, report, trial, stage, missing)
 
 
-def _approach(examination: Examination, target: ConnectionTarget, patience: float) -> None:
-    """The stages up to AMQP, for each broker of a list.  Raises the last `Stop` where none can be reached."""
-    last: Stop | None = None
+def _probe(report: Report, target: ConnectionTarget, timeout: float) -> None:
+    """Probe each broker of a failover list. Raises the last `StageError` if none is reachable."""
+    last_error: StageError | None = None
     reached = False
-    for place in target.alternatives:
+    for alternative in target.alternatives:
         if len(target.alternatives) > 1:
-            examination.add(Finding("host", SKIPPED, place.url))
+            report.add(Finding("host", SKIPPED, alternative.url))
         try:
-            if place.scheme != "vm":
-                Approach(place, tls_context(place, None), patience).go(examination)
+            if alternative.scheme != "vm":
+                ConnectionProbe(alternative, tls_context(alternative, None), timeout).run(report)
             reached = True
-        except Stop as stop:
-            last = stop
-    if not reached and last is not None:
-        raise last
+        except StageError as error:
+            last_error = error
+    if not reached and last_error is not None:
+        raise last_error
 
 
-def _open(examination: Examination, url: str, options: dict[str, Any]) -> ConnectionMetaData:
-    """Log in and open; what the broker says of itself.  Raises `Stop` where it does not let in."""
+def _open(report: Report, url: str, options: dict[str, Any]) -> ConnectionMetaData:
+    """Log in and return the broker's metadata. Raises `StageError` if the connection is refused."""
     try:
         with jmsish.connect(url, **options) as connection:
-            told = connection.metadata
+            metadata = connection.metadata
     except JMSError as error:
-        examination.add(Finding("open", FAILED, str(error), _why_not_open(error)))
-        raise Stop(str(error)) from None
-    examination.add(Finding("open", OK, f"container {told.remote_container_id or '?'}"))
-    version = f" {told.broker_version}" if told.broker_version else ""
-    examination.add(Finding("broker", OK, f"{told.broker_product}{version}, profile {told.profile.name}"))
-    offered = ", ".join(told.remote_capabilities) or "none offered"
-    examination.add(Finding("capabilities", OK, offered))
-    return told
+        report.add(Finding("open", FAILED, str(error), _open_advice(error)))
+        raise StageError(str(error)) from None
+    report.add(Finding("open", OK, f"container {metadata.remote_container_id or '?'}"))
+    version = f" {metadata.broker_version}" if metadata.broker_version else ""
+    report.add(Finding("broker", OK, f"{metadata.broker_product}{version}, profile {metadata.profile.name}"))
+    offered = ", ".join(metadata.remote_capabilities) or "none offered"
+    report.add(Finding("capabilities", OK, offered))
+    return metadata
 
 
-def _why_not_open(error: JMSError) -> str:
+def _open_advice(error: JMSError) -> str:
     text = str(error).lower()
     if "mechanism" in text or "no common" in text:
-        return "the broker lets in by other mechanisms (see protocol): --username, --password, --option sasl_mechanisms"
+        return "use a SASL mechanism listed under 'protocol'; see --username, --password and --option sasl_mechanisms"
     if isinstance(error, JMSSecurityError):
-        return "is the user name right, and the password? (--username, --password, $JMSISH_USERNAME, $JMSISH_PASSWORD)"
-    if isinstance(error, OperationTimeoutError) or "did not answer" in text:
-        return "the broker took the connection and did not finish it: it may be overloaded or starting"
+        return "check the user name and password (--username, --password, $JMSISH_USERNAME, $JMSISH_PASSWORD)"
+    if isinstance(error, OperationTimeoutError) or any(
+        words in text for words in ("did not answer", "did not respond", "timed out")
+    ):
+        return "the broker did not complete the handshake; it may be overloaded or still starting"
     if "amqp:not-found" in text:
-        return "the broker knows no virtual host of this name: --option amqp.vhost=NAME"
+        return "the virtual host does not exist; select one with --option amqp.vhost=NAME"
     return ""
 
 
-def _try(examination: Examination, trial: Any, stage: Stage, missing: Mapping[str, str]) -> None:
+def _run_trial(report: Report, trial: Scenario, stage: Stage, missing: Mapping[str, str]) -> None:
     result = scorecard.run_scenario(trial, stage, missing)
-    kind = {scorecard.PASS: OK, scorecard.FAIL: FAILED, scorecard.NOT_SUPPORTED: MISSING}[result.result]
-    examination.add(Finding(trial.name, kind, result.why or trial.title))
+    outcome = {scorecard.PASS: OK, scorecard.FAIL: FAILED, scorecard.NOT_SUPPORTED: MISSING}[result.result]
+    advice = ""
+    if outcome == MISSING and not trial.needs:  # sending and receiving are not optional features
+        outcome, advice = FAILED, "create an empty queue on the broker and pass it as --queue NAME"
+    report.add(Finding(trial.name, outcome, result.why or trial.title, advice))

@@ -1,4 +1,4 @@
-"""What is found: one line a stage or trial."""
+"""The results of `jmsish doctor`, and its exit status."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ SKIPPED = "skipped"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What came of a stage or trial."""
+    """The result of one stage or trial. The field names are the keys of the JSON output."""
 
     what: str
     result: str
-    """`OK`, `MISSING` (the broker does not do it, and says so), `FAILED`, or `SKIPPED`."""
+    """`OK`, `MISSING` (not supported by the broker), `FAILED` or `SKIPPED`."""
     detail: str = ""
     advice: str = ""
-    """What to try, where it failed."""
+    """A suggested fix for a failure."""
 
 
-class Stop(Exception):  # noqa: N818  # it ends the examination; it is no error of ours
-    """A stage failed, and those after it cannot be."""
+class StageError(Exception):
+    """A stage failed, so later stages cannot run."""
 
     def __init__(self, detail: str, advice: str = "") -> None:
         super().__init__(detail)
@@ -32,8 +32,8 @@ class Stop(Exception):  # noqa: N818  # it ends the examination; it is no error 
 
 
 @dataclass(slots=True)
-class Examination:
-    """All that was found about one broker."""
+class Report:
+    """All findings for one URL."""
 
     url: str
     findings: list[Finding] = field(default_factory=list)
@@ -42,25 +42,27 @@ class Examination:
         self.findings.append(finding)
         return finding
 
-    def of(self, result: str) -> list[Finding]:
-        return [each for each in self.findings if each.result == result]
+    def with_result(self, result: str) -> list[Finding]:
+        return [finding for finding in self.findings if finding.result == result]
 
     @property
     def status(self) -> int:
-        """The exit status: 0, 1 a trial failed, 3 not reached, 4 not let in."""
-        failed = [each.what for each in self.of(FAILED)]
+        """The exit status: 0 success, 1 a trial failed, 3 unreachable, 4 connection refused by the broker."""
+        failed = [finding.what for finding in self.with_result(FAILED)]
         if "open" in failed:
             return 4
-        is_open = any(each.what == "open" for each in self.findings)
+        is_open = any(finding.what == "open" for finding in self.findings)
         return 1 if failed and is_open else 3 if failed else 0
 
     def summary(self) -> str:
-        failed, missing = names(self.of(FAILED)), names(self.of(MISSING))
+        failed, missing = _join_names(self.with_result(FAILED)), _join_names(self.with_result(MISSING))
         if self.status >= 3:  # noqa: PLR2004
             return f"no connection: {failed} failed"
-        said = f"{failed} failed" if failed else "all works that the broker has"
-        return f"{said}; missing: {missing}" if missing else said
+        if not failed and not any(finding.what == "send" for finding in self.with_result(OK)):
+            return "connected; sending and receiving were not tested"
+        verdict = f"{failed} failed" if failed else "all supported features work"
+        return f"{verdict}; missing: {missing}" if missing else verdict
 
 
-def names(findings: Iterable[Finding]) -> str:
-    return ", ".join(each.what for each in findings)
+def _join_names(findings: Iterable[Finding]) -> str:
+    return ", ".join(finding.what for finding in findings)

@@ -1,4 +1,4 @@
-"""From a host name to a broker that speaks AMQP 1.0, one stage after the other, each with a time-out of its own."""
+"""Checks each layer of a connection in turn: name resolution, TCP, TLS, WebSocket and the AMQP header."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from errno import ECONNRESET, EPROTO
 from time import perf_counter
 
 from jmsish._api.session import layers
-from jmsish.cli.doctor.findings import OK, SKIPPED, Examination, Finding, Stop
-from jmsish.cli.doctor.speakers import ADVICE, Speaker, name_of, who_is_there
+from jmsish.cli.doctor.findings import OK, SKIPPED, Finding, Report, StageError
+from jmsish.cli.doctor.protocols import DEFAULT_ADVICE, advice_for, detect_protocol, identify_protocol
 from jmsish.codec.frames import SASL_FRAME, SASL_HEADER, read_descriptor
 from jmsish.codec.performatives import decode_list
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
@@ -18,105 +18,111 @@ from jmsish.drivers.transports.tls import sentence
 from jmsish.drivers.transports.websocket import WebSocketCodec, WebSocketFailure
 from jmsish.options import ConnectionTarget
 
-PORTS = "AMQP 1.0 is usually at 5672, with TLS at 5671"
-_MISMATCHES = (62, 63, 64)
+# OpenSSL certificate verification codes (X509_V_ERR_*).
+_NAME_MISMATCH = (62, 63, 64)
 _EXPIRED = 10
 _UNKNOWN_ISSUER = (18, 19, 20, 21)
-"""Codes of OpenSSL for certificates that nobody vouches for."""
 
 
-class Approach:
-    """One way to a broker."""
+class ConnectionProbe:
+    """Runs the stages against one broker address, each on a new connection."""
 
-    def __init__(self, target: ConnectionTarget, context: ssl.SSLContext | None, patience: float) -> None:
+    def __init__(self, target: ConnectionTarget, context: ssl.SSLContext | None, timeout: float) -> None:
         assert target.host is not None and target.port is not None
         self.target = target
         self.host, self.port = target.host, target.port
-        self.place = f"{target.host}:{target.port}"
+        self.endpoint = f"{target.host}:{target.port}"
         self.context = context
-        self.patience = patience
+        self.timeout = timeout
         self.websocket, self.proxy = layers(target)
         self.addresses: list[tuple[int, tuple[object, ...]]] = []
 
-    def go(self, examination: Examination) -> None:
-        """All stages.  Raises `Stop` with what failed, and what to try."""
-        stages = [("resolve", self.resolve), ("connect", self.connect), ("TLS", self.secure), ("protocol", self.speak)]
+    def run(self, report: Report) -> None:
+        """Add a finding for each stage. Raises `StageError` at the first failure."""
+        stages = [
+            ("resolve", self.resolve),
+            ("connect", self.connect),
+            ("TLS", self.check_tls),
+            ("protocol", self.check_protocol),
+        ]
         if self.websocket is not None:
-            stages.insert(3, ("WebSocket", self.upgrade))
-        for what, stage in stages:
+            stages.insert(3, ("WebSocket", self.check_websocket))
+        for stage_name, stage in stages:
             try:
-                found = stage()
-            except Stop as stop:
-                examination.add(Finding(what, "failed", str(stop), stop.advice))
+                result = stage()
+            except StageError as error:
+                report.add(Finding(stage_name, "failed", str(error), error.advice))
                 raise
-            examination.add(Finding(what, SKIPPED if found is None else OK, found or "not asked for"))
+            report.add(Finding(stage_name, SKIPPED if result is None else OK, result or "not used"))
 
     def resolve(self) -> str:
         host, port = (self.host, self.port) if self.proxy is None else (self.proxy.host, self.proxy.port)
         try:
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            result = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (socket.gaierror, UnicodeError) as error:
-            why = error.strerror if isinstance(error, OSError) else str(error)
-            raise Stop(
-                f"the host {host!r}{'' if self.proxy is None else ' of the proxy'} is not known ({why})",
-                "is the name spelled right, and known to the name server (or /etc/hosts) of this machine?",
+            reason = error.strerror if isinstance(error, OSError) else str(error)
+            raise StageError(
+                f"cannot resolve the {'host' if self.proxy is None else 'proxy host'} {host!r} ({reason})",
+                "check the spelling, and this machine's DNS settings or hosts file",
             ) from None
-        self.addresses = [(family, address) for family, _, _, _, address in found]
-        told = ", ".join(dict.fromkeys(str(address[0]) for _, address in self.addresses))
-        return told if self.proxy is None else f"{told}, of the proxy {host}:{port}"
+        self.addresses = [(family, address) for family, _, _, _, address in result]
+        resolved = ", ".join(dict.fromkeys(str(address[0]) for _, address in self.addresses))
+        return resolved if self.proxy is None else f"{resolved} (proxy {host}:{port})"
 
-    def open_one(self) -> socket.socket:
-        """A new connection, by the proxy where there is one.  OSError where there is none to be had."""
-        connected = self._open_socket()
+    def _open_tcp(self) -> socket.socket:
+        """Open a TCP connection, through the proxy if one is configured."""
+        sock = self._open_socket()
         if self.proxy is not None:
-            tunnel = ProxyTunnel(self.proxy, self.place)
+            tunnel = ProxyTunnel(self.proxy, self.endpoint)
             try:
-                connected.sendall(tunnel.request)
+                sock.sendall(tunnel.request)
                 while not tunnel.established:
-                    answer = connected.recv(4096)
-                    if not answer:
-                        raise ConnectionResetError(ECONNRESET, "the proxy ended the connection")
-                    tunnel.receive(answer)
+                    response = sock.recv(4096)
+                    if not response:
+                        raise ConnectionResetError(ECONNRESET, "the proxy closed the connection")
+                    tunnel.receive(response)
             except ProxyFailure as failure:
-                connected.close()
+                sock.close()
                 raise OSError(EPROTO, str(failure)) from failure
             except BaseException:
-                connected.close()
+                sock.close()
                 raise
-        return connected
+        return sock
 
     def _open_socket(self) -> socket.socket:
-        """To the first address that answers.  OSError of the last where none does."""
-        last: OSError | None = None
+        """Connect to the first address that accepts. Raises the last error if none does."""
+        last_error: OSError | None = None
         for family, address in self.addresses:
-            connected = socket.socket(family, socket.SOCK_STREAM)
-            connected.settimeout(self.patience)
+            sock = socket.socket(family, socket.SOCK_STREAM)
+            sock.settimeout(self.timeout)
             try:
-                connected.connect(address)
-                return connected
+                sock.connect(address)
+                return sock
             except OSError as error:
-                connected.close()
-                last = error
-        assert last is not None
-        raise last
+                sock.close()
+                last_error = error
+        assert last_error is not None
+        raise last_error
 
     def connect(self) -> str:
-        began = perf_counter()
+        started = perf_counter()
         try:
-            with self.open_one() as connected:
-                name = connected.getpeername()
+            with self._open_tcp() as sock:
+                name = sock.getpeername()
         except ConnectionRefusedError:
             if self.proxy is not None:
-                raise Stop(f"nobody listens at {self.proxy.host}:{self.proxy.port}, the proxy", "") from None
-            raise Stop(f"nobody listens at {self.place}", f"is the broker running, and at this port? {PORTS}") from None
+                raise StageError(f"connection refused by the proxy {self.proxy.host}:{self.proxy.port}") from None
+            raise StageError(
+                f"connection refused by {self.endpoint}", f"is the broker running on this port? {DEFAULT_ADVICE}"
+            ) from None
         except TimeoutError:
-            raise Stop(
-                f"no answer from {self.place} within {self.patience:g} s",
-                "a firewall may drop what is sent there, or the machine is off",
+            raise StageError(
+                f"no response from {self.endpoint} within {self.timeout:g} s",
+                "the host may be down, or a firewall may be dropping the traffic",
             ) from None
         except OSError as error:
-            raise Stop(f"{self.place} cannot be reached: {error.strerror or error}") from None
-        return f"{name[0]} port {name[1]} in {(perf_counter() - began) * 1000:.1f} ms"
+            raise StageError(f"{self.endpoint} cannot be reached: {error.strerror or error}") from None
+        return f"{name[0]} port {name[1]} in {(perf_counter() - started) * 1000:.1f} ms"
 
     # -- TLS
 
@@ -125,198 +131,200 @@ class Approach:
         return self.target.scheme in ("amqps", "amqpwss")
 
     @property
-    def _name(self) -> str:
-        """The name that the certificate must be for."""
+    def _server_name(self) -> str:
+        """The name that the certificate must match."""
         return (self.target.options.tls_server_name or self.host).removesuffix(".")
 
-    def secure(self) -> str | None:
+    def check_tls(self) -> str | None:
         if not self.is_secure:
             return None
         assert self.context is not None
-        name = self._name
+        name = self._server_name
         try:
-            with self.open_one() as connected, self.context.wrap_socket(connected, server_hostname=name) as wrapped:
+            with self._open_tcp() as sock, self.context.wrap_socket(sock, server_hostname=name) as wrapped:
                 cipher = wrapped.cipher()
                 certificate = wrapped.getpeercert() or {}
                 until = certificate.get("notAfter")
-                verified = f"certificate until {until}" if until else "the certificate was not verified"
+                verified = f"certificate valid until {until}" if until else "the certificate was not verified"
                 return f"{wrapped.version()}, {cipher[0] if cipher else '?'}, {verified}"
         except ssl.SSLCertVerificationError as error:
-            raise self._distrust(error, name) from None
+            raise self._certificate_error(error, name) from None
         except TimeoutError:
-            raise Stop(f"the TLS handshake was not finished within {self.patience:g} s", self._plain_advice()) from None
+            raise StageError(f"the TLS handshake timed out after {self.timeout:g} s", self._tls_advice()) from None
         except (ssl.SSLError, OSError) as error:
-            why = sentence(error, b"") if isinstance(error, ssl.SSLError) else error.strerror or error
-            raise Stop(f"the TLS handshake failed: {why}", self._plain_advice()) from None
+            reason = sentence(error, b"") if isinstance(error, ssl.SSLError) else error.strerror or error
+            raise StageError(f"the TLS handshake failed: {reason}", self._tls_advice()) from None
 
-    def _look_at_alert(self, error: Exception) -> None:
-        """With TLS 1.3 a broker says behind the handshake that it wants a certificate of ours, or not that one."""
+    def _raise_for_alert(self, error: Exception) -> None:
+        """Report a TLS alert. With TLS 1.3, a missing or rejected client certificate shows only after the handshake."""
         if isinstance(error, ssl.SSLError) and "_ALERT_" in (error.reason or ""):
-            ours = "is the certificate in --cert one that this broker takes?"
-            none = "it may want a certificate of ours: --cert FILE, --key FILE"
-            advice = ours if self.target.options.tls_certificate else none
-            raise Stop(f"{self.place} ends TLS: {sentence(error, b'')}", advice) from None
+            if_rejected = "check that the broker trusts the certificate in --cert"
+            if_missing = "the broker may require a client certificate: --cert FILE, --key FILE"
+            advice = if_rejected if self.target.options.tls_certificate else if_missing
+            raise StageError(f"{self.endpoint} closed the TLS connection: {sentence(error, b'')}", advice) from None
 
-    def _plain_advice(self) -> str:
-        """What else is at the port."""
-        speaker = who_is_there(self.open_one)
-        if speaker.name == "AMQP 1.0":
+    def _tls_advice(self) -> str:
+        """Explain a failed TLS handshake by detecting the protocol on the port."""
+        protocol = detect_protocol(self._open_tcp)
+        if protocol == "AMQP 1.0":
             scheme = self.target.scheme
-            return f"this port speaks AMQP 1.0 without TLS: use amqp:// in place of {scheme}://, or the port for TLS"
-        if speaker.name == "TLS":
-            return "the broker speaks TLS, but not with us: does it ask for a certificate of ours (--cert, --key)?"
-        if speaker.name:
-            return f"this port speaks {speaker.name}; {speaker.advice}"
-        return f"nobody answers at this port in any language that is known here; {PORTS}"
+            return f"this port speaks AMQP 1.0 without TLS: use amqp:// instead of {scheme}://, or the TLS port"
+        if protocol == "TLS":
+            return "the broker rejected the TLS handshake; it may require a client certificate (--cert, --key)"
+        if protocol:
+            return f"this port speaks {protocol}; {advice_for(protocol)}"
+        return f"this port does not respond to any known protocol; {DEFAULT_ADVICE}"
 
-    def _distrust(self, error: ssl.SSLCertVerificationError, name: str) -> Stop:
-        if error.verify_code in _MISMATCHES:
-            names = ", ".join(self._names()) or "other names"
-            return Stop(
+    def _certificate_error(self, error: ssl.SSLCertVerificationError, name: str) -> StageError:
+        if error.verify_code in _NAME_MISMATCH:
+            names = ", ".join(self._certificate_names()) or "other names"
+            return StageError(
                 f"the certificate is not for {name!r} but for {names}",
-                "use a name that is in the certificate, or say which it is: --option tls_server_name=NAME",
+                "connect to a name in the certificate, or pass --option tls_server_name=NAME",
             )
         if error.verify_code == _EXPIRED:
-            return Stop("the certificate has expired", "the broker needs a new one; or is the clock here wrong?")
+            return StageError("the certificate has expired", "renew the broker's certificate, or check the local clock")
         if error.verify_code in _UNKNOWN_ISSUER:
-            return Stop(
-                f"nobody that is trusted here vouches for the certificate ({error.verify_message})",
-                "name the certificate of its authority, or its own: --ca FILE",
+            return StageError(
+                f"the certificate's issuer is not trusted ({error.verify_message})",
+                "pass the CA certificate, or the self-signed certificate itself, as --ca FILE",
             )
-        return Stop(f"the certificate is not accepted: {error.verify_message}")
+        return StageError(f"certificate verification failed: {error.verify_message}")
 
-    def _names(self) -> list[str]:
-        """The names in the certificate, which is good but for them."""
+    def _certificate_names(self) -> list[str]:
+        """Return the alternative names of a certificate that is valid apart from its host name."""
         assert self.context is not None
-        checks, self.context.check_hostname = self.context.check_hostname, False
+        saved_setting, self.context.check_hostname = self.context.check_hostname, False
         try:
-            with self.open_one() as connected, self.context.wrap_socket(connected) as wrapped:
+            with self._open_tcp() as sock, self.context.wrap_socket(sock) as wrapped:
                 certificate = wrapped.getpeercert() or {}
         except OSError:
             return []
         finally:
-            self.context.check_hostname = checks
+            self.context.check_hostname = saved_setting
         return [str(entry[1]) for entry in certificate.get("subjectAltName", ())]
 
     # -- WebSocket
 
-    def upgrade(self) -> str:
+    def check_websocket(self) -> str:
         try:
-            with self._wrapped() as connected:
-                self._shake(connected)
+            with self._open_transport() as sock:
+                self._websocket_handshake(sock)
         except WebSocketFailure as failure:
-            raise Stop(f"{self.place}: {failure}", self._websocket_advice(str(failure))) from None
+            raise StageError(f"{self.endpoint}: {failure}", self._websocket_advice(str(failure))) from None
         except TimeoutError:
-            text = f"{self.place} did not answer the handshake within {self.patience:g} s"
-            raise Stop(text, self._websocket_advice("")) from None
+            text = f"{self.endpoint} did not answer the handshake within {self.timeout:g} s"
+            raise StageError(text, self._websocket_advice("")) from None
         except OSError as error:
-            self._look_at_alert(error)
-            raise Stop(f"{self.place}: {error.strerror or error}", self._websocket_advice("")) from None
+            self._raise_for_alert(error)
+            raise StageError(f"{self.endpoint}: {error.strerror or error}", self._websocket_advice("")) from None
         return f"the subprotocol amqp at {self.target.path}"
 
-    def _shake(self, connected: socket.socket) -> tuple[WebSocketCodec, bytes]:
+    def _websocket_handshake(self, sock: socket.socket) -> tuple[WebSocketCodec, bytes]:
         codec, _ = layers(self.target)
         assert codec is not None
         codec.start()
-        connected.sendall(codec.take())
-        early = b""
+        sock.sendall(codec.take())
+        buffered = b""
         while not codec.established:
-            answer = connected.recv(4096)
-            if not answer:
-                raise WebSocketFailure("the peer ended the connection during the handshake")
-            early += codec.receive(answer)
-        return codec, early
+            response = sock.recv(4096)
+            if not response:
+                raise WebSocketFailure("the peer closed the connection during the handshake")
+            buffered += codec.receive(response)
+        return codec, buffered
 
     def _websocket_advice(self, failure: str) -> str:
         secure = self.is_secure
         if "HTTP 4" in failure or "subprotocol" in failure:
-            return "is the path of the URL right? Azure Service Bus has /$servicebus/websocket"
-        speaker = Speaker("TLS") if "speaks TLS" in failure else who_is_there(self._wrapped)
-        if speaker.name == "AMQP 1.0":
+            return "check the path in the URL; Azure Service Bus uses /$servicebus/websocket"
+        protocol = "TLS" if "speaks TLS" in failure else detect_protocol(self._open_transport)
+        if protocol == "AMQP 1.0":
             plain = "amqps" if secure else "amqp"
-            return f"this port speaks AMQP 1.0 without WebSocket: use {plain}:// in place of {self.target.scheme}://"
-        if speaker.name == "TLS" and not secure:
-            return "use amqpwss:// in place of amqpws://"
-        if speaker.name == "HTTP":
-            return "this is a web server that does not speak WebSocket here: is it the port of the broker?"
-        return f"this port speaks {speaker.name}; {speaker.advice}" if speaker.name else PORTS
+            return f"this port speaks AMQP 1.0 without WebSocket: use {plain}:// instead of {self.target.scheme}://"
+        if protocol == "TLS" and not secure:
+            return "use amqpwss:// instead of amqpws://"
+        if protocol == "HTTP":
+            return "this web server does not offer WebSocket at this path; check the port"
+        return f"this port speaks {protocol}; {advice_for(protocol)}" if protocol else DEFAULT_ADVICE
 
-    def _greeted(self, connected: socket.socket) -> bytes:
-        """What is answered to the SASL header."""
+    def _exchange_headers(self, sock: socket.socket) -> bytes:
+        """Send the SASL header and return the response."""
         if self.websocket is None:
-            connected.sendall(SASL_HEADER)
-            return _whole_frame(lambda: connected.recv(4096))
-        codec, early = self._shake(connected)
+            sock.sendall(SASL_HEADER)
+            return _read_first_frame(lambda: sock.recv(4096))
+        codec, buffered = self._websocket_handshake(sock)
         codec.send(SASL_HEADER)
-        connected.sendall(codec.take())
+        sock.sendall(codec.take())
 
         def more() -> bytes:
-            while (octets := connected.recv(4096)) and not codec.ended:
-                if inside := codec.receive(octets):
-                    return inside
+            while (data := sock.recv(4096)) and not codec.ended:
+                if payload := codec.receive(data):
+                    return payload
             return b""
 
-        return _whole_frame(more, early)
+        return _read_first_frame(more, buffered)
 
     # -- AMQP
 
-    def speak(self) -> str:
-        """Greet with the SASL header; what the broker answers, and by which mechanisms it lets in."""
+    def check_protocol(self) -> str:
+        """Verify that the peer speaks AMQP 1.0 and list its SASL mechanisms."""
         try:
-            with self._wrapped() as connected:
-                said = self._greeted(connected)
+            with self._open_transport() as sock:
+                response = self._exchange_headers(sock)
         except (OSError, WebSocketFailure) as error:
-            self._look_at_alert(error)
-            said = b""
-        name = name_of(said)
+            self._raise_for_alert(error)
+            response = b""
+        name = identify_protocol(response)
         if name != "AMQP 1.0":
-            raise self._wrong_speaker(name, said)
-        mechanisms = _mechanisms_in(said)
-        return f"AMQP 1.0, lets in by {', '.join(mechanisms)}" if mechanisms else "AMQP 1.0"
+            raise self._protocol_error(name)
+        mechanisms = _parse_mechanisms(response)
+        return f"AMQP 1.0, SASL mechanisms: {', '.join(mechanisms)}" if mechanisms else "AMQP 1.0"
 
-    def _wrapped(self) -> socket.socket:
-        connected = self.open_one()
+    def _open_transport(self) -> socket.socket:
+        sock = self._open_tcp()
         if not self.is_secure:
-            return connected
+            return sock
         assert self.context is not None
-        return self.context.wrap_socket(connected, server_hostname=self._name)
+        return self.context.wrap_socket(sock, server_hostname=self._server_name)
 
-    def _wrong_speaker(self, name: str, said: bytes) -> Stop:
+    def _protocol_error(self, name: str) -> StageError:
         known = name or self.is_secure or self.websocket is not None
-        speaker = Speaker(name, said) if known else who_is_there(self.open_one)
-        if not speaker.name:
-            return Stop(
-                f"{self.place} took the connection and says nothing that is known here, or closes it",
-                f"{PORTS}; a broker that is starting, or a proxy without its broker, does this too",
+        protocol = name if known else detect_protocol(self._open_tcp)
+        if not protocol:
+            return StageError(
+                f"{self.endpoint} accepted the connection but sent no recognizable response",
+                f"the broker may still be starting, or a proxy may have no backend; {DEFAULT_ADVICE}",
             )
-        advice = ADVICE.get(speaker.name, PORTS)
-        return Stop(f"{self.place} speaks {speaker.name}, not AMQP 1.0", advice)
+        advice = advice_for(protocol)
+        return StageError(f"{self.endpoint} speaks {protocol}, not AMQP 1.0", advice)
 
 
-def _whole_frame(hear: Callable[[], bytes], said: bytes = b"") -> bytes:
-    """A header, and one frame behind it where it is AMQP."""
+def _read_first_frame(read: Callable[[], bytes], response: bytes = b"") -> bytes:
+    """Read a protocol header and, if it is the SASL header, the frame that follows."""
     while True:
-        at = int.from_bytes(said[8:12], "big") if len(said) >= 12 else 4  # noqa: PLR2004
-        if len(said) >= 8 and (not said.startswith(b"AMQP\x03\x01\x00\x00") or len(said) >= 8 + min(at, 4096)):  # noqa: PLR2004
-            return said
+        offset = int.from_bytes(response[8:12], "big") if len(response) >= 12 else 4  # noqa: PLR2004
+        if len(response) >= 8 and (
+            not response.startswith(b"AMQP\x03\x01\x00\x00") or len(response) >= 8 + min(offset, 4096)
+        ):  # noqa: PLR2004
+            return response
         try:
-            more = hear()
+            more = read()
         except TimeoutError:
-            return said
+            return response
         if not more:
-            return said
-        said += more
+            return response
+        response += more
 
 
-def _mechanisms_in(said: bytes) -> list[str]:
-    """The mechanisms of a sasl-mechanisms frame behind the header."""
-    frame = said[8:]
+def _parse_mechanisms(response: bytes) -> list[str]:
+    """Return the mechanisms in the sasl-mechanisms frame that follows the header."""
+    frame = response[8:]
     if len(frame) < 8 or frame[5] != SASL_FRAME:  # noqa: PLR2004
         return []
     try:
-        _, at = read_descriptor(frame, frame[4] * 4)
-        fields = decode_list(frame, at, int.from_bytes(frame[:4], "big"), "sasl-mechanisms")
+        _, offset = read_descriptor(frame, frame[4] * 4)
+        fields = decode_list(frame, offset, int.from_bytes(frame[:4], "big"), "sasl-mechanisms")
     except (ValueError, IndexError):
         return []
     offered = fields[0] if fields else None
-    return [str(offered)] if isinstance(offered, str) else [str(each) for each in offered or ()]
+    return [str(offered)] if isinstance(offered, str) else [str(mechanism) for mechanism in offered or ()]

@@ -1,9 +1,9 @@
-"""What JMS needs, tried on scratch addresses; each trial cleans up behind itself."""
+"""One short scenario per JMS feature."""
 
 from __future__ import annotations
 
-from jmsish.conformance.stage import Stage
-from jmsish.conformance.table import Scenario
+from jmsish.conformance.registry import Scenario
+from jmsish.conformance.stage import Stage, expect_equal
 from jmsish.profiles.profile import (
     BROWSING,
     DELAY,
@@ -41,15 +41,15 @@ def _transaction(stage: Stage) -> None:
 def _browse(stage: Stage) -> None:
     stage.send("m1")
     with stage.session().create_browser(stage.queue()) as browser:
-        seen = [message.body for message in browser]
-    stage.holds(" ".join(seen) or "m1")
+        expect_equal([message.body for message in browser], ["m1"], "browsed messages")
+    stage.expect_queue("m1")
 
 
 def _temporary(stage: Stage) -> None:
     session = stage.session()
-    answers = session.create_temporary_queue()
-    consumer = session.create_consumer(answers)
-    stage.send("m1", answers)
+    queue = session.create_temporary_queue()
+    consumer = session.create_consumer(queue)
+    stage.send("m1", queue)
     stage.expect(consumer, "m1")
 
 
@@ -83,13 +83,18 @@ def _durable(stage: Stage) -> None:
 
 
 TRIALS = (
-    Scenario("send", "a message is taken", _send),
-    Scenario("receive", "two come in their order", _receive),
-    Scenario("transaction", "rolled back comes again, committed stays", _transaction, (TRANSACTIONS,)),
-    Scenario("browse", "a browser takes nothing", _browse, (BROWSING,)),
-    Scenario("temporary queue", "made, used and gone", _temporary, (TEMPORARY,)),
-    Scenario("delay", "comes a second later", _delay, (DELAY,)),
-    Scenario("selector", "only what is selected comes", _selector, (SELECTORS,)),
-    Scenario("subscription", "each subscriber of a topic gets it", _subscription, (TOPIC_CONSUMERS,)),
-    Scenario("durable subscription", "it keeps what nobody reads", _durable, (TOPIC_CONSUMERS, DURABLE)),
+    Scenario("send", "the broker accepts a message", _send),
+    Scenario("receive", "messages arrive in order", _receive),
+    Scenario("transaction", "commit and rollback work", _transaction, (TRANSACTIONS,)),
+    Scenario("browse", "browsing leaves messages on the queue", _browse, (BROWSING,)),
+    Scenario("temporary queue", "a temporary queue delivers messages", _temporary, (TEMPORARY,)),
+    Scenario("delay", "a delayed message is held back", _delay, (DELAY,)),
+    Scenario("selector", "only matching messages are delivered", _selector, (SELECTORS,)),
+    Scenario("subscription", "every subscriber receives a copy", _subscription, (TOPIC_CONSUMERS,)),
+    Scenario(
+        "durable subscription",
+        "messages are kept while the subscriber is offline",
+        _durable,
+        (TOPIC_CONSUMERS, DURABLE),
+    ),
 )

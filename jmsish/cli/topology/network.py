@@ -1,4 +1,4 @@
-"""What `jmsish topology` reads of a network of routers: all of it, from one of them."""
+"""A model of a router network, read from the management node of one router."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import Any
 
-from jmsish.cli.commands.management import Management
+from jmsish.cli.management import ManagementClient
 
-WHO = ("receiver", "sender")
+LINK_ROLES = ("receiver", "sender")
 
 
 @dataclass(frozen=True)
 class Address:
-    """A mobile address, as the router that was asked knows it."""
+    """A mobile address, as seen by the queried router."""
 
     name: str
     multicast: bool
     hops: int | None
-    """To the nearest receiver; None: there is none, and somebody waits for one."""
-    at: str | None
-    """The router where the nearest receiver is; None where that is one of several, or there is none."""
-    towards: tuple[str, ...]
+    """Distance to the nearest receiver, or None if there is no receiver."""
+    nearest_router: str | None
+    """The router with the nearest receiver, or None if there is none or it is ambiguous."""
+    next_hops: tuple[str, ...]
     counters: str
     delivered: int
 
@@ -40,87 +40,95 @@ class Route:
 
 @dataclass(frozen=True)
 class Router:
-    """One router, and those that hang from it, as seen from the one that was asked."""
+    """A node in the tree of routers, which is rooted at the queried router."""
 
     name: str
     mode: str
     hops: int
-    beyond: tuple[Router, ...]
+    children: tuple[Router, ...]
 
 
 @dataclass(frozen=True)
 class Network:
-    """All of it, at one time."""
+    """A snapshot of the network."""
 
     root: Router
-    """The one that was asked."""
+    """The queried router."""
     addresses: tuple[Address, ...]
     routes: tuple[Route, ...]
     down: tuple[tuple[str, str], ...]
-    """Connectors of this router that are not up, and why."""
+    """The name and error of each of the root's connectors that is down."""
 
     @property
     def routers(self) -> list[Router]:
-        """The routers, each before those that are farther away on the same way."""
-        found, waiting = [], [self.root]
-        while waiting:
-            router = waiting.pop()
-            found.append(router)
-            waiting += reversed(router.beyond)
-        return found
+        """All routers in depth-first order."""
+        result, stack = [], [self.root]
+        while stack:
+            router = stack.pop()
+            result.append(router)
+            stack += reversed(router.children)
+        return result
 
 
-def read(management: Management) -> Network:
-    """What there is now. The tables are read one after the other; what went between two of them is left out."""
-    itself = management.ask("READ", "router", name="self")
-    ways: dict[str, set[str]] = defaultdict(set)
-    edges = {itself["name"]} if itself["mode"] == "edge" else set()
-    for row in management.rows("join"):
-        ways[row["dialler"]].add(row["dialled"])
-        ways[row["dialled"]].add(row["dialler"])
+def read(management: ManagementClient) -> Network:
+    """Query a router. The queries are not atomic, so entities deleted in between are omitted."""
+    queried = management.request("READ", "router", name="self")
+    neighbours: dict[str, set[str]] = defaultdict(set)
+    edges = {queried["name"]} if queried["mode"] == "edge" else set()
+    for row in management.query("join"):
+        neighbours[row["dialler"]].add(row["dialled"])
+        neighbours[row["dialled"]].add(row["dialler"])
         if row["role"] == "edge":
             edges.add(row["dialler"])
-    root = _grown(itself["name"], ways, edges, {itself["name"]}, 0)
-    places = _places(root)
-    addresses = tuple(_address(row, places) for row in management.rows("address"))
-    down = tuple((row["name"], f"{row['url']}: {row['error']}") for row in management.rows("connector") if row["error"])
-    return Network(root, addresses, _routes(management.rows("link_route")), down)
+    root = _build_tree(queried["name"], neighbours, edges, {queried["name"]}, 0)
+    by_path = _routers_by_path(root)
+    addresses = tuple(_address(row, by_path) for row in management.query("address"))
+    down = tuple(
+        (row["name"], f"{row['url']}: {row['error']}") for row in management.query("connector") if row["error"]
+    )
+    return Network(root, addresses, _routes(management.query("link_route")), down)
 
 
-def _grown(name: str, ways: dict[str, set[str]], edges: set[str], seen: set[str], hops: int) -> Router:
-    """A router with all that lies beyond it. What is no tree, as one row may be older than another, is cut."""
-    beyond = []
-    for far in sorted(ways[name], key=lambda each: (each not in edges, each)):
-        if far not in seen:
-            seen.add(far)
-            beyond.append(_grown(far, ways, edges, seen, hops + 1))
-    return Router(name, "edge" if name in edges else "interior", hops, tuple(beyond))
+def _build_tree(name: str, neighbours: dict[str, set[str]], edges: set[str], seen: set[str], hops: int) -> Router:
+    """Build the subtree of a router. Stale rows can form a cycle, so each router is visited once."""
+    children = []
+    for neighbour in sorted(neighbours[name], key=lambda other: (other not in edges, other)):
+        if neighbour not in seen:
+            seen.add(neighbour)
+            children.append(_build_tree(neighbour, neighbours, edges, seen, hops + 1))
+    return Router(name, "edge" if name in edges else "interior", hops, tuple(children))
 
 
-def _places(root: Router) -> dict[tuple[str, int], list[str]]:
-    """The routers by the neighbour they lie behind, and their hops."""
-    found: dict[tuple[str, int], list[str]] = defaultdict(list)
+def _routers_by_path(root: Router) -> dict[tuple[str, int], list[str]]:
+    """Group router names by first hop and distance."""
+    result: dict[tuple[str, int], list[str]] = defaultdict(list)
 
-    def walk(router: Router, behind: str) -> None:
-        found[behind, router.hops].append(router.name)
-        for each in router.beyond:
-            walk(each, behind)
+    def walk(router: Router, first_hop: str) -> None:
+        result[first_hop, router.hops].append(router.name)
+        for child in router.children:
+            walk(child, first_hop)
 
-    for neighbour in root.beyond:
+    for neighbour in root.children:
         walk(neighbour, neighbour.name)
-    found[root.name, 0].append(root.name)
-    return found
+    result[root.name, 0].append(root.name)
+    return result
 
 
-def _address(row: dict[str, Any], places: dict[tuple[str, int], list[str]]) -> Address:
-    hops, towards = row["hops"], tuple(row["towards"])
-    near = [name for (_, far), names in places.items() if hops == 0 and far == 0 for name in names]
-    near += [name for way in towards for name in places.get((way, hops), ())]
-    counters = [f"{row[f'deliveries_{way}']:,} {way}" for way in ("in", "out") if row["deliveries_in"]]
-    counters += [f"{row[f'{who}s']:,} {who}{'' if row[f'{who}s'] == 1 else 's'}" for who in WHO if row[f"{who}s"]]
+def _address(row: dict[str, Any], by_path: dict[tuple[str, int], list[str]]) -> Address:
+    hops, next_hops = row["hops"], tuple(row["towards"])
+    nearest = [name for (_, distance), names in by_path.items() if hops == 0 and distance == 0 for name in names]
+    nearest += [name for hop in next_hops for name in by_path.get((hop, hops), ())]
+    counters = [
+        f"{row[f'deliveries_{direction}']:,} {direction}" for direction in ("in", "out") if row["deliveries_in"]
+    ]
+    counters += [
+        f"{row[f'{role}s']:,} {role}{'' if row[f'{role}s'] == 1 else 's'}" for role in LINK_ROLES if row[f"{role}s"]
+    ]
     counters += [f"{row['waiting']:,} waiting"] if row["waiting"] else []
-    at = near[0] if len(near) == 1 else None
-    return Address(row["name"], row["multicast"], hops, at, towards, ", ".join(counters), row["deliveries_out"])
+    nearest_router = nearest[0] if len(nearest) == 1 else None
+    return Address(
+        row["name"], row["multicast"], hops, nearest_router, next_hops, ", ".join(counters), row["deliveries_out"]
+    )
 
 
 def _routes(rows: list[dict[str, Any]]) -> tuple[Route, ...]:
@@ -128,5 +136,5 @@ def _routes(rows: list[dict[str, Any]]) -> tuple[Route, ...]:
     for row in rows:
         prefixes[row["router"], row["connector"], row["hops"], row["up"]].append(row["prefix"])
     return tuple(
-        Route(router, name, tuple(sorted(each)), hops, up) for (router, name, hops, up), each in prefixes.items()
+        Route(router, name, tuple(sorted(group)), hops, up) for (router, name, hops, up), group in prefixes.items()
     )

@@ -1,7 +1,7 @@
-"""A network of routers as a tree of text, as a Mermaid flowchart, and as a picture (SVG).
+"""Renders a router network as a text tree, a Mermaid flowchart or SVG.
 
-In the picture routers stand in columns by their hops from the one that was asked, each beside those that lie beyond it;
-so joins lead from column to column and never cross. A router's rows are the addresses whose nearest receiver it has.
+In the SVG, each column holds the routers at one distance from the queried router. Children are placed next to their
+parent, so connections never cross. Each router lists the addresses for which it has the nearest receiver.
 """
 
 from __future__ import annotations
@@ -10,183 +10,195 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from jmsish.cli.parsing import visible
+from jmsish.cli.output import printable
 from jmsish.cli.topology.network import Address, Network, Route, Router
-from jmsish.cli.topology.svg import COLOURS, GAP, TOP, Box, Curve, Picture, cut, width_of, written
-from jmsish.cli.topology.text import escaped, quoted
+from jmsish.cli.topology.svg import COLOURS, GAP, TOP, Box, Curve, Picture, to_xml, truncate, width_of
+from jmsish.cli.topology.text import escape_mermaid
 
 GUTTER: Final = 90.0
 """Pixels between two columns."""
 LEFT: Final = 24.0
 
 
-def place(address: Address) -> str:
-    """Where the nearest receiver is, in a few words."""
+def _location(address: Address) -> str:
+    """Describe the location of the nearest receiver."""
     if address.hops is None:
-        return "nobody receives"
+        return "no receivers"
     if address.hops == 0:
         return "here"
-    far = f"{address.hops} hop{'' if address.hops == 1 else 's'}"
-    return f"{far}, at {address.at}" if address.at else f"{far}, over {' and '.join(address.towards)}"
+    distance = f"{address.hops} hop{'' if address.hops == 1 else 's'}"
+    return (
+        f"{distance}, at {address.nearest_router}"
+        if address.nearest_router
+        else f"{distance}, via {' and '.join(address.next_hops)}"
+    )
 
 
-def _named(address: Address) -> str:
+def _address_label(address: Address) -> str:
     return f"{address.name} (multicast)" if address.multicast else address.name
 
 
-# --- a tree
+# Text
 
 
 def tree(network: Network) -> str:
-    """The routers from the one that was asked, then addresses, link routes, and connectors that are down."""
+    """Render the routers, followed by addresses, link routes and connectors that are down."""
     lines = [f"{network.root.name} ({network.root.mode})", *_branches(network.root, "")]
-    addresses = [(_named(each), f"{place(each)}  {each.counters}".rstrip()) for each in network.addresses]
-    routes = [(f"{prefix}*", _leads(route)) for route in network.routes for prefix in route.prefixes]
+    addresses = [(_address_label(item), f"{_location(item)}  {item.counters}".rstrip()) for item in network.addresses]
+    routes = [(f"{prefix}*", _route_label(route)) for route in network.routes for prefix in route.prefixes]
     for title, rows in (("addresses", addresses), ("link routes", routes), ("not connected", list(network.down))):
         if rows:
             width = min(max(len(name) for name, _ in rows), 40)
             lines += ["", title]
-            for number, (name, said) in enumerate(rows, 1):
-                lines.append(f"{'└─' if number == len(rows) else '├─'} {name.ljust(width)}  {said}")
-    return "\n".join(visible(line) for line in lines) + "\n"
+            for number, (name, detail) in enumerate(rows, 1):
+                lines.append(f"{'└─' if number == len(rows) else '├─'} {name.ljust(width)}  {detail}")
+    return "\n".join(printable(line) for line in lines) + "\n"
 
 
 def _branches(router: Router, indent: str) -> Iterator[str]:
-    for number, each in enumerate(router.beyond, 1):
-        last = number == len(router.beyond)
-        yield f"{indent}{'└─' if last else '├─'} {each.name} ({each.mode})"
-        yield from _branches(each, f"{indent}{'   ' if last else '│  '}")
+    for number, item in enumerate(router.children, 1):
+        last = number == len(router.children)
+        yield f"{indent}{'└─' if last else '├─'} {item.name} ({item.mode})"
+        yield from _branches(item, f"{indent}{'   ' if last else '│  '}")
 
 
-def _leads(route: Route) -> str:
-    far = "here" if not route.hops else f"{route.hops} hop{'' if route.hops == 1 else 's'}"
-    away = "" if route.up else ", not connected"
-    return f"{far}, the connector {route.connector} of {route.router}{away}"
+def _route_label(route: Route) -> str:
+    distance = "here" if not route.hops else f"{route.hops} hop{'' if route.hops == 1 else 's'}"
+    status = "" if route.up else ", not connected"
+    return f"{distance}, the connector {route.connector} of {route.router}{status}"
 
 
-# --- where addresses are drawn
-
-
-def _held(network: Network) -> dict[str, list[tuple[str, str]]]:
-    """The rows of each router: addresses, at the nearest place that is known for certain, and how often they went."""
+def _addresses_by_router(network: Network) -> dict[str, list[tuple[str, str]]]:
+    """Return (address, delivery count) rows by router. An ambiguous address is listed at its next hops."""
     rows: dict[str, list[tuple[str, str]]] = {}
-    for each in network.addresses:
-        if each.hops is None:
+    for item in network.addresses:
+        if item.hops is None:
             continue
-        for at in (each.at,) if each.at else each.towards:
-            more = "" if each.at else " (beyond)"
-            rows.setdefault(at, []).append((_named(each) + more, f"{each.delivered:,}"))
+        for nearest_router in (item.nearest_router,) if item.nearest_router else item.next_hops:
+            suffix = "" if item.nearest_router else " (beyond)"
+            rows.setdefault(nearest_router, []).append((_address_label(item) + suffix, f"{item.delivered:,}"))
     return rows
 
 
-# --- Mermaid
+# Mermaid
 
 
 def mermaid(network: Network) -> str:
-    """A flowchart: interiors are boxes, edges rounded, brokers of link routes cylinders with their prefixes."""
+    """Render a flowchart with interior routers as boxes, edge routers as rounded boxes and brokers as cylinders."""
     lines = ["---", f"title: {quoted(f'the network of {network.root.name}')}", "---", "flowchart LR"]
-    held, routers = _held(network), network.routers
+    address_rows, routers = _addresses_by_router(network), network.routers
     names = {router.name: f"r{number}" for number, router in enumerate(routers)}
     for router in routers:
         label = "<br>".join(
-            [f"{escaped(router.name)} ({router.mode})", *(escaped(name) for name, _ in held.get(router.name, ()))]
+            [
+                f"{escape_mermaid(router.name)} ({router.mode})",
+                *(escape_mermaid(name) for name, _ in address_rows.get(router.name, ())),
+            ]
         )
         left, right = ('("', '")') if router.mode == "edge" else ('["', '"]')
         lines.append(f"    {names[router.name]}{left}{label}{right}")
     for router in routers:
-        lines += [f"    {names[router.name]} --- {names[each.name]}" for each in router.beyond]
+        lines += [f"    {names[router.name]} --- {names[item.name]}" for item in router.children]
     for number, route in enumerate(network.routes):
         if route.router in names:
-            prefixes = ", ".join(escaped(f"{prefix}*") for prefix in route.prefixes)
-            away = "" if route.up else "<br>not connected"
-            lines.append(f'    b{number}[("{escaped(route.connector)}{away}")]')
+            prefixes = ", ".join(escape_mermaid(f"{prefix}*") for prefix in route.prefixes)
+            status = "" if route.up else "<br>not connected"
+            lines.append(f'    b{number}[("{escape_mermaid(route.connector)}{status}")]')
             lines.append(f'    {names[route.router]} -- "{prefixes}" --> b{number}')
     return "\n".join(lines) + "\n"
 
 
-# --- a picture
+# SVG
 
 
 @dataclass
-class _Spot:
-    """A router or a broker, and what stands at its right."""
+class _TreeNode:
+    """A router or broker, and the nodes to its right."""
 
     box: Box
-    beyond: list[_Spot] = field(default_factory=list)
+    children: list[_TreeNode] = field(default_factory=list)
     is_broker: bool = False
 
     @property
     def height(self) -> float:
-        """Pixels that it needs, with all beyond it."""
-        return max(self.box.height, sum(each.height + GAP for each in self.beyond) - GAP)
+        """The height of the subtree in pixels."""
+        return max(self.box.height, sum(item.height + GAP for item in self.children) - GAP)
 
 
 def draw(network: Network) -> str:
-    """A picture, an XML document."""
-    return written(layout(network))
+    """Render an SVG document."""
+    return to_xml(layout(network))
 
 
 def layout(network: Network) -> Picture:
-    """Boxes and curves."""
-    root = _spot(network.root, network, _held(network))
-    columns: list[list[_Spot]] = []
-    _sort(root, columns, 0)
+    """Position the boxes and the curves between them."""
+    root = _build_node(network.root, network, _addresses_by_router(network))
+    columns: list[list[_TreeNode]] = []
+    _assign_columns(root, columns, 0)
     x = LEFT
     for column in columns:
-        width = max(spot.box.width for spot in column)
-        for spot in column:
-            spot.box.x, spot.box.width = x, width
+        width = max(tree_node.box.width for tree_node in column)
+        for tree_node in column:
+            tree_node.box.x, tree_node.box.width = x, width
         x += width + GUTTER
-    _stand(root, float(TOP))
-    spots = [spot for column in columns for spot in column]
+    _position(root, float(TOP))
+    nodes = [tree_node for column in columns for tree_node in column]
     routers = network.routers
     title = f"{network.root.name}: {len(routers)} routers, {len(network.addresses)} addresses"
     return Picture(
         title,
         max(x - GUTTER, LEFT + len(title) * 9.5) + LEFT,
         TOP + root.height + LEFT,
-        [spot.box for spot in spots if not spot.is_broker],
-        [spot.box for spot in spots if spot.is_broker],
-        [curve for spot in spots for curve in _curves(spot)],
+        [tree_node.box for tree_node in nodes if not tree_node.is_broker],
+        [tree_node.box for tree_node in nodes if tree_node.is_broker],
+        [curve for tree_node in nodes for curve in _curves(tree_node)],
     )
 
 
-def _spot(router: Router, network: Network, held: dict[str, list[tuple[str, str]]]) -> _Spot:
-    far = "asked" if not router.hops else f"{router.hops} hop{'' if router.hops == 1 else 's'}"
-    lines = [(cut(router.name), router.mode), (far, "")]
-    lines += [(cut(name), count) for name, count in held.get(router.name, ())]
-    spot = _Spot(Box(0, 0, width_of(lines), lines, "box" if router.mode == "interior" else "box frozen", router.name))
-    spot.beyond = [_spot(each, network, held) for each in router.beyond]
+def _build_node(router: Router, network: Network, address_rows: dict[str, list[tuple[str, str]]]) -> _TreeNode:
+    distance = "queried" if not router.hops else f"{router.hops} hop{'' if router.hops == 1 else 's'}"
+    lines = [(truncate(router.name), router.mode), (distance, "")]
+    lines += [(truncate(name), count) for name, count in address_rows.get(router.name, ())]
+    tree_node = _TreeNode(
+        Box(0, 0, width_of(lines), lines, "box" if router.mode == "interior" else "box frozen", router.name)
+    )
+    tree_node.children = [_build_node(item, network, address_rows) for item in router.children]
     for route in network.routes:
         if route.router == router.name:
-            lines = [(cut(route.connector), "broker" if route.up else "not connected"), ("link routes", "")]
-            lines += [(cut(f"{prefix}*"), "") for prefix in route.prefixes]
-            spot.beyond.append(_Spot(Box(0, 0, width_of(lines), lines, "box queue", route.connector), is_broker=True))
-    return spot
+            lines = [(truncate(route.connector), "broker" if route.up else "not connected"), ("link routes", "")]
+            lines += [(truncate(f"{prefix}*"), "") for prefix in route.prefixes]
+            tree_node.children.append(
+                _TreeNode(Box(0, 0, width_of(lines), lines, "box queue", route.connector), is_broker=True)
+            )
+    return tree_node
 
 
-def _sort(spot: _Spot, columns: list[list[_Spot]], depth: int) -> None:
+def _assign_columns(tree_node: _TreeNode, columns: list[list[_TreeNode]], depth: int) -> None:
     if depth == len(columns):
         columns.append([])
-    columns[depth].append(spot)
-    for each in spot.beyond:
-        _sort(each, columns, depth + 1)
+    columns[depth].append(tree_node)
+    for item in tree_node.children:
+        _assign_columns(item, columns, depth + 1)
 
 
-def _stand(spot: _Spot, y: float) -> None:
-    """Give a box its place in the middle of the height that is its own, and then to what is beyond it."""
-    spot.box.y = y + (spot.height - spot.box.height) / 2
-    y += max(0.0, (spot.height - sum(each.height + GAP for each in spot.beyond) + GAP) / 2) if spot.beyond else 0.0
-    for each in spot.beyond:
-        _stand(each, y)
-        y += each.height + GAP
+def _position(tree_node: _TreeNode, y: float) -> None:
+    """Centre a box vertically within its subtree, then position its children."""
+    tree_node.box.y = y + (tree_node.height - tree_node.box.height) / 2
+    y += (
+        max(0.0, (tree_node.height - sum(item.height + GAP for item in tree_node.children) + GAP) / 2)
+        if tree_node.children
+        else 0.0
+    )
+    for item in tree_node.children:
+        _position(item, y)
+        y += item.height + GAP
 
 
-def _curves(spot: _Spot) -> Iterator[Curve]:
-    for each in spot.beyond:
-        x, y = spot.box.x + spot.box.width, spot.box.y + spot.box.rows[0]
-        to, end = each.box.y + each.box.rows[0], each.box.x
-        middle = (x + end) / 2
-        path = f"M{x:.1f} {y:.1f} C{middle:.1f} {y:.1f} {middle:.1f} {to:.1f} {end:.1f} {to:.1f}"
-        shape, colour = ("way alternate", COLOURS[-1]) if each.is_broker else ("way", COLOURS[0])
-        yield Curve(path, colour, shape, f"{spot.box.hint} - {each.box.hint}", arrow=each.is_broker)
+def _curves(tree_node: _TreeNode) -> Iterator[Curve]:
+    for item in tree_node.children:
+        x, y = tree_node.box.x + tree_node.box.width, tree_node.box.y + tree_node.box.rows[0]
+        end_y, end_x = item.box.y + item.box.rows[0], item.box.x
+        middle = (x + end_x) / 2
+        path = f"M{x:.1f} {y:.1f} C{middle:.1f} {y:.1f} {middle:.1f} {end_y:.1f} {end_x:.1f} {end_y:.1f}"
+        css_class, colour = ("way alternate", COLOURS[-1]) if item.is_broker else ("way", COLOURS[0])
+        yield Curve(path, colour, css_class, f"{tree_node.box.tooltip} - {item.box.tooltip}", arrow=item.is_broker)

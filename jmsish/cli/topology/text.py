@@ -1,88 +1,79 @@
-"""A topology as a tree of text, and as a Mermaid flowchart."""
+"""Renders a broker topology as a text tree or a Mermaid flowchart."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-from jmsish.cli.parsing import visible
-
-if TYPE_CHECKING:
-    from jmsish.cli.topology.command import Exchange, Topology
+from jmsish.cli.output import printable
+from jmsish.cli.topology.broker import Exchange, Topology
 
 
 def heading(exchange: Exchange) -> str:
-    """An exchange in a few words."""
-    more = f", alternate {exchange.alternate}" if exchange.alternate else ""
-    return f"{exchange.name} ({exchange.type}{more}{', frozen' if exchange.frozen else ''})"
-
-
-# --- a tree
+    alternate = f", alternate {exchange.alternate}" if exchange.alternate else ""
+    return f"{exchange.name} ({exchange.type}{alternate}{', frozen' if exchange.frozen else ''})"
 
 
 def tree(topology: Topology) -> str:
-    """Each exchange with what is bound to it, then the queues to which nothing leads but their names."""
+    """Render each exchange with its bindings, followed by the unbound queues."""
     lines = [topology.broker]
-    bound = {way.target for exchange in topology.exchanges for way in exchange.bindings if not way.is_exchange}
-    alone = [queue for queue in topology.queues if queue.name not in bound]
+    bound = {
+        binding.target for exchange in topology.exchanges for binding in exchange.bindings if not binding.is_exchange
+    }
+    unbound = [queue for queue in topology.queues if queue.name not in bound]
     blocks: list[tuple[str, list[str]]] = [
-        (f"{heading(exchange)}  {exchange.counters}", list(_ways(topology, exchange)))
+        (f"{heading(exchange)}  {exchange.counters}", list(_binding_lines(topology, exchange)))
         for exchange in topology.exchanges
     ]
-    if alone:
-        blocks.append(("queues that no exchange leads to", [f"{queue.said}  {queue.counters}" for queue in alone]))
+    if unbound:
+        blocks.append(("unbound queues", [f"{queue.label}  {queue.counters}" for queue in unbound]))
     for number, (title, items) in enumerate(blocks, 1):
         last = number == len(blocks)
         lines.append(f"{'└─' if last else '├─'} {title}")
         for index, item in enumerate(items, 1):
             lines.append(f"{' ' if last else '│'}  {'└─' if index == len(items) else '├─'} {item}")
-    return "\n".join(visible(line) for line in lines) + "\n"
+    return "\n".join(printable(line) for line in lines) + "\n"
 
 
-def _ways(topology: Topology, exchange: Exchange) -> Iterator[str]:
+def _binding_lines(topology: Topology, exchange: Exchange) -> Iterator[str]:
     queues = {queue.name: queue for queue in topology.queues}
-    width = max((len(way.said) for way in exchange.bindings), default=0)
-    for way in exchange.bindings:
-        if way.is_exchange:
-            target = f"exchange {way.target}"
+    width = max((len(binding.label) for binding in exchange.bindings), default=0)
+    for binding in exchange.bindings:
+        if binding.is_exchange:
+            target = f"exchange {binding.target}"
         else:
-            queue = queues[way.target]
-            target = f"{queue.said}  {queue.counters}"
-        yield f"{way.said.ljust(min(width, 40))} ─{way.matched:,}→ {target}"
-
-
-# --- Mermaid
+            queue = queues[binding.target]
+            target = f"{queue.label}  {queue.counters}"
+        yield f"{binding.label.ljust(min(width, 40))} ─{binding.matched:,}→ {target}"
 
 
 def mermaid(topology: Topology) -> str:
-    """A flowchart: exchanges are hexagons, queues cylinders, bindings arrows with their keys, alternates dotted."""
-    lines = ["---", f"title: {quoted(topology.broker)}", "---", "flowchart LR"]
+    """Render a flowchart with exchanges as hexagons, queues as cylinders and alternates as dotted arrows."""
+    lines = ["---", f"title: {quote_yaml(topology.broker)}", "---", "flowchart LR"]
     exchanges = {exchange.name: f"e{number}" for number, exchange in enumerate(topology.exchanges)}
     queues = {queue.name: f"q{number}" for number, queue in enumerate(topology.queues)}
     for exchange in topology.exchanges:
-        title = escaped(f"{exchange.name} ({exchange.type}{', frozen' if exchange.frozen else ''})")
+        title = escape_mermaid(f"{exchange.name} ({exchange.type}{', frozen' if exchange.frozen else ''})")
         lines.append(f'    {exchanges[exchange.name]}{{{{"{title}<br>{exchange.counters}"}}}}')
     for queue in topology.queues:
-        lines.append(f'    {queues[queue.name]}[("{escaped(queue.said)}<br>{queue.counters}")]')
+        lines.append(f'    {queues[queue.name]}[("{escape_mermaid(queue.label)}<br>{queue.counters}")]')
     for exchange in topology.exchanges:
         name = exchanges[exchange.name]
-        for way in exchange.bindings:
-            target = exchanges.get(way.target) if way.is_exchange else queues[way.target]
-            lines.append(f'    {name} -- "{escaped(way.said)} ({way.matched:,})" --> {target}')
+        for binding in exchange.bindings:
+            target = exchanges.get(binding.target) if binding.is_exchange else queues[binding.target]
+            lines.append(f'    {name} -- "{escape_mermaid(binding.label)} ({binding.matched:,})" --> {target}')
         if exchange.alternate in exchanges:
             lines.append(f'    {name} -. "alternate" .-> {exchanges[exchange.alternate]}')
     return "\n".join(lines) + "\n"
 
 
-def escaped(text: str) -> str:
-    """Letters that mean something to Mermaid, or to Markdown in it, by their numbers."""
-    # A dash in the beginning would begin a list.
+def escape_mermaid(text: str) -> str:
+    """Replace characters that are special in Mermaid or its Markdown labels with numeric entities."""
+    # A leading dash would start a list.
     return "".join(
-        letter if letter.isalnum() or letter in " .,:=/()" or number and letter in "-_" else f"#{ord(letter)};"
-        for number, letter in enumerate(visible(text))
+        char if char.isalnum() or char in " .,:=/()" or number and char in "-_" else f"#{ord(char)};"
+        for number, char in enumerate(printable(text))
     )
 
 
-def quoted(text: str) -> str:
-    """A title in YAML, quoted."""
-    return "'" + visible(text).replace("'", "''") + "'"
+def quote_yaml(text: str) -> str:
+    return "'" + printable(text).replace("'", "''") + "'"

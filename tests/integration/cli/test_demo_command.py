@@ -14,8 +14,8 @@ import pytest
 
 import jmsish
 from jmsish.cli.demo import progress
-from jmsish.cli.demo.ledger import Ledger
-from jmsish.cli.demo.story import Queues
+from jmsish.cli.demo.tracker import OrderTracker
+from jmsish.cli.demo.workflow import Queues
 from jmsish.cli.main import main
 
 DATA = Path(__file__).resolve().parents[3] / "examples" / "data"
@@ -160,6 +160,6 @@ def test_a_bar_is_drawn_on_a_terminal(capsys: pytest.CaptureFixture[str]) -> Non
         with pytest.MonkeyPatch.context() as patch:
             if bar is None:  # as where rich is not installed
                 patch.setattr(progress, "_rich_bar", lambda stream: None)
-            with progress.showing(10, stream=screen) as shown:
-                shown.update(Ledger(10, 3, processed=10, head=11))
+            with progress.show_progress(10, stream=screen) as shown:
+                shown.update(OrderTracker(10, 3, processed=10, head=11))
         assert "10/10" in screen.getvalue().replace(" ", "")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.cli.demo.conservation import Conservation, Found, compare, inversions, plain_table, table_rows
-from jmsish.cli.demo.ledger import Ledger
+from jmsish.cli.demo.audit import Audit, FinalMessage, compare, inversions, plain_table, table_rows
 from jmsish.cli.demo.orders import Order
 from jmsish.cli.demo.plan import Plan
-from jmsish.cli.demo.story import Queues, StoryError, Worker, collect, produce
+from jmsish.cli.demo.tracker import OrderTracker
+from jmsish.cli.demo.workflow import Queues, WorkflowError, Worker, collect, produce
 from tests.support.cli.toy import ToyBroker, ToyStage
 
 QUEUES = Queues.named("toy")
@@ -16,16 +16,16 @@ QUEUES = Queues.named("toy")
 
 def run_demo(
     total: int, *, every: int = 7, attempts: int = 3, broker_limit: bool = True, **faults: tuple[int, ...]
-) -> Conservation:
+) -> Audit:
     orders = [Order(number, f"line {number}") for number in range(1, total + 1)]
     plan = Plan(total, every, attempts)
-    ledger = Ledger(total, attempts, broker_limit)
+    tracker = OrderTracker(total, attempts, broker_limit)
     broker = ToyBroker(QUEUES.orders, QUEUES.dead, limit=attempts if broker_limit else 0)
-    ToyStage(broker).play(produce(orders, QUEUES.orders, 10, ledger))
-    ToyStage(broker, **faults).play(Worker(plan, ledger, QUEUES, lambda empty: empty < 3).story())
-    found: dict[str, list[Found]] = {}
-    ToyStage(broker).play(collect(QUEUES, ledger, found))
-    return compare(orders, plan, ledger, found[QUEUES.results], found[QUEUES.dead], found[QUEUES.orders])
+    ToyStage(broker).execute(produce(orders, QUEUES.orders, 10, tracker))
+    ToyStage(broker, **faults).execute(Worker(plan, tracker, QUEUES, lambda empty: empty < 3).workflow())
+    found: dict[str, list[FinalMessage]] = {}
+    ToyStage(broker).execute(collect(QUEUES, tracker, found))
+    return compare(orders, plan, tracker, found[QUEUES.results], found[QUEUES.dead], found[QUEUES.orders])
 
 
 @pytest.mark.parametrize("broker_limit", [True, False])
@@ -33,53 +33,53 @@ def run_demo(
 @pytest.mark.parametrize("every", [0, 1, 2, 7])
 @pytest.mark.parametrize("total", [0, 1, 2, 3, 10, 101])
 def test_every_order_is_conserved(total: int, every: int, attempts: int, broker_limit: bool) -> None:
-    proof = run_demo(total, every=every, attempts=attempts, broker_limit=broker_limit)
-    assert proof.holds, (proof, proof.notes)
-    assert (proof.lost, proof.doubled, proof.out_of_order, proof.wrong_count) == (0, 0, 0, 0)
-    assert proof.connections_cut == proof.consumers_closed == min(total, 1) or total < 3 or attempts == 1
+    audit = run_demo(total, every=every, attempts=attempts, broker_limit=broker_limit)
+    assert audit.holds, (audit, audit.notes)
+    assert (audit.lost, audit.doubled, audit.out_of_order, audit.wrong_count) == (0, 0, 0, 0)
+    assert audit.connections_cut == audit.consumers_closed == min(total, 1) or total < 3 or attempts == 1
 
 
 def test_the_figures_of_an_ordinary_run() -> None:
-    proof = run_demo(100)
-    assert (proof.sent, proof.processed, proof.dead_lettered) == (100, 86, 14)
-    assert proof.redelivered == 14 * 2 + 1
-    assert proof.rollbacks == 14 * 3 + 1
+    audit = run_demo(100)
+    assert (audit.sent, audit.processed, audit.dead_lettered) == (100, 86, 14)
+    assert audit.redelivered == 14 * 2 + 1
+    assert audit.rollbacks == 14 * 3 + 1
 
 
 def test_a_lost_result_is_found() -> None:
-    proof = run_demo(20, vanish=(5,))
-    assert proof.lost == 1 and not proof.holds
+    audit = run_demo(20, vanish=(5,))
+    assert audit.lost == 1 and not audit.holds
 
 
 def test_a_doubled_order_is_found() -> None:
-    proof = run_demo(20, keep=(5,))
-    assert proof.doubled == 1 and not proof.holds
+    audit = run_demo(20, keep=(5,))
+    assert audit.doubled == 1 and not audit.holds
 
 
 def test_a_commit_over_a_dead_connection_is_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ToyStage, "cut", lambda self: None)
-    with pytest.raises(StoryError, match="went through"):
+    with pytest.raises(WorkflowError, match="went through"):
         run_demo(20)
 
 
 def figures(
-    results: list[Found], dead: list[Found], ledger: Ledger | None = None, *, bind: bool = True
-) -> Conservation:
+    results: list[FinalMessage], dead: list[FinalMessage], tracker: OrderTracker | None = None, *, bind: bool = True
+) -> Audit:
     orders = [Order(number, str(number)) for number in (1, 2, 3)]
-    if ledger is None:
-        ledger = Ledger(3, 3)
-    ledger.sent = 3
-    return compare(orders, Plan(3, 3, 3), ledger, results, dead, counts_bind=bind)
+    if tracker is None:
+        tracker = OrderTracker(3, 3)
+    tracker.sent = 3
+    return compare(orders, Plan(3, 3, 3), tracker, results, dead, strict_counts=bind)
 
 
-def found(*numbers: int) -> list[Found]:
-    return [Found(number, Order(number, str(number)).digest) for number in numbers]
+def found(*numbers: int) -> list[FinalMessage]:
+    return [FinalMessage(number, Order(number, str(number)).digest) for number in numbers]
 
 
-def spent() -> Ledger:
-    ledger = Ledger(3, 3, attempts={3: 3})
-    ledger.processed, ledger.dead_lettered = 2, 1
-    return ledger
+def spent() -> OrderTracker:
+    tracker = OrderTracker(3, 3, attempts={3: 3})
+    tracker.processed, tracker.dead_lettered = 2, 1
+    return tracker
 
 
 def test_the_verdict() -> None:
@@ -87,17 +87,17 @@ def test_the_verdict() -> None:
     assert figures(found(1), found(3), spent()).lost == 1
     assert figures(found(1, 2, 2), found(3), spent()).doubled == 1
     assert figures(found(2, 1), found(3), spent()).out_of_order == 1
-    assert figures([*found(1), Found(2, "other")], found(3), spent()).altered == 1
-    assert figures(found(1, 2, 3), [], spent()).misjudged == 1
-    assert figures(found(1), found(2, 3), spent()).misjudged == 1
+    assert figures([*found(1), FinalMessage(2, "other")], found(3), spent()).altered == 1
+    assert figures(found(1, 2, 3), [], spent()).misrouted == 1
+    assert figures(found(1), found(2, 3), spent()).misrouted == 1
 
 
 def test_counts_of_another_broker_are_a_remark() -> None:
-    ledger = spent()
-    ledger.wrong_count = 2
-    assert not figures(found(1, 2), found(3), ledger).holds
-    proof = figures(found(1, 2), found(3), ledger, bind=False)
-    assert proof.holds and ("wrong delivery count", "2", "that broker's choice") in table_rows(proof)
+    tracker = spent()
+    tracker.wrong_count = 2
+    assert not figures(found(1, 2), found(3), tracker).holds
+    audit = figures(found(1, 2), found(3), tracker, bind=False)
+    assert audit.holds and ("wrong delivery count", "2", "that broker's choice") in table_rows(audit)
 
 
 def test_inversions() -> None:
@@ -106,17 +106,17 @@ def test_inversions() -> None:
 
 
 def test_the_ledger_sees_overtaking_and_wrong_counts() -> None:
-    ledger = Ledger(5, 3)
-    ledger.handed_over(2, 1, False)
-    assert ledger.out_of_order == 1
-    ledger.handed_over(1, 2, True)
-    assert ledger.wrong_count == 1
-    ledger.given_back(1)
-    ledger.handed_over(1, 2, False)
-    assert ledger.wrong_count == 2
-    ledger.connection_cut(1)
-    ledger.handed_over(2, 2, True)
-    assert ledger.wrong_count == 2
+    tracker = OrderTracker(5, 3)
+    tracker.delivered(2, 1, False)
+    assert tracker.out_of_order == 1
+    tracker.delivered(1, 2, True)
+    assert tracker.wrong_count == 1
+    tracker.rolled_back(1)
+    tracker.delivered(1, 2, False)
+    assert tracker.wrong_count == 2
+    tracker.connection_cut(1)
+    tracker.delivered(2, 2, True)
+    assert tracker.wrong_count == 2
 
 
 def test_plan_refuses_nonsense() -> None:

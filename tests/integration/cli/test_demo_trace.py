@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 
-from jmsish.cli.demo.trace import LOGGER, TraceCollector, TraceEvent, columns, completed, draw, event_of
+from jmsish.cli.demo.trace import LOGGER, TraceCollector, TraceEvent, columns, add_inferred_events, draw, parse_record
 
 
 def lives(*steps: tuple[str, str] | tuple[str, str, int]) -> list[TraceEvent]:
@@ -56,9 +56,9 @@ def test_colours_change_nothing_else() -> None:
 
 
 def test_the_last_attempt_ends_as_a_dead_letter() -> None:
-    told = completed(STORY, 1)
+    told = add_inferred_events(STORY, 1)
     assert [event.event for event in told if event.message_id == "m1"][4:6] == ["rolled_back", "dead_lettered"]
-    assert completed(STORY, 2) == completed(STORY) == STORY
+    assert add_inferred_events(STORY, 2) == add_inferred_events(STORY) == STORY
 
 
 def test_a_cut_loses_all_that_was_held_and_is_an_attempt_for_what_was_in_hand() -> None:
@@ -66,7 +66,7 @@ def test_a_cut_loses_all_that_was_held_and_is_an_attempt_for_what_was_in_hand() 
         ("prefetched", "m1"), ("prefetched", "m2"), ("prefetched", "m3"), ("released", "m3"), ("enlisted", "m1"),
         ("prefetched", "m1"), ("prefetched", "m3"),
     )  # fmt: skip
-    told = [(event.event, event.message_id) for event in completed(events, 1)]
+    told = [(event.event, event.message_id) for event in add_inferred_events(events, 1)]
     assert told[5:] == [
         ("lost", "m1"), ("dead_lettered", "m1"), ("lost", "m2"), ("prefetched", "m1"), ("prefetched", "m3"),
     ]  # fmt: skip
@@ -115,4 +115,4 @@ def test_the_collector_keeps_a_range() -> None:
 
 
 def test_other_records_are_no_events() -> None:
-    assert event_of(logging.makeLogRecord({"msg": "hello"})) is None
+    assert parse_record(logging.makeLogRecord({"msg": "hello"})) is None

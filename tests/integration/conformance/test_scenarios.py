@@ -9,8 +9,8 @@ import pytest
 import jmsish
 from jmsish import conformance
 from jmsish.conformance import FAIL, NOT_SUPPORTED, PASS, Scenario
+from jmsish.conformance.registry import TABLE, scenario
 from jmsish.conformance.stage import Difference, Stage, equal, raises, seen
-from jmsish.conformance.table import TABLE, scenario
 
 HASTE = {"patience": 5.0, "quiet": 0.01}
 

@@ -9,20 +9,20 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jmsish.cli.demo.orders import Body
-from jmsish.cli.demo.story import (
+from jmsish.cli.demo.workflow import (
     Action,
     CloseConsumer,
     Commit,
     Cut,
     Drain,
-    FirstVisible,
+    Peek,
     Open,
     OpenConsumer,
     Receive,
     Rollback,
     Send,
-    Story,
-    Taken,
+    Workflow,
+    Delivery,
 )
 from jmsish.errors import ConnectionLostError
 
@@ -45,8 +45,8 @@ class ToyBroker:
     buffered: int = 2
     queues: dict[str, list[ToyMessage]] = field(default_factory=lambda: defaultdict(list))
 
-    def give_back(self, taken: list[ToyMessage]) -> None:
-        for message in taken:
+    def give_back(self, received: list[ToyMessage]) -> None:
+        for message in received:
             message.failures += 1
             message.attempts += 1
             dead = self.limit and message.attempts >= self.limit
@@ -65,22 +65,22 @@ class ToyStage:
         self.reset()
 
     def reset(self) -> None:
-        self.taken: list[ToyMessage] = []
+        self.received: list[ToyMessage] = []
         self.sent: list[tuple[str, ToyMessage]] = []
         self.consumers: set[str] = set()
         self.is_cut = False
 
-    def play(self, story: Story) -> None:
+    def execute(self, workflow: Workflow) -> None:
         try:
-            action = next(story)
+            action = next(workflow)
             while True:
                 self.done.append(action)
                 try:
-                    answer = self.perform(action)
+                    result = self.perform(action)
                 except ConnectionLostError as error:
-                    action = story.throw(error)
+                    action = workflow.throw(error)
                 else:
-                    action = story.send(answer)
+                    action = workflow.send(result)
         except StopIteration:
             pass
 
@@ -101,24 +101,26 @@ class ToyStage:
             case Commit():
                 self.commit()
             case Rollback():
-                self.broker.give_back(self.taken)
-                self.taken, self.sent = [], []
+                self.broker.give_back(self.received)
+                self.received, self.sent = [], []
             case Cut():
                 self.cut()
-            case FirstVisible():
+            case Peek():
                 waiting = self.broker.queues[self.broker.orders]
                 return waiting[0].number if waiting else None
             case Drain(queue, _):
-                return [Taken(message.number, message.body, 1, False) for message in self.broker.queues.pop(queue, [])]
+                return [
+                    Delivery(message.number, message.body, 1, False) for message in self.broker.queues.pop(queue, [])
+                ]
         return None
 
-    def receive(self) -> Taken | None:
+    def receive(self) -> Delivery | None:
         waiting = self.broker.queues[self.broker.orders]
         if not waiting:
             return None
         message = waiting.pop(0)
-        self.taken.append(message)
-        return Taken(message.number, message.body, message.failures + 1, message.failures > 0)
+        self.received.append(message)
+        return Delivery(message.number, message.body, message.failures + 1, message.failures > 0)
 
     def commit(self) -> None:
         if self.is_cut:
@@ -126,15 +128,15 @@ class ToyStage:
         for queue, message in self.sent:
             if message.number not in self.vanish:
                 self.broker.queues[queue].append(message)
-        for message in self.taken:
+        for message in self.received:
             if message.number in self.keep:
                 self.keep.remove(message.number)
                 self.broker.give_back([message])
-        self.taken, self.sent = [], []
+        self.received, self.sent = [], []
 
     def cut(self) -> None:
         self.is_cut = True
         for message in self.broker.queues[self.broker.orders][: self.broker.buffered]:
             message.failures += 1
-        self.broker.give_back(self.taken)
-        self.taken = []
+        self.broker.give_back(self.received)
+        self.received = []

@@ -1,4 +1,4 @@
-"""Performs the demo's story with the blocking face: the producer in a thread of its own, the worker in the caller's."""
+"""Runs the demo with the sync API. The producer has its own thread; the worker uses the caller's."""
 
 from __future__ import annotations
 
@@ -7,27 +7,27 @@ import time
 from typing import Any
 
 import jmsish
-from jmsish.cli.demo.run import LOOKS, NUMBER, PATIENCE, Run
-from jmsish.cli.demo.story import (
+from jmsish.cli.demo.run import BROWSE_ATTEMPTS, ORDER_NUMBER, POLL_SECONDS, Run
+from jmsish.cli.demo.workflow import (
     Action,
     CloseConsumer,
     Commit,
     Cut,
+    Delivery,
     Drain,
-    FirstVisible,
     Open,
     OpenConsumer,
+    Peek,
     Receive,
     Rollback,
     Send,
-    Story,
-    Taken,
+    Workflow,
 )
 from jmsish.testing import cut
 
 
-class ThreadStage:
-    """One connection with one transacted session; `Open` after a cut makes a new one."""
+class SyncRunner:
+    """Executes actions on one transacted session. Each `Open` replaces the connection."""
 
     connection: jmsish.Connection
     session: jmsish.Session
@@ -38,17 +38,17 @@ class ThreadStage:
         self.producers: dict[str, jmsish.MessageProducer] = {}
         self.is_open = False
 
-    def play(self, story: Story) -> None:
-        """Perform the story to its end; what an action raises is raised in the story, where it may be expected."""
+    def execute(self, workflow: Workflow) -> None:
+        """Execute a workflow, throwing each action's error back into it."""
         try:
-            action = next(story)
+            action = next(workflow)
             while True:
                 try:
-                    answer = self.perform(action)
+                    result = self.perform(action)
                 except jmsish.JMSError as error:
-                    action = story.throw(error)
+                    action = workflow.throw(error)
                 else:
-                    action = story.send(answer)
+                    action = workflow.send(result)
         except StopIteration:
             pass
         finally:
@@ -62,10 +62,10 @@ class ThreadStage:
     def perform(self, action: Action) -> Any:
         match action:
             case Receive(consumer):
-                message = self.consumers[consumer].receive(timeout=PATIENCE)
-                return None if message is None else self.run.taken(message)
+                message = self.consumers[consumer].receive(timeout=POLL_SECONDS)
+                return None if message is None else self.run.to_delivery(message)
             case Send(queue, number, body):
-                self._producer(queue).send(body, properties={NUMBER: number})
+                self._producer(queue).send(body, properties={ORDER_NUMBER: number})
             case Commit():
                 self.session.commit()
             case Rollback():
@@ -78,8 +78,8 @@ class ThreadStage:
                 self._open(names)
             case Cut():
                 cut(self.connection)
-            case FirstVisible():
-                return self._first_visible()
+            case Peek():
+                return self._peek()
             case Drain(queue, expected):
                 return self._drain(queue, expected)
         return None
@@ -101,63 +101,65 @@ class ThreadStage:
             producer = self.producers[queue] = self.session.create_producer(self.session.create_queue(queue))
         return producer
 
-    def _first_visible(self) -> int | None:
+    def _peek(self) -> int | None:
         queue = self.session.create_queue(self.run.queues.orders)
-        for _ in range(LOOKS):
+        for _ in range(BROWSE_ATTEMPTS):
             with self.session.create_browser(queue) as browser:
                 for message in browser:
-                    return self.run.taken(message).number
-            # What a killed connection held comes back when the broker notices, and no broker says when: look again.
-            time.sleep(PATIENCE / LOOKS)
+                    return self.run.to_delivery(message).number
+            # The broker requeues a lost connection's messages at an unknown time, so poll.
+            time.sleep(POLL_SECONDS / BROWSE_ATTEMPTS)
         return None
 
-    def _drain(self, queue: str, expected: int) -> list[Taken]:
-        taken: list[Taken] = []
+    def _drain(self, queue: str, expected: int) -> list[Delivery]:
+        received: list[Delivery] = []
         with self._consumer(queue) as consumer:
             while True:
                 message = (
-                    consumer.receive(timeout=PATIENCE * 4) if len(taken) < expected else consumer.receive_no_wait()
+                    consumer.receive(timeout=POLL_SECONDS * 4)
+                    if len(received) < expected
+                    else consumer.receive_no_wait()
                 )
                 if message is None:
                     break
-                taken.append(self.run.taken(message))
-                if len(taken) % 100 == 0:
+                received.append(self.run.to_delivery(message))
+                if len(received) % 100 == 0:
                     self.session.commit()
             self.session.commit()
-        return taken
+        return received
 
 
-class ReportingStage(ThreadStage):
-    """The worker's stage: it says how far it is after each commit and rollback."""
+class ReportingRunner(SyncRunner):
+    """Reports progress after each commit and rollback."""
 
     def perform(self, action: Action) -> Any:
-        answer = super().perform(action)
+        result = super().perform(action)
         if isinstance(action, (Commit, Rollback)):
-            self.run.report(self.run.ledger)
-        return answer
+            self.run.report(self.run.tracker)
+        return result
 
 
 class ProducerThread(threading.Thread):
-    """Sends all orders; keeps what stopped it."""
+    """Sends all orders and records any error."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(name="demo-producer", daemon=True)
-        self.stage = ThreadStage(run)
+        self.runner = SyncRunner(run)
         self.error: BaseException | None = None
 
     def run(self) -> None:
         try:
-            self.stage.play(self.stage.run.producing())
+            self.runner.execute(self.runner.run.producer_workflow())
         except BaseException as error:
             self.error = error
 
 
 def perform(run: Run) -> None:
-    """The whole demo: produce and work side by side, then collect what is left."""
+    """Run the producer and the worker concurrently, then drain the queues."""
     producer = ProducerThread(run)
     producer.start()
-    ReportingStage(run).play(run.working(lambda: producer.error))
+    ReportingRunner(run).execute(run.worker_workflow(lambda: producer.error))
     producer.join(run.timeout)
     if producer.error is not None:
         raise producer.error
-    ThreadStage(run).play(run.collecting())
+    SyncRunner(run).execute(run.drain_workflow())

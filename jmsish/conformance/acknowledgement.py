@@ -1,29 +1,29 @@
-"""Acknowledge modes and recover."""
+"""Scenarios for acknowledge modes and `recover`."""
 
 from __future__ import annotations
 
 from jmsish import AcknowledgeMode
-from jmsish.conformance.stage import Stage, words
-from jmsish.conformance.table import scenario
+from jmsish.conformance.registry import scenario
+from jmsish.conformance.stage import Stage, numbered
 
 CLIENT = AcknowledgeMode.CLIENT
 
 
-@scenario("recover-053", "two of five received and recovered: all five in order")
-def some(stage: Stage) -> None:
+@scenario("recover-053", "recover after two of five messages delivers all five in order")
+def recover_keeps_order(stage: Stage) -> None:
     session = stage.session(CLIENT)
-    stage.send(words(5))
+    stage.send(numbered(5))
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1 m2")
     session.recover()
     stage.expect(consumer, "m1*2 m2*2 m3 m4 m5")[-1].acknowledge()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@scenario("recover-054", "one acknowledge covers what the session was given before; the rest is recovered")
-def only_the_rest(stage: Stage) -> None:
+@scenario("recover-054", "acknowledge covers all received messages; later ones are recovered")
+def recover_unacknowledged_only(stage: Stage) -> None:
     session = stage.session(CLIENT)
-    stage.send(words(4))
+    stage.send(numbered(4))
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1 m2 m3")[1].acknowledge()
     stage.expect(consumer, "m4")
@@ -40,23 +40,23 @@ def all_consumers(stage: Stage) -> None:
     messages = [stage.expect(consumer, "m1")[0] for consumer in consumers]
     messages[-1].acknowledge()
     session.close()
-    stage.holds("", stage.queue("q"))
-    stage.holds("", stage.queue("q2"))
+    stage.expect_queue("", stage.queue("q"))
+    stage.expect_queue("", stage.queue("q2"))
 
 
-@scenario("recover-058", "recovered whole, twenty come again in order")
-def whole(stage: Stage) -> None:
+@scenario("recover-058", "twenty recovered messages are redelivered in order")
+def recover_all(stage: Stage) -> None:
     session = stage.session(CLIENT)
-    stage.send(words(20))
+    stage.send(numbered(20))
     consumer = session.create_consumer(stage.queue())
-    stage.expect(consumer, words(20))
+    stage.expect(consumer, numbered(20))
     session.recover()
-    stage.expect(consumer, " ".join(f"{word}*2" for word in words(20).split()))[-1].acknowledge()
-    stage.holds("")
+    stage.expect(consumer, " ".join(f"{word}*2" for word in numbered(20).split()))[-1].acknowledge()
+    stage.expect_queue("")
 
 
-@scenario("recover-059", "behind an acknowledged one the rest comes in order")
-def behind(stage: Stage) -> None:
+@scenario("recover-059", "messages after an acknowledged one are redelivered in order")
+def recover_after_acknowledge(stage: Stage) -> None:
     session = stage.session(CLIENT)
     stage.send("m0 m1 m2 m3")
     consumer = session.create_consumer(stage.queue())
@@ -64,62 +64,62 @@ def behind(stage: Stage) -> None:
     stage.expect(consumer, "m1 m2")
     session.recover()
     stage.expect(consumer, "m1*2 m2*2 m3")[-1].acknowledge()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@scenario("recover-061", "in AUTO what was received is acknowledged: recover brings nothing back")
-def auto(stage: Stage) -> None:
+@scenario("recover-061", "AUTO: recover does not redeliver received messages")
+def auto_recover(stage: Stage) -> None:
     session = stage.session()
     stage.send("m1 m2")
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1")
     session.recover()
     stage.expect(consumer, "m2 none")
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@scenario("acknowledge-001", "AUTO: received is gone")
-def auto_gone(stage: Stage) -> None:
+@scenario("acknowledge-001", "AUTO: a received message is removed")
+def auto_acknowledges(stage: Stage) -> None:
     session = stage.session()
     stage.send("m1")
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.close()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@scenario("acknowledge-002", "DUPS_OK: after a close all that was received is gone")
+@scenario("acknowledge-002", "DUPS_OK: closing the session acknowledges all received messages")
 def dups_ok(stage: Stage) -> None:
     session = stage.session(AcknowledgeMode.DUPS_OK)
-    stage.send(words(25))
-    stage.expect(session.create_consumer(stage.queue()), words(25))
+    stage.send(numbered(25))
+    stage.expect(session.create_consumer(stage.queue()), numbered(25))
     session.close()
-    stage.holds("")
+    stage.expect_queue("")
 
 
-@scenario("acknowledge-003", "CLIENT: not acknowledged, it comes again to others, counted")
-def client_not(stage: Stage) -> None:
+@scenario("acknowledge-003", "CLIENT: an unacknowledged message is redelivered with a higher count")
+def client_redelivers(stage: Stage) -> None:
     session = stage.session(CLIENT)
     stage.send("m1 m2")
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.close()
-    stage.holds("m1*2 m2")
+    stage.expect_queue("m1*2 m2")
 
 
-@scenario("acknowledge-004", "INDIVIDUAL: each by itself, in any order")
+@scenario("acknowledge-004", "INDIVIDUAL: messages are acknowledged separately, in any order")
 def individual(stage: Stage) -> None:
     session = stage.session(AcknowledgeMode.INDIVIDUAL)
     stage.send("m1 m2 m3")
     messages = stage.expect(session.create_consumer(stage.queue()), "m1 m2 m3")
     messages[1].acknowledge()
     session.close()
-    stage.holds("m1*2 m3*2")
+    stage.expect_queue("m1*2 m3*2")
 
 
-@scenario("acknowledge-005", "NONE: sent is gone, whether it was read or not")
-def none(stage: Stage) -> None:
+@scenario("acknowledge-005", "NONE: a message is removed when it is dispatched")
+def presettled(stage: Stage) -> None:
     session = stage.session(AcknowledgeMode.NONE)
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1")
     session.close()
-    stage.holds("")
+    stage.expect_queue("")

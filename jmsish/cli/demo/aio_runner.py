@@ -1,4 +1,4 @@
-"""Performs the demo's story with the asyncio face: producer and worker are two tasks of one loop."""
+"""Runs the demo with the asyncio API. The producer and the worker are tasks on one event loop."""
 
 from __future__ import annotations
 
@@ -6,28 +6,28 @@ import asyncio
 from typing import Any
 
 import jmsish.aio
-from jmsish.cli.demo.run import LOOKS, NUMBER, PATIENCE, Run
-from jmsish.cli.demo.story import (
+from jmsish.cli.demo.run import BROWSE_ATTEMPTS, ORDER_NUMBER, POLL_SECONDS, Run
+from jmsish.cli.demo.workflow import (
     Action,
     CloseConsumer,
     Commit,
     Cut,
+    Delivery,
     Drain,
-    FirstVisible,
     Open,
     OpenConsumer,
+    Peek,
     Receive,
     Rollback,
     Send,
-    Story,
-    Taken,
+    Workflow,
 )
 from jmsish.errors import JMSError
 from jmsish.testing import cut
 
 
-class AioStage:
-    """One connection with one transacted session; `Open` after a cut makes a new one."""
+class AioRunner:
+    """Executes actions on one transacted session. Each `Open` replaces the connection."""
 
     connection: jmsish.aio.Connection
     session: jmsish.aio.Session
@@ -38,17 +38,17 @@ class AioStage:
         self.producers: dict[str, jmsish.aio.MessageProducer] = {}
         self.is_open = False
 
-    async def play(self, story: Story) -> None:
-        """Perform the story to its end; what an action raises is raised in the story, where it may be expected."""
+    async def execute(self, workflow: Workflow) -> None:
+        """Execute a workflow, throwing each action's error back into it."""
         try:
-            action = next(story)
+            action = next(workflow)
             while True:
                 try:
-                    answer = await self.perform(action)
+                    result = await self.perform(action)
                 except JMSError as error:
-                    action = story.throw(error)
+                    action = workflow.throw(error)
                 else:
-                    action = story.send(answer)
+                    action = workflow.send(result)
         except StopIteration:
             pass
         finally:
@@ -62,10 +62,10 @@ class AioStage:
     async def perform(self, action: Action) -> Any:
         match action:
             case Receive(consumer):
-                message = await self.consumers[consumer].receive(timeout=PATIENCE)
-                return None if message is None else self.run.taken(message)
+                message = await self.consumers[consumer].receive(timeout=POLL_SECONDS)
+                return None if message is None else self.run.to_delivery(message)
             case Send(queue, number, body):
-                await (await self._producer(queue)).send(body, properties={NUMBER: number})
+                await (await self._producer(queue)).send(body, properties={ORDER_NUMBER: number})
             case Commit():
                 await self.session.commit()
             case Rollback():
@@ -78,8 +78,8 @@ class AioStage:
                 await self._open(names)
             case Cut():
                 cut(self.connection)
-            case FirstVisible():
-                return await self._first_visible()
+            case Peek():
+                return await self._peek()
             case Drain(queue, expected):
                 return await self._drain(queue, expected)
         return None
@@ -102,52 +102,52 @@ class AioStage:
             self.producers[queue] = producer
         return producer
 
-    async def _first_visible(self) -> int | None:
+    async def _peek(self) -> int | None:
         queue = self.session.create_queue(self.run.queues.orders)
-        for _ in range(LOOKS):
+        for _ in range(BROWSE_ATTEMPTS):
             async with await self.session.create_browser(queue) as browser:
                 async for message in browser:
-                    return self.run.taken(message).number
-            # What a killed connection held comes back when the broker notices, and no broker says when: look again.
-            await asyncio.sleep(PATIENCE / LOOKS)
+                    return self.run.to_delivery(message).number
+            # The broker requeues a lost connection's messages at an unknown time, so poll.
+            await asyncio.sleep(POLL_SECONDS / BROWSE_ATTEMPTS)
         return None
 
-    async def _drain(self, queue: str, expected: int) -> list[Taken]:
-        taken: list[Taken] = []
+    async def _drain(self, queue: str, expected: int) -> list[Delivery]:
+        received: list[Delivery] = []
         async with await self._consumer(queue) as consumer:
             while True:
-                waits = len(taken) < expected
-                message = await (consumer.receive(timeout=PATIENCE * 4) if waits else consumer.receive_no_wait())
+                waits = len(received) < expected
+                message = await (consumer.receive(timeout=POLL_SECONDS * 4) if waits else consumer.receive_no_wait())
                 if message is None:
                     break
-                taken.append(self.run.taken(message))
-                if len(taken) % 100 == 0:
+                received.append(self.run.to_delivery(message))
+                if len(received) % 100 == 0:
                     await self.session.commit()
             await self.session.commit()
-        return taken
+        return received
 
 
-class ReportingStage(AioStage):
-    """The worker's stage: it says how far it is after each commit and rollback."""
+class ReportingRunner(AioRunner):
+    """Reports progress after each commit and rollback."""
 
     async def perform(self, action: Action) -> Any:
-        answer = await super().perform(action)
+        result = await super().perform(action)
         if isinstance(action, (Commit, Rollback)):
-            self.run.report(self.run.ledger)
-        return answer
+            self.run.report(self.run.tracker)
+        return result
 
 
 async def perform(run: Run) -> None:
-    """The whole demo: produce and work side by side, then collect what is left."""
-    producer = asyncio.create_task(AioStage(run).play(run.producing()), name="demo-producer")
+    """Run the producer and the worker concurrently, then drain the queues."""
+    producer = asyncio.create_task(AioRunner(run).execute(run.producer_workflow()), name="demo-producer")
 
-    def trouble() -> BaseException | None:
+    def producer_error() -> BaseException | None:
         return producer.exception() if producer.done() and not producer.cancelled() else None
 
     try:
-        await ReportingStage(run).play(run.working(trouble))
+        await ReportingRunner(run).execute(run.worker_workflow(producer_error))
         await asyncio.wait_for(producer, run.timeout)
     finally:
         producer.cancel()
         await asyncio.gather(producer, return_exceptions=True)
-    await AioStage(run).play(run.collecting())
+    await AioRunner(run).execute(run.drain_workflow())

@@ -1,10 +1,10 @@
-"""Selectors."""
+"""Scenarios for message selectors."""
 
 from __future__ import annotations
 
 import jmsish
-from jmsish.conformance.stage import Stage, bodies, equal, raises
-from jmsish.conformance.table import scenario
+from jmsish.conformance.registry import scenario
+from jmsish.conformance.stage import Stage, bodies, expect_equal, expect_raises
 from jmsish.profiles.profile import BROWSING, SELECTORS, TOPIC_CONSUMERS
 
 CASES: tuple[tuple[str, str, str], ...] = (
@@ -19,20 +19,20 @@ CASES: tuple[tuple[str, str, str], ...] = (
 )
 
 
-def _three(stage: Stage, destination: jmsish.Destination | None = None) -> None:
+def _send_samples(stage: Stage, destination: jmsish.Destination | None = None) -> None:
     for body, colour, weight in (("m1", "red", 1), ("m2", "blue", 2), ("m3", "red", 3)):
         stage.send(body, destination, properties={"colour": colour, "weight": weight})
 
 
-def _enter(word: str, selector: str, wanted: str) -> None:
-    @scenario(f"selector-{word}", f"a consumer with the selector {selector}", SELECTORS)
-    def play(stage: Stage) -> None:
-        _three(stage)
-        stage.expect(stage.session().create_consumer(stage.queue(), selector), f"{wanted} none")
+def _register(suffix: str, selector: str, expected: str) -> None:
+    @scenario(f"selector-{suffix}", f"a consumer with the selector {selector}", SELECTORS)
+    def run(stage: Stage) -> None:
+        _send_samples(stage)
+        stage.expect(stage.session().create_consumer(stage.queue(), selector), f"{expected} none")
 
 
 for _case in CASES:
-    _enter(*_case)
+    _register(*_case)
 
 
 @scenario("selector-headers", "headers in a selector: JMSType, JMSPriority, JMSCorrelationID", SELECTORS)
@@ -47,20 +47,20 @@ def headers(stage: Stage) -> None:
     stage.expect(session.create_consumer(stage.queue(), selector), "m2 none")
 
 
-@scenario("selector-invalid", "a selector that is none is refused")
+@scenario("selector-invalid", "an invalid selector is rejected")
 def invalid(stage: Stage) -> None:
-    raises(jmsish.InvalidSelectorError, stage.session().create_consumer, stage.queue(), "colour = = 'red'")
+    expect_raises(jmsish.InvalidSelectorError, stage.session().create_consumer, stage.queue(), "colour = = 'red'")
 
 
 @scenario("selector-topic", "a selector on a topic", SELECTORS, TOPIC_CONSUMERS)
 def on_a_topic(stage: Stage) -> None:
     consumer = stage.session().create_consumer(stage.topic(), "colour = 'red'")
-    _three(stage, stage.topic())
+    _send_samples(stage, stage.topic())
     stage.expect(consumer, "m1 m3 none")
 
 
-@scenario("selector-browser", "a selector of a browser", SELECTORS, BROWSING)
-def of_a_browser(stage: Stage) -> None:
-    _three(stage)
+@scenario("selector-browser", "a browser with a selector", SELECTORS, BROWSING)
+def on_a_browser(stage: Stage) -> None:
+    _send_samples(stage)
     with stage.session().create_browser(stage.queue(), "weight > 1") as browser:
-        equal(bodies(browser), ["m2", "m3"], "the browser showed")
+        expect_equal(bodies(browser), ["m2", "m3"], "browsed messages")

@@ -1,0 +1,78 @@
+"""The connection arguments shared by all commands that talk to a broker."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Sequence
+from typing import Any
+
+import jmsish
+from jmsish.cli.errors import UsageError
+from jmsish.options import ConnectionTarget, parse_url
+
+
+def add_connection_arguments(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("connection")
+    group.add_argument("--username", metavar="NAME", help="user name (default: $JMSISH_USERNAME, then the URL)")
+    group.add_argument("--password", metavar="PASSWORD", help="password (default: $JMSISH_PASSWORD, then the URL)")
+    group.add_argument("--client-id", metavar="ID", help="JMS client ID")
+    group.add_argument("--ca", metavar="FILE", dest="tls_ca", help="CA file used to verify the broker's certificate")
+    group.add_argument("--cert", metavar="FILE", dest="tls_certificate", help="client certificate; may include the key")
+    group.add_argument("--key", metavar="FILE", dest="tls_key", help="private key for --cert")
+    group.add_argument("--insecure", action="store_true", help="do not verify the broker's certificate")
+    group.add_argument(
+        "--option", metavar="NAME=VALUE", action="append", default=[], help="URL connection option (repeatable)"
+    )
+
+
+def parse_target(url: str, options: dict[str, Any]) -> ConnectionTarget:
+    """Parse a URL and its options, raising `UsageError` if they are invalid."""
+    try:
+        return parse_url(url, **options)
+    except ValueError as error:
+        raise UsageError(str(error)) from error
+
+
+def credentials(arguments: argparse.Namespace, prefix: str = "") -> dict[str, Any]:
+    """Return the user name and password from the arguments or, failing that, from non-empty environment variables."""
+    options = {}
+    for name in ("username", "password"):
+        value = getattr(arguments, prefix + name)
+        if value is None:
+            value = os.environ.get(f"JMSISH_{prefix}{name}".upper()) or None
+        if value is not None:
+            options[name] = value
+    return options
+
+
+def connection_options(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the keyword arguments for `jmsish.connect`."""
+    options = credentials(arguments)
+    if arguments.client_id:
+        options["client_id"] = arguments.client_id
+    for option in ("tls_ca", "tls_certificate", "tls_key"):
+        if (file := getattr(arguments, option)) is not None:
+            options[option] = file
+    if arguments.insecure:
+        options["tls_verify"] = False
+    return options
+
+
+def url_with_options(url: str, options: Sequence[str]) -> str:
+    """Append `--option` values to the URL's query, so that the URL parser converts and validates them."""
+    for option in options:
+        name, equals, value = option.partition("=")
+        if not equals or not name:
+            raise UsageError("invalid --option: expected NAME=VALUE")  # the text may be a secret
+        prefix = "" if name.partition(".")[0] in ("jms", "amqp", "transport", "failover") else "jms."
+        has_query = "?" in (url.rpartition(")")[2] if url.startswith("failover:(") else url)
+        url += f"{'&' if has_query else '?'}{prefix}{name}={value.replace('&', '%26')}"
+    return url
+
+
+def connect(arguments: argparse.Namespace, **overrides: Any) -> jmsish.Connection:
+    """Open the connection that the arguments describe."""
+    url, options = url_with_options(arguments.url, arguments.option), connection_options(arguments) | overrides
+    parse_target(url, options)
+    return jmsish.connect(url, **options)

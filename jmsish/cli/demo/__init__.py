@@ -1,0 +1,6 @@
+"""`jmsish demo`: processes orders in transactions, injects failures, and verifies that no order was lost.
+
+The logic does no I/O: `orders` parses the input, `plan` chooses the failures, `workflow` yields the steps, `tracker`
+checks each delivery, `audit` checks the final state and `trace` draws a timeline. `sync_runner` and `aio_runner`
+execute the steps with the two client APIs.
+"""

@@ -1,0 +1,58 @@
+"""Opens input files and standard input, and reports decoding problems in command-line terms."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
+from typing import BinaryIO
+
+from jmsish._textio import LineTooLongError, TextError, read_lines
+from jmsish.cli.errors import CommandError
+from jmsish.cli.output import print_error
+
+
+def add_encoding_argument(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--encoding",
+        metavar="NAME",
+        type=_encoding,
+        help="input encoding (default: detect UTF-8, UTF-16 or UTF-32, otherwise Windows-1252)",
+    )
+
+
+def _encoding(name: str) -> str:
+    try:
+        "a".encode(name)
+    except LookupError:
+        raise argparse.ArgumentTypeError(f"unknown encoding {name!r}; try utf-8, utf-16 or cp1252") from None
+    return name
+
+
+def input_name(path: str) -> str:
+    return "standard input" if path == "-" else path
+
+
+def open_input(path: str) -> AbstractContextManager[BinaryIO]:
+    """Open a file for binary reading; "-" means standard input."""
+    return nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb")
+
+
+def input_lines(
+    stream: BinaryIO, path: str, encoding: str | None, max_length: int | None = None, *, translate_newlines: bool = True
+) -> Iterator[str]:
+    """Yield the decoded lines of the input, with a warning if its encoding had to be guessed."""
+    name = input_name(path)
+    try:
+        yield from read_lines(
+            stream,
+            encoding,
+            on_legacy=lambda: print_error(f"{name} is not UTF-8; reading it as Windows-1252 (see --encoding)"),
+            max_length=max_length,
+            translate_newlines=translate_newlines,
+        )
+    except LineTooLongError as error:
+        raise CommandError(f"{name}: {error}; raise --max-line-length, or stream the file with --file") from error
+    except TextError as error:
+        raise CommandError(f"{name}: {error} or pass --encoding") from error

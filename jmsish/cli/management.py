@@ -1,0 +1,75 @@
+"""A client for the management node of the bundled broker or router."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+import jmsish
+from jmsish.cli.errors import CommandError
+
+ADDRESS = "$management"
+RESPONSE_SECONDS = 15.0
+
+
+class ManagementError(CommandError):
+    """The management node rejected a request."""
+
+    def __init__(self, status: int, description: str | None) -> None:
+        super().__init__(f"{description} (status {status})")
+        self.status = status
+
+
+class ManagementClient:
+    """Sends requests and waits for their responses.
+
+    Responses arrive on a link from the node itself, so the user needs no permission to create a reply queue.
+    """
+
+    def __init__(self, session: jmsish.Session) -> None:
+        self._producer = session.create_producer(jmsish.Queue(ADDRESS))
+        self._consumer = session.create_consumer(jmsish.Queue(ADDRESS))
+
+    def request(
+        self,
+        operation: str,
+        entity_type: str,
+        attributes: Mapping[str, Any] | None = None,
+        *,
+        extra_timeout: float | None = 0.0,
+        **properties: str,
+    ) -> Any:
+        """Return the body of the response, waiting ``extra_timeout`` seconds longer than usual (None: no limit)."""
+        link = self._consumer._core.link
+        if link is None:
+            raise CommandError("the link to the broker's management node is closed")
+        request = jmsish.ObjectMessage(dict(attributes or {}))
+        request.jms_reply_to = jmsish.Queue(link.name)  # the link's name is also its target address
+        self._producer.send(request, properties={"operation": operation, "type": entity_type, **properties})
+        timeout = None if extra_timeout is None else RESPONSE_SECONDS + extra_timeout
+        response = self._consumer.receive(timeout=timeout)
+        if response is None:
+            raise CommandError(f"the broker's management node did not respond within {timeout} s")
+        status = response.get_int_property("statusCode")
+        if not 200 <= status < 300:
+            raise ManagementError(status, response.get_string_property("statusDescription"))
+        return response.body
+
+    def query(self, entity_type: str) -> list[dict[str, Any]]:
+        """Return the attributes of every entity of a type."""
+        table = self.request("QUERY", "org.amqp.management", entityType=entity_type)
+        return [dict(zip(table["attributeNames"], row, strict=True)) for row in table["results"]]
+
+    def is_router(self) -> bool:
+        entity_types = self.request("GET-TYPES", "org.amqp.management")
+        return "join" in entity_types and "queue" not in entity_types
+
+
+@contextmanager
+def open_management(connection: jmsish.Connection) -> Iterator[ManagementClient]:
+    """Yield a client on a new session, which closes with the connection."""
+    try:
+        yield ManagementClient(connection.create_session())
+    except jmsish.InvalidDestinationError as error:
+        raise CommandError(f"the broker has no management node: {error}") from error
