@@ -10,18 +10,18 @@ from typing import Any
 
 import jmsish
 from jmsish._api.metadata import ConnectionMetaData
-from jmsish.conformance import (
-    acknowledgement,  # noqa: F401  # importing a module registers its scenarios
-    closing,  # noqa: F401  # importing a module registers its scenarios
-    listeners,  # noqa: F401  # importing a module registers its scenarios
-    messages,  # noqa: F401  # importing a module registers its scenarios
-    nodes,  # noqa: F401  # importing a module registers its scenarios
-    redelivery,  # noqa: F401  # importing a module registers its scenarios
-    rollback,  # noqa: F401  # importing a module registers its scenarios
-    selectors,  # noqa: F401  # importing a module registers its scenarios
-    timing,  # noqa: F401  # importing a module registers its scenarios
-    topics,  # noqa: F401  # importing a module registers its scenarios
-    transactions,  # noqa: F401  # importing a module registers its scenarios
+from jmsish.conformance import (  # noqa: F401  # importing a module registers its scenarios
+    acknowledgement,
+    closing,
+    listeners,
+    messages,
+    nodes,
+    redelivery,
+    rollback,
+    selectors,
+    timing,
+    topics,
+    transactions,
 )
 from jmsish.conformance.registry import REGISTRY, Scenario
 from jmsish.conformance.stage import QUIET_SECONDS, MismatchError, Stage

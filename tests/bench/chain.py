@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import jmsish
-from jmsish.cli.commands.management import node
+from jmsish.cli.management import open_management
 from tests.bench.programs import DEADLINE, Failed, Process, our_broker
 
 PREFIX = "work."
@@ -62,8 +62,8 @@ def resident(process: Process, what: str = "VmRSS") -> int:
 def wait_for_route(url: str) -> None:
     """Until the router there knows the link route."""
     end = time.monotonic() + DEADLINE
-    with jmsish.connect(url) as connection, node(connection) as management:
-        while not management.rows("link_route"):
+    with jmsish.connect(url) as connection, open_management(connection) as management:
+        while not management.query("link_route"):
             if time.monotonic() > end:
                 raise Failed(f"{url} knows no link route")
 

@@ -153,7 +153,7 @@ def _vhost_warnings(prefix: str, vhost: VhostSettings) -> Iterable[str]:
                 yield f"{section_name} {role}s treats the '#' in {item!r} literally; did you mean {role}_pattern?"
             for pattern in access.patterns:
                 for word in filter(_is_near_wildcard, _words(pattern)):
-                    yield f"{section_name} {role}_pattern {pattern!r} treats {word!r} literally; a wildcard is a whole word"
+                    yield f"{section_name} {role}_pattern {pattern!r} treats {word!r} literally (not a wildcard)"
 
 
 def _words(text: str) -> list[str]:

@@ -108,7 +108,7 @@ def _diagnose(
         return
     router = scorecard.router_id(metadata)
     if router and arguments.queue is None and not arguments.no_trials:
-        step(report.add, Finding("trials", FAILED, scorecard.router_needs_queue(router)))
+        step(report.add, Finding("trials", SKIPPED, scorecard.router_needs_queue(router)))
     elif not arguments.no_trials:
         missing = scorecard.missing_features(metadata)
         for trial in TRIALS:

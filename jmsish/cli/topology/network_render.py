@@ -65,7 +65,7 @@ def _branches(router: Router, indent: str) -> Iterator[str]:
 def _route_label(route: Route) -> str:
     distance = "here" if not route.hops else f"{route.hops} hop{'' if route.hops == 1 else 's'}"
     status = "" if route.up else ", not connected"
-    return f"{distance}, the connector {route.connector} of {route.router}{status}"
+    return f"{distance}, connector {route.connector} of {route.router}{status}"
 
 
 def _addresses_by_router(network: Network) -> dict[str, list[tuple[str, str]]]:
@@ -85,7 +85,7 @@ def _addresses_by_router(network: Network) -> dict[str, list[tuple[str, str]]]:
 
 def mermaid(network: Network) -> str:
     """Render a flowchart with interior routers as boxes, edge routers as rounded boxes and brokers as cylinders."""
-    lines = ["---", f"title: {quoted(f'the network of {network.root.name}')}", "---", "flowchart LR"]
+    lines = ["---", f"title: {quote_yaml(f'network of {network.root.name}')}", "---", "flowchart LR"]
     address_rows, routers = _addresses_by_router(network), network.routers
     names = {router.name: f"r{number}" for number, router in enumerate(routers)}
     for router in routers:

@@ -1,18 +1,30 @@
-"""A broker, and command lines run in this process."""
+"""Fixtures that run command lines in this process."""
 
 from __future__ import annotations
 
 import io
+import socket
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
 import jmsish
 from jmsish.cli.main import main
+from tests.support.cli.commands import Run, RunFailing
 
-Run = Callable[..., str]
-Complaint = Callable[..., tuple[int, str]]
+
+@pytest.fixture(autouse=True)
+def local_resolver(monkeypatch):
+    """Fail every name lookup except loopback and wildcard addresses, without querying DNS."""
+    resolve = socket.getaddrinfo
+
+    def getaddrinfo(host, *args, **kwargs):
+        if host not in (None, "localhost", "127.0.0.1", "::1", "0.0.0.0"):
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return resolve(host, *args, **kwargs)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
 
 
 @pytest.fixture
@@ -23,7 +35,7 @@ def broker() -> Iterator[jmsish.EmbeddedBroker]:
 
 @pytest.fixture
 def run(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs a command line that must succeed; gives its standard output."""
+    """Run a command that must succeed, and return its standard output."""
 
     def run(*arguments: str, stdin: str = "") -> str:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin.encode("utf-8")), encoding="ascii"))
@@ -36,10 +48,10 @@ def run(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> R
 
 
 @pytest.fixture
-def complaint(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Complaint:
-    """Runs a command line that must fail; gives its status and its one line."""
+def run_failing(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> RunFailing:
+    """Run a command that must print one error line, and return its exit status and that line."""
 
-    def complaint(*arguments: str, stdin: bytes = b"") -> tuple[int, str]:
+    def run_failing(*arguments: str, stdin: bytes = b"") -> tuple[int, str]:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin), encoding="utf-8"))
         try:
             status = main(arguments)
@@ -49,4 +61,4 @@ def complaint(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
         assert error.startswith("jmsish: ") and error.count("\n") == 1, error
         return status, error
 
-    return complaint
+    return run_failing

@@ -1,4 +1,4 @@
-"""bind, unbind, rebind and the exchanges of create, update, delete and list: by a user's hand."""
+"""The bind, unbind and rebind commands, and exchange management."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import jmsish
-from tests.integration.cli.conftest import Complaint, Run
+from tests.support.cli.commands import Run, RunFailing
 
 
 @pytest.fixture
 def broker() -> Iterator[jmsish.EmbeddedBroker]:
-    """The queues blue and green, and the exchange `orders`, whose messages with the key k go to blue."""
+    """A broker with queues blue and green, and an exchange `orders` that routes key k to blue."""
     with jmsish.EmbeddedBroker() as broker:
         broker.declare_queue("blue")
         broker.declare_queue("green")
@@ -26,7 +26,7 @@ def bound(broker: jmsish.EmbeddedBroker, exchange: str = "orders") -> set[tuple[
     return {(binding.queue, binding.key) for binding in broker.exchange(exchange).bindings()}
 
 
-def test_exchanges_are_made_changed_and_deleted(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+def test_create_update_delete_exchange(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert run("create", broker.url, "exchange://news", "type=fanout", "alternate=amq.topic", "durable=true") == ""
     news = broker.exchange("news")
     assert (news.type, news.settings.alternate, news.settings.durable) == ("fanout", "amq.topic", True)
@@ -45,7 +45,7 @@ def test_bind_and_unbind(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert bound(broker) == {("blue", "k")}
 
 
-def test_an_exchange_is_bound_to_an_exchange(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+def test_bind_exchange_to_exchange(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("bind", broker.url, "amq.fanout", "exchange://orders")
     (binding,) = broker.exchange("amq.fanout").bindings()
     assert (binding.kind, binding.queue) == ("exchange", "orders")
@@ -53,9 +53,9 @@ def test_an_exchange_is_bound_to_an_exchange(broker: jmsish.EmbeddedBroker, run:
     assert broker.exchange("amq.fanout").bindings() == []
 
 
-def test_arguments_have_the_types_of_json(broker: jmsish.EmbeddedBroker, run: Run) -> None:
-    said = ("x-match=all", "size=3", "eu=true", "colour=null", 'number="3"', "list=[1]")
-    run("bind", broker.url, "amq.match", "green", *(word for text in said for word in ("--argument", text)))
+def test_binding_arguments_use_json_types(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    arguments = ("x-match=all", "size=3", "eu=true", "colour=null", 'number="3"', "list=[1]")
+    run("bind", broker.url, "amq.match", "green", *(word for text in arguments for word in ("--argument", text)))
     (binding,) = broker.exchange("amq.match").bindings()
     assert binding.arguments == {
         "x-match": "all", "size": 3, "eu": True, "colour": None, "number": "3", "list": "[1]"
@@ -69,14 +69,14 @@ def test_bindings_are_listed(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("bind", broker.url, "orders", "green", "#", "--argument", "x-filter-jms-selector=a = 1")
     run("send", broker.url, "orders/k", "-m", "hello")
     lines = run("list", broker.url).splitlines()
-    at = next(number for number, line in enumerate(lines) if line.split()[0] == "binding")
-    assert sorted(line.split(maxsplit=2) for line in lines[at + 1 : at + 3]) == [
+    start = next(number for number, line in enumerate(lines) if line.split()[0] == "binding")
+    assert sorted(line.split(maxsplit=2) for line in lines[start + 1 : start + 3]) == [
         ["orders/blue/k", "1", "-"], ["orders/green/#", "0", '{"x-filter-jms-selector": "a = 1"}']
     ]  # fmt: skip
     (row,) = (line for line in lines if line.startswith("orders "))
     assert row.split() == ["orders", "topic", "2", "1", "1", "0", "0", "0"]
-    every = [json.loads(line) for line in run("list", broker.url, "--json").splitlines()]
-    assert {each["identity"] for each in every if each["type"] == "binding"} == {"orders/blue/k", "orders/green/#"}
+    entities = [json.loads(line) for line in run("list", broker.url, "--json").splitlines()]
+    assert {each["identity"] for each in entities if each["type"] == "binding"} == {"orders/blue/k", "orders/green/#"}
 
 
 REBINDS = {
@@ -96,42 +96,44 @@ arguments = { x-filter-jms-selector = "a = 1" }
 
 @pytest.mark.parametrize("name", REBINDS)
 @pytest.mark.parametrize("place", ["file", "standard input"])
-def test_rebind_is_one_step(broker: jmsish.EmbeddedBroker, run: Run, tmp_path: Path, name: str, place: str) -> None:
+def test_rebind_applies_all_changes(
+    broker: jmsish.EmbeddedBroker, run: Run, tmp_path: Path, name: str, source: str
+) -> None:
     (tmp_path / name).write_text(REBINDS[name])
-    if place == "file":
-        said = run("rebind", broker.url, "orders", str(tmp_path / name))
+    if source == "file":
+        output = run("rebind", broker.url, "orders", str(tmp_path / name))
     else:
-        said = run("rebind", broker.url, "orders", "-", stdin=REBINDS[name])
-    assert said == "1 added, 1 removed, 1 in force\n"
+        output = run("rebind", broker.url, "orders", "-", stdin=REBINDS[name])
+    assert output == "1 added, 1 removed, 1 in force\n"
     (binding,) = broker.exchange("orders").bindings()
     assert (binding.queue, binding.key) == ("green", "k")
     assert binding.arguments == {"x-filter-jms-selector": "a = 1"}
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "expected"),
     [
         ('{"add": [["green", "k"], ["nowhere", "k"]]}', "add[1]: there is no queue 'nowhere' (status 404)"),
         ('{"add": [["green", "k"]], "remove": [["green", "k"]]}', "remove[0] ('green', key 'k')"),
-        ('{"added": []}', "knows no 'added'"),
-        ("{}", "says nothing"),
-        ("[1]", "knows no '1'"),
+        ('{"added": []}', "unknown key 'added'"),
+        ("{}", "is empty"),
+        ("[1]", "unknown key '1'"),
         ("add = [", "switch:"),
         ('{"add": [', "switch:"),
     ],
 )
-def test_a_rebind_that_cannot_be_changes_nothing(
-    broker: jmsish.EmbeddedBroker, complaint: Complaint, tmp_path: Path, text: str, says: str
+def test_failed_rebind_changes_nothing(
+    broker: jmsish.EmbeddedBroker, run_failing: RunFailing, tmp_path: Path, text: str, expected: str
 ) -> None:
     path = tmp_path / "switch"
     path.write_text(text)
-    status, line = complaint("rebind", broker.url, "orders", str(path))
-    assert status == 1 and says in line
+    status, line = run_failing("rebind", broker.url, "orders", str(path))
+    assert status == 1 and expected in line
     assert bound(broker) == {("blue", "k")}
 
 
-def test_what_cannot_be_bound_is_said(broker: jmsish.EmbeddedBroker, complaint: Complaint) -> None:
-    for arguments, status, says in [
+def test_binding_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
+    for arguments, status, expected in [
         (("bind", "orders", "nowhere"), 1, "no queue 'nowhere' (status 404)"),
         (("bind", "nowhere", "blue"), 1, "no exchange 'nowhere' (status 404)"),
         (("bind", "amq.match", "blue"), 1, "x-match"),
@@ -141,18 +143,16 @@ def test_what_cannot_be_bound_is_said(broker: jmsish.EmbeddedBroker, complaint: 
         (("bind", "orders", "blue", "--argument", "colour"), 2, "NAME=VALUE"),
         (("rebind", "orders", "no-such-file"), 1, "no-such-file: No such file"),
         (("create", "exchange://news"), 1, "exchange_type is missing"),
-        (("create", "exchange://"), 2, "no destination"),
+        (("create", "exchange://"), 2, "invalid destination"),
         (("purge", "exchange://orders"), 1, "PURGE is not known for exchange"),
     ]:
-        got, line = complaint(arguments[0], broker.url, *arguments[1:])
-        assert got == status and says in line, arguments
+        got, line = run_failing(arguments[0], broker.url, *arguments[1:])
+        assert got == status and expected in line, arguments
     assert bound(broker) == {("blue", "k")}
 
 
-def test_a_change_of_a_frozen_exchange_waits_no_longer_than_is_said(
-    broker: jmsish.EmbeddedBroker, complaint: Complaint
-) -> None:
+def test_bind_times_out_on_frozen_exchange(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
     with broker.exchange("orders").freeze():
-        status, line = complaint("bind", broker.url, "orders", "green", "k", "--timeout", "0")
+        status, line = run_failing("bind", broker.url, "orders", "green", "k", "--timeout", "0")
     assert status == 1 and "stayed frozen" in line and "(status 408)" in line
     assert bound(broker) == {("blue", "k")}

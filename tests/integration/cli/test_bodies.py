@@ -1,4 +1,4 @@
-"""Bodies, properties and headers as the shell writes them."""
+"""Parsing and formatting of bodies, properties, headers and destinations."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ import pytest
 
 import jmsish
 from jmsish.cli import bodies
-from jmsish.cli.parsing import UsageError, destination, url_with_options
+from jmsish.cli.connection import url_with_options
+from jmsish.cli.errors import UsageError
+from jmsish.cli.parsing import parse_destination
 
 
 @pytest.mark.parametrize(
@@ -18,33 +20,33 @@ from jmsish.cli.parsing import UsageError, destination, url_with_options
         ('{"a": 1, "b": null, "c": 2.5, "d": true}', {"a": 1, "b": None, "c": 2.5, "d": True}),
         ('[1, "two", null]', [1, "two", None]),
         ("null", None),
+        ('{"a": {"b": 1}}', {"a": {"b": 1}}),
+        ("[1, [2]]", [1, [2]]),
         ('{"base64": "AAEC"}', b"\x00\x01\x02"),
         ('{"photo": {"base64": "AAEC"}}', {"photo": b"\x00\x01\x02"}),
     ],
 )
 def test_json_gives_typed_bodies(line: str, body: object) -> None:
-    assert bodies.json_body(line) == body
+    assert bodies.parse_json_message(line).body == body
 
 
 @pytest.mark.parametrize(
-    ("line", "complaint"),
+    ("line", "expected"),
     [
         ("nope", "not JSON"),
-        ("17", "no message body"),
-        ("true", "no message body"),
-        ('{"a": {"b": 1}}', "a is nested"),
-        ("[1, [2]]", "element 1 is nested"),
+        ("17", "not a message body"),
+        ("true", "not a message body"),
         ('{"base64": "?"}', "not base64"),
     ],
 )
-def test_json_that_is_no_body_is_refused(line: str, complaint: str) -> None:
-    with pytest.raises(ValueError, match=complaint):
-        bodies.json_body(line)
+def test_invalid_json_body_is_rejected(line: str, expected: str) -> None:
+    with pytest.raises(ValueError, match=expected):
+        bodies.parse_json_message(line)
 
 
 @pytest.mark.parametrize("body", [None, "text", b"\xff\x00", {"a": 1, "b": b"\x01"}, [1, "two", None]])
-def test_what_is_printed_as_json_can_be_sent_again(body: object) -> None:
-    assert bodies.json_body(json.dumps(bodies.plain(body))) == body
+def test_json_round_trip(body: object) -> None:
+    assert bodies.parse_json_message(json.dumps(bodies.to_json(body))).body == body
 
 
 @pytest.mark.parametrize(
@@ -58,8 +60,8 @@ def test_what_is_printed_as_json_can_be_sent_again(body: object) -> None:
         ([1, 2], "[1, 2]"),
     ],
 )
-def test_a_body_as_a_line(body: object, line: str) -> None:
-    assert bodies.text_line(body) == line
+def test_body_formatting(body: object, line: str) -> None:
+    assert bodies.format_body(body) == line
 
 
 @pytest.mark.parametrize(
@@ -81,19 +83,19 @@ def test_properties_have_types(text: str, name: str, value: object, kind: type) 
 
 
 @pytest.mark.parametrize("text", ["novalue", "=x", "n:int=x", "n:byte=300", "n:thing=1", "ok:boolean=maybe"])
-def test_wrong_properties_are_usage_errors(text: str) -> None:
+def test_invalid_property_is_usage_error(text: str) -> None:
     with pytest.raises(UsageError, match="--property"):
         bodies.parse_property(text)
 
 
-def test_headers_go_by_several_spellings() -> None:
+def test_header_name_spellings() -> None:
     assert bodies.parse_header("priority=9") == ("priority", "9")
     assert bodies.parse_header("jms_correlation_id=a=b") == ("correlation-id", "a=b")
     with pytest.raises(UsageError, match="--header"):
         bodies.parse_header("colour=red")
 
 
-def test_envelopes_are_read_back() -> None:
+def test_envelope_parsing() -> None:
     line = json.dumps(
         {
             "headers": {"priority": 9, "message-id": "ID:1", "type": "order"},
@@ -102,21 +104,26 @@ def test_envelopes_are_read_back() -> None:
             "body": "x",
         }
     )
-    assert bodies.read_envelope(line) == ("x", {"colour": "red"}, {"priority": "9", "type": "order"})
+    message, headers = bodies.parse_envelope(line)
+    assert (message.body, dict(message.properties), headers) == (
+        "x",
+        {"colour": "red", "JMSXGroupSeq": 1},
+        {"priority": "9", "type": "order"},
+    )
     with pytest.raises(ValueError, match="envelope"):
-        bodies.read_envelope("[]")
+        bodies.parse_envelope("[]")
 
 
 def test_destinations() -> None:
-    assert destination("orders") == jmsish.Queue("orders")
-    assert destination("queue://a/b") == jmsish.Queue("a/b")
-    assert destination("topic://news") == jmsish.Topic("news")
+    assert parse_destination("orders") == jmsish.Queue("orders")
+    assert parse_destination("queue://a/b") == jmsish.Queue("a/b")
+    assert parse_destination("topic://news") == jmsish.Topic("news")
     for wrong in ("http://x", "queue://"):
         with pytest.raises(UsageError, match="destination"):
-            destination(wrong)
+            parse_destination(wrong)
 
 
-def test_options_join_the_url() -> None:
+def test_options_are_appended_to_url() -> None:
     assert url_with_options("amqp://h", ["prefetch=5"]) == "amqp://h?jms.prefetch=5"
     assert url_with_options("amqp://h?a=b", ["amqp.vhost=v"]) == "amqp://h?a=b&amqp.vhost=v"
     with pytest.raises(UsageError, match="--option"):

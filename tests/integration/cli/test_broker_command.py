@@ -1,4 +1,4 @@
-"""`jmsish broker` as a process: what it prints, whom it serves, how it ends."""
+"""`jmsish broker` run as a subprocess."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ import jmsish
 Start = Callable[..., "subprocess.Popen[str]"]
 
 
-def hear_interrupts() -> None:
-    """Who runs the tests in the background has them, and all that they start, ignore SIGINT."""
+def restore_sigint() -> None:
+    """Restore SIGINT, which is ignored when the tests run as a background job."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
@@ -28,7 +28,7 @@ def start() -> Iterator[Start]:
     def start(*arguments: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "jmsish", *arguments]
         process = subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=hear_interrupts
+            command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, preexec_fn=restore_sigint
         )
         processes.append(process)
         return process
@@ -39,56 +39,56 @@ def start() -> Iterator[Start]:
         process.communicate()
 
 
-def line_of(process: subprocess.Popen[str]) -> str:
+def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
     return process.stdout.readline()
 
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
-def test_it_serves_until_it_is_told_to_stop(start: Start, name: str) -> None:
+def test_serves_until_signalled(start: Start, name: str) -> None:
     process = start("broker", "--host", "127.0.0.1", "--port", "0")
-    line = line_of(process)
+    line = read_line(process)
     assert line.startswith("listening on amqp://127.0.0.1:")
     with jmsish.connect(line.split()[-1]) as connection, connection.create_session() as session:
-        place = session.create_queue("q")
-        session.create_producer(place).send("hello")
-        message = session.create_consumer(place).receive(timeout=30)
+        destination = session.create_queue("q")
+        session.create_producer(destination).send("hello")
+        message = session.create_consumer(destination).receive(timeout=30)
         assert message is not None and message.body == "hello"
         process.send_signal(getattr(signal, name))
         assert process.wait(30) == 0
     assert process.communicate() == ("", "")
 
 
-def test_the_shell_talks_to_it(start: Start, tmp_path: Path) -> None:
-    url = line_of(start("broker", "--port", "0")).split()[-1]
+def test_send_and_receive_subprocesses(start: Start, tmp_path: Path) -> None:
+    url = read_line(start("broker", "--port", "0")).split()[-1]
     (tmp_path / "lines").write_text("a\nb\n", encoding="utf-8")
     assert start("send", url, "q", str(tmp_path / "lines")).wait(30) == 0
-    taken = start("receive", url, "q", "-n", "2", "--timeout", "5")
-    assert taken.communicate(timeout=30) == ("a\nb\n", "")
-    assert taken.returncode == 0
+    receiver = start("receive", url, "q", "-n", "2", "--timeout", "5")
+    assert receiver.communicate(timeout=30) == ("a\nb\n", "")
+    assert receiver.returncode == 0
 
 
-def test_each_message_is_printed_at_once(start: Start) -> None:
-    url = line_of(start("broker", "--port", "0")).split()[-1]
+def test_receive_flushes_each_message(start: Start) -> None:
+    url = read_line(start("broker", "--port", "0")).split()[-1]
     reader = start("receive", url, "q")
     with jmsish.connect(url) as connection, connection.create_session() as session:
         producer = session.create_producer(session.create_queue("q"))
         for word in ("one", "two"):
             producer.send(word)
-            assert line_of(reader) == word + "\n"
+            assert read_line(reader) == word + "\n"
     reader.send_signal(signal.SIGINT)
     assert reader.wait(30) == 130
 
 
-def test_a_reader_that_leaves_takes_no_message_with_it(start: Start) -> None:
-    """`jmsish receive … | head -1`: what could not be printed stays on the queue."""
-    url = line_of(start("broker", "--port", "0")).split()[-1]
+def test_unwritten_message_survives_broken_pipe(start: Start) -> None:
+    """As in `jmsish receive ... | head -1`."""
+    url = read_line(start("broker", "--port", "0")).split()[-1]
     with jmsish.connect(url) as connection, connection.create_session() as session:
         queue = session.create_queue("q")
         producer = session.create_producer(queue)
         reader = start("receive", url, "q")
         producer.send("one")
-        assert line_of(reader) == "one\n"
+        assert read_line(reader) == "one\n"
         assert reader.stdout is not None and reader.stderr is not None
         reader.stdout.close()
         producer.send("two")
@@ -98,14 +98,14 @@ def test_a_reader_that_leaves_takes_no_message_with_it(start: Start) -> None:
         assert message is not None and message.body == "two"
 
 
-def test_a_configuration_sets_limits_and_listeners(start: Start, tmp_path: Path) -> None:
+def test_config_sets_limits_and_listeners(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "broker.toml"
     config.write_text(
         '[queues.orders]\nmax_delivery_attempts = 1\ndead_letter = "dead"\n'
         '[[listeners]]\nhost = "127.0.0.1"\nport = 0\n[[listeners]]\nport = 0\n'
     )
     process = start("broker", "--config", str(config))
-    urls = [line_of(process).split()[-1] for _ in range(2)]
+    urls = [read_line(process).split()[-1] for _ in range(2)]
     assert len(set(urls)) == 2
     with jmsish.connect(urls[1]) as connection, connection.create_session(transacted=True) as session:
         session.create_producer(session.create_queue("orders")).send("bad")
@@ -116,34 +116,34 @@ def test_a_configuration_sets_limits_and_listeners(start: Start, tmp_path: Path)
         session.commit()
 
 
-def test_routers_are_served_and_say_who_may_come_in_by_which_door(start: Start, tmp_path: Path) -> None:
+def test_router_prints_listener_roles(start: Start, tmp_path: Path) -> None:
     interior = '[router]\nid = "INT.A"\nmode = "interior"\n'
-    doors = "".join(f'[[listeners]]\nport = 0\nrole = "{role}"\n' for role in ("normal", "edge", "inter-router"))
-    (tmp_path / "interior.toml").write_text(interior + doors)
+    listeners = "".join(f'[[listeners]]\nport = 0\nrole = "{role}"\n' for role in ("normal", "edge", "inter-router"))
+    (tmp_path / "interior.toml").write_text(interior + listeners)
     process = start("broker", "--config", str(tmp_path / "interior.toml"))
-    said = [line_of(process).split() for _ in range(3)]
-    assert [line[:2] + line[3:] for line in said] == [
+    output = [read_line(process).split() for _ in range(3)]
+    assert [line[:2] + line[3:] for line in output] == [
         ["listening", "on"], ["listening", "on", "for", "edge"], ["listening", "on", "for", "inter-router"],
     ]  # fmt: skip
-    edge = f'[router]\nid = "EA1"\nmode = "edge"\n[[connectors]]\nurl = "{said[1][2]}"\nrole = "edge"\n'
+    edge = f'[router]\nid = "EA1"\nmode = "edge"\n[[connectors]]\nurl = "{output[1][2]}"\nrole = "edge"\n'
     (tmp_path / "edge.toml").write_text(edge)
-    url = line_of(start("broker", "--port", "0", "--config", str(tmp_path / "edge.toml"))).split()[-1]
-    with jmsish.connect(url) as near, jmsish.connect(said[0][2], send_timeout=30) as far:
+    url = read_line(start("broker", "--port", "0", "--config", str(tmp_path / "edge.toml"))).split()[-1]
+    with jmsish.connect(url) as near, jmsish.connect(output[0][2], send_timeout=30) as far:
         one, other = near.create_session(), far.create_session()
         received: queue.SimpleQueue[jmsish.Message] = queue.SimpleQueue()
         one.create_consumer(one.create_queue("orders")).listener = received.put
         producer = other.create_producer(other.create_queue("orders"))
         producer.send("hello")
         assert received.get(timeout=30).body == "hello"
-    told = start("topology", url).communicate(timeout=30)[0]
-    assert told == "EA1 (edge)\n└─ INT.A (interior)\n"
+    tree = start("topology", url).communicate(timeout=30)[0]
+    assert tree == "EA1 (edge)\n└─ INT.A (interior)\n"
 
 
 @pytest.mark.parametrize(
     ("text", "words"),
     [("[queues.orders]\nmax_delivery_attemps = 1\n", "max_delivery_attempts"), ("not toml", "broker.toml")],
 )
-def test_a_wrong_configuration_is_one_line(start: Start, tmp_path: Path, text: str, words: str) -> None:
+def test_invalid_config_is_one_line_error(start: Start, tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "broker.toml").write_text(text)
     process = start("broker", "--port", "0", "--config", str(tmp_path / "broker.toml"))
     output, error = process.communicate(timeout=30)
@@ -151,17 +151,17 @@ def test_a_wrong_configuration_is_one_line(start: Start, tmp_path: Path, text: s
     assert error.startswith("jmsish: ") and error.count("\n") == 1 and words in error
 
 
-def test_a_port_that_is_taken_is_one_line(start: Start) -> None:
-    port = line_of(start("broker", "--port", "0")).rpartition(":")[2].strip()
+def test_port_in_use_is_one_line_error(start: Start) -> None:
+    port = read_line(start("broker", "--port", "0")).rpartition(":")[2].strip()
     process = start("broker", "--port", port)
     output, error = process.communicate(timeout=30)
     assert (process.returncode, output) == (1, "")
     assert error.startswith("jmsish: ") and error.count("\n") == 1 and port in error
 
 
-def test_a_port_for_websocket_beside_the_other(start: Start) -> None:
+def test_websocket_port(start: Start) -> None:
     process = start("broker", "--port", "0", "--ws-port", "0")
-    urls = [line_of(process).split()[-1] for _ in range(2)]
+    urls = [read_line(process).split()[-1] for _ in range(2)]
     assert [url.partition(":")[0] for url in urls] == ["amqp", "amqpws"]
     with jmsish.connect(urls[1]) as connection, connection.create_session() as session:
         session.create_producer(session.create_queue("orders")).send("one")

@@ -1,4 +1,4 @@
-"""Orders from files: every format, headers, encodings and files that are not quite what their name says."""
+"""Parsing the demo's input files."""
 
 from __future__ import annotations
 
@@ -7,30 +7,35 @@ import json
 
 import pytest
 
-from jmsish.cli.demo.orders import Order, digest, has_header, is_map_body, read_orders, split_lines
+from jmsish._textio import decode_text
+from jmsish.cli.demo.orders import Order, digest, has_header, is_map_body, parse_orders, split_lines
+
+
+def read_orders(data, name="", **options):
+    return parse_orders(decode_text(data), name, **options)
 
 
 def bodies(data: bytes, name: str = "", **options: object) -> list[object]:
     return [order.body for order in read_orders(data, name, **options).orders]  # type: ignore[arg-type]
 
 
-def test_each_line_of_a_text_file_is_an_order_blank_ones_too() -> None:
+def test_every_text_line_is_an_order() -> None:
     assert bodies(b"one\n\nthree") == ["one", "", "three"]
     assert read_orders(b"one\ntwo\n").orders == (Order(1, "one"), Order(2, "two"))
 
 
-def test_lines_end_as_in_an_editor() -> None:
+def test_line_endings() -> None:
     assert split_lines("a\r\nb\rc\nd") == ["a", "b", "c", "d"]
     assert split_lines("a\x0cb\u2028c\n") == ["a\x0cb\u2028c"]
     assert split_lines("") == []
 
 
-def test_an_empty_file_holds_no_orders() -> None:
+def test_empty_file_has_no_orders() -> None:
     for name in ("a.txt", "a.csv", "a.jsonl"):
         assert read_orders(b"", name).orders == ()
 
 
-def test_a_csv_file_with_a_header_gives_rows_by_name() -> None:
+def test_csv_header_names_cells() -> None:
     file = read_orders(b'id,city,amount\n1,Bern,2.50\n2,"Rome, north",3\n', "orders.csv")
     assert file.header == ("id", "city", "amount")
     assert [order.body for order in file.orders] == [
@@ -39,7 +44,7 @@ def test_a_csv_file_with_a_header_gives_rows_by_name() -> None:
     ]
 
 
-def test_a_csv_row_may_span_lines_and_be_short_or_long() -> None:
+def test_multiline_and_ragged_csv_rows() -> None:
     assert bodies(b'id,note\n1,"two\nlines"\n2\n3,x,y\n', "a.csv") == [
         {"id": "1", "note": "two\nlines"},
         {"id": "2", "note": ""},
@@ -47,11 +52,11 @@ def test_a_csv_row_may_span_lines_and_be_short_or_long() -> None:
     ]
 
 
-def test_a_csv_cell_may_be_long() -> None:
+def test_long_csv_cell() -> None:
     assert bodies(b"id,note\n1," + b"x" * 300_000 + b"\n", "a.csv") == [{"id": "1", "note": "x" * 300_000}]
 
 
-def test_what_csv_cannot_hold_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_csv_error_names_line(monkeypatch: pytest.MonkeyPatch) -> None:
     limit = csv.field_size_limit(100)
     monkeypatch.setattr(csv, "field_size_limit", lambda *size: 100)
     try:
@@ -63,12 +68,12 @@ def test_what_csv_cannot_hold_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("mark", [";", "\t", "|"])
-def test_other_separators_are_found(mark: str) -> None:
+def test_delimiter_detection(mark: str) -> None:
     data = mark.join(["id", "name"]) + "\n" + mark.join(["7", "seven"]) + "\n"
     assert bodies(data.encode(), "a.csv") == [{"id": "7", "name": "seven"}]
 
 
-def test_a_csv_file_without_a_header_keeps_its_first_row() -> None:
+def test_headerless_csv_keeps_first_row() -> None:
     assert bodies(b"1,Bern\n2,Rome\n", "a.csv") == ["1,Bern", "2,Rome"]
 
 
@@ -84,26 +89,26 @@ def test_a_csv_file_without_a_header_keeps_its_first_row() -> None:
         ([["only"]], False),
     ],
 )
-def test_what_counts_as_a_header(rows: list[list[str]], expected: bool) -> None:
+def test_header_detection(rows: list[list[str]], expected: bool) -> None:
     assert has_header(rows) is expected
 
 
-def test_flat_json_objects_become_maps_and_other_values_stay_text() -> None:
+def test_only_flat_json_objects_become_maps() -> None:
     lines = ['{"id": 1, "ok": true, "none": null}', '{"deep": [1]}', '"text"', "17", "null"]
     assert bodies("\n".join(lines).encode(), "a.jsonl") == [{"id": 1, "ok": True, "none": None}, *lines[1:]]
 
 
-def test_a_line_that_is_not_json_is_named() -> None:
+def test_json_error_names_line() -> None:
     with pytest.raises(ValueError, match="line 2 is not JSON"):
         read_orders(b'{"a": 1}\noops\n', "a.jsonl")
 
 
-def test_json_lines_are_known_without_their_suffix() -> None:
+def test_json_lines_detected_by_content() -> None:
     assert read_orders(b'{"a": 1}\n{"a": 2}\n').format == "jsonl"
     assert read_orders(b"{not json}\n").format == "text"
 
 
-def test_the_format_can_be_forced() -> None:
+def test_explicit_format() -> None:
     assert bodies(b"id,n\n1,2\n", "a.csv", format="text") == ["id,n", "1,2"]
     with pytest.raises(ValueError, match="unknown format"):
         read_orders(b"", format="xml")
@@ -116,7 +121,7 @@ def test_encodings() -> None:
     assert bodies("Zürich".encode("latin-1")) == ["Zürich"]
 
 
-def test_a_limit_takes_the_first_orders() -> None:
+def test_limit() -> None:
     assert bodies(b"a\nb\nc\n", limit=2) == ["a", "b"]
 
 
@@ -133,10 +138,10 @@ def test_a_limit_takes_the_first_orders() -> None:
         ([1], False),
     ],
 )
-def test_what_fits_a_map_message(value: object, fits: bool) -> None:
+def test_map_body_detection(value: object, fits: bool) -> None:
     assert is_map_body(value) is fits
 
 
-def test_fingerprints_do_not_depend_on_the_order_of_keys() -> None:
+def test_digest_ignores_key_order() -> None:
     assert digest({"a": 1, "b": "x"}) == digest(json.loads('{"b": "x", "a": 1}'))
     assert digest("a") != digest("b")

@@ -1,4 +1,4 @@
-"""freeze: exchanges held still while a command runs, or until standard input ends, or until interrupted."""
+"""`jmsish freeze`."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.integration.cli.conftest import Complaint, Run
+from tests.support.cli.commands import Run, RunFailing
 
 SWITCH = '{"remove": [["blue", "k"]], "add": [["green", "k"]]}'
 CLI = (sys.executable, "-m", "jmsish")
-LONG = ("--hold", "300")
-"""As long as a busy machine takes to run a command."""
+LONG_HOLD = ("--hold", "300")
+"""Long enough for a command to finish on a busy machine."""
 
 
 @pytest.fixture
 def broker() -> Iterator[jmsish.EmbeddedBroker]:
-    """The queues blue and green, and the exchange `orders`, whose messages with the key k go to blue."""
+    """A broker with queues blue and green, and an exchange `orders` that routes key k to blue."""
     with jmsish.EmbeddedBroker() as broker:
         broker.declare_queue("blue")
         broker.declare_queue("green")
@@ -32,7 +32,7 @@ def broker() -> Iterator[jmsish.EmbeddedBroker]:
 
 @pytest.fixture
 def url(broker: jmsish.EmbeddedBroker) -> str:
-    """For other processes."""
+    """A TCP URL that subprocesses can use."""
     return broker.listen().url
 
 
@@ -51,64 +51,62 @@ def python(text: str) -> tuple[str, ...]:
     return ("--", sys.executable, "-c", text)
 
 
-def test_it_is_held_while_the_command_runs(broker: jmsish.EmbeddedBroker, url: str, run: Run) -> None:
-    shown = run("freeze", url, "orders", "amq.fanout", *LONG, "--", *CLI, "topology", url, "--all")
-    assert "orders (direct, frozen)" in shown and "amq.fanout (fanout, frozen)" in shown
-    assert "amq.direct (direct)" in shown
+def test_frozen_while_command_runs(broker: jmsish.EmbeddedBroker, url: str, run: Run) -> None:
+    output = run("freeze", url, "orders", "amq.fanout", *LONG_HOLD, "--", *CLI, "topology", url, "--all")
+    assert "orders (direct, frozen)" in output and "amq.fanout (fanout, frozen)" in output
+    assert "amq.direct (direct)" in output
     assert not broker.exchange("orders").is_frozen
 
 
-def test_its_status_is_that_of_the_command(broker: jmsish.EmbeddedBroker) -> None:
-    assert main(["freeze", broker.url, "orders", *LONG, *python("raise SystemExit(7)")]) == 7
+def test_returns_command_status(broker: jmsish.EmbeddedBroker) -> None:
+    assert main(["freeze", broker.url, "orders", *LONG_HOLD, *python("raise SystemExit(7)")]) == 7
     killed = "import os, signal; os.kill(os.getpid(), signal.SIGTERM)"
-    assert main(["freeze", broker.url, "orders", *LONG, *python(killed)]) == 128 + signal.SIGTERM
+    assert main(["freeze", broker.url, "orders", *LONG_HOLD, *python(killed)]) == 128 + signal.SIGTERM
     assert not broker.exchange("orders").is_frozen
 
 
-def test_what_the_command_is_given_is_not_ours_to_read(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+def test_command_arguments_are_passed_through(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     text = "import sys; print(sys.argv[1:])"
-    shown = run("freeze", broker.url, "orders", "--hold", "200", *python(text), "--hold", "5", "--", "x")
-    assert shown == "['--hold', '5', '--', 'x']\n"
+    output = run("freeze", broker.url, "orders", "--hold", "200", *python(text), "--hold", "5", "--", "x")
+    assert output == "['--hold', '5', '--', 'x']\n"
 
 
-def test_bindings_change_when_the_command_is_done(
+def test_rebind_applies_only_on_success(
     broker: jmsish.EmbeddedBroker, run: Run, switch: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     failing = python("raise SystemExit(3)")
-    assert main(["freeze", broker.url, "orders", *LONG, "--rebind", switch, *failing]) == 3
-    assert "the bindings stay as they were" in capfd.readouterr().err
+    assert main(["freeze", broker.url, "orders", *LONG_HOLD, "--rebind", switch, *failing]) == 3
+    assert "the bindings are unchanged" in capfd.readouterr().err
     assert bound(broker) == {("blue", "k")}
-    run("freeze", broker.url, "orders", *LONG, "--rebind", switch, *python("pass"))
+    run("freeze", broker.url, "orders", *LONG_HOLD, "--rebind", switch, *python("pass"))
     assert bound(broker) == {("green", "k")}
 
 
-def test_without_a_command_it_is_held_until_standard_input_ends(
-    broker: jmsish.EmbeddedBroker, run: Run, switch: str
-) -> None:
+def test_end_of_input_ends_freeze(broker: jmsish.EmbeddedBroker, run: Run, switch: str) -> None:
     assert run("freeze", broker.url, "orders", "amq.fanout") == "frozen: amq.fanout, orders\n"
     assert not broker.exchange("orders").is_frozen
     run("freeze", broker.url, "orders", "--rebind", switch)
     assert bound(broker) == {("green", "k")}
 
 
-class Holder:
-    """`jmsish freeze` in a process of its own, that holds."""
+class FreezeProcess:
+    """A `jmsish freeze` subprocess that has acquired its freeze."""
 
     def __init__(self, *arguments: str) -> None:
-        pipe, command = subprocess.PIPE, [*CLI, "freeze", *LONG, *arguments]
+        pipe, command = subprocess.PIPE, [*CLI, "freeze", *LONG_HOLD, *arguments]
         self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
         assert self.process.stdout is not None
         assert self.process.stdout.readline() == "frozen: orders\n"
 
     def end(self) -> tuple[int, str]:
-        """Status and standard error."""
+        """Close standard input and return the exit status and standard error."""
         _, error = self.process.communicate(timeout=30)
         return self.process.returncode, error
 
 
-def test_it_is_held_until_interrupted(broker: jmsish.EmbeddedBroker, url: str, switch: str) -> None:
+def test_interrupt_ends_freeze(broker: jmsish.EmbeddedBroker, url: str, switch: str) -> None:
     for options, status in (((), 0), (("--rebind", switch), 130)):
-        holder = Holder(url, "orders", *options)
+        holder = FreezeProcess(url, "orders", *options)
         assert broker.exchange("orders").is_frozen
         holder.process.send_signal(signal.SIGINT)
         holder.process.wait(30)
@@ -116,40 +114,40 @@ def test_it_is_held_until_interrupted(broker: jmsish.EmbeddedBroker, url: str, s
         assert bound(broker) == {("blue", "k")}
 
 
-def test_standard_input_of_a_process(broker: jmsish.EmbeddedBroker, url: str, switch: str) -> None:
-    holder = Holder(url, "orders", "--rebind", switch)
+def test_closing_stdin_pipe_applies_rebind(broker: jmsish.EmbeddedBroker, url: str, switch: str) -> None:
+    holder = FreezeProcess(url, "orders", "--rebind", switch)
     assert broker.exchange("orders").is_frozen
     assert holder.end() == (0, "")
     assert bound(broker) == {("green", "k")}
 
 
-def test_the_end_of_the_process_is_the_end_of_the_freeze(broker: jmsish.EmbeddedBroker, url: str, switch: str) -> None:
-    holder = Holder(url, "orders", "--rebind", switch)
+def test_killed_process_releases_freeze(broker: jmsish.EmbeddedBroker, url: str, switch: str) -> None:
+    holder = FreezeProcess(url, "orders", "--rebind", switch)
     holder.process.kill()
     holder.end()
     broker.exchange("orders").bind("green", "other", timeout=20)
     assert bound(broker) == {("blue", "k"), ("green", "other")}
 
 
-def test_the_limit_of_the_hold_is_an_error(broker: jmsish.EmbeddedBroker, url: str, complaint: Complaint) -> None:
-    """The command waits for the end of the freeze that it runs in."""
+def test_expired_freeze_is_an_error(broker: jmsish.EmbeddedBroker, url: str, run_failing: RunFailing) -> None:
+    """The bind blocks until the freeze that it runs under expires."""
     bind = (*CLI, "bind", url, "orders", "green", "other")
-    status, line = complaint("freeze", url, "orders", "--hold", "0.2", "--", *bind)
+    status, line = run_failing("freeze", url, "orders", "--hold", "0.2", "--", *bind)
     assert status == 1 and "held longer than 0.2 s" in line and "(status 410)" in line
     assert bound(broker) == {("blue", "k"), ("green", "other")}
 
 
-def test_what_cannot_be_frozen_is_said(broker: jmsish.EmbeddedBroker, complaint: Complaint) -> None:
+def test_freeze_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
     with broker.exchange("orders").freeze():
-        status, line = complaint("freeze", broker.url, "orders", "--timeout", "0")
+        status, line = run_failing("freeze", broker.url, "orders", "--timeout", "0")
     assert status == 1 and "stayed frozen" in line
-    for arguments, status, says in [
+    for arguments, status, expected in [
         (("nowhere",), 1, "no exchange 'nowhere' (status 404)"),
         ((), 2, "EXCHANGE"),
         (("orders", "--hold", "0"), 2, "--hold"),
         (("orders", "--rebind", "no-such-file"), 1, "no-such-file"),
         (("orders", "--", "no-such-command"), 1, "no-such-command"),
     ]:
-        got, line = complaint("freeze", broker.url, *arguments)
-        assert got == status and says in line, arguments
+        got, line = run_failing("freeze", broker.url, *arguments)
+        assert got == status and expected in line, arguments
     assert not broker.exchange("orders").is_frozen

@@ -1,4 +1,4 @@
-"""topology and list at a router: the network as a tree, a Mermaid flowchart and an SVG in which nothing overlaps."""
+"""The topology and list commands on a router network."""
 
 from __future__ import annotations
 
@@ -12,18 +12,17 @@ from xml.etree import ElementTree
 import pytest
 
 import jmsish
-from jmsish.cli.topology import network_render as network_drawings
-from jmsish.cli.topology import svg
-from jmsish.cli.topology.network import Address, Network, Route, Router
+from jmsish.cli.topology import network_render, svg
+from jmsish.cli.topology.network import Address, Network, Route, Router, read
 from jmsish.testing import RouterNetwork
-from tests.integration.cli.conftest import Run
+from tests.support.cli.commands import Run
 
-UGLY = "<&\"'#\n\x1b[31m]]>--> \ud800 名前"
+AWKWARD_NAME = "<&\"'#\n\x1b[31m]]>--> \ud800 名前"
 
 
 @pytest.fixture(scope="module")
 def routers() -> Iterator[RouterNetwork]:
-    """A network in use: two addresses with receivers, one that only a sender has, a broker at the end of a route."""
+    """A network with receivers on three addresses and a link route to a broker."""
     with jmsish.EmbeddedBroker("store") as broker:
         line = "EA1-INT.A-INT.B-EB1, EB2-INT.B"
         with RouterNetwork(line, multicast=["news."], routes={"work.": ("INT.B", broker.url)}) as network:
@@ -37,7 +36,7 @@ def routers() -> Iterator[RouterNetwork]:
                 yield network
 
 
-def test_the_tree_from_an_interior(routers: RouterNetwork, run: Run) -> None:
+def test_tree_from_interior_router(routers: RouterNetwork, run: Run) -> None:
     assert run("topology", routers["INT.A"].url).splitlines() == [
         "INT.A (interior)",
         "├─ EA1 (edge)",
@@ -46,16 +45,16 @@ def test_the_tree_from_an_interior(routers: RouterNetwork, run: Run) -> None:
         "   └─ EB2 (edge)",
         "",
         "addresses",
-        "├─ news.eu (multicast)  2 hops, over INT.B",
-        "├─ orders               2 hops, over INT.B",
+        "├─ news.eu (multicast)  2 hops, via INT.B",
+        "├─ orders               2 hops, via INT.B",
         "└─ returns              1 hop, at EA1",
         "",
         "link routes",
-        "└─ work.*  1 hop, the connector broker-1 of INT.B",
+        "└─ work.*  1 hop, connector broker-1 of INT.B",
     ]
 
 
-def test_the_tree_from_an_edge(routers: RouterNetwork, run: Run) -> None:
+def test_tree_from_edge_router(routers: RouterNetwork, run: Run) -> None:
     assert run("topology", routers["EB1"].url).splitlines() == [
         "EB1 (edge)",
         "└─ INT.B (interior)",
@@ -69,36 +68,38 @@ def test_the_tree_from_an_edge(routers: RouterNetwork, run: Run) -> None:
         "└─ returns              3 hops, at EA1",
         "",
         "link routes",
-        "└─ work.*  1 hop, the connector broker-1 of INT.B",
+        "└─ work.*  1 hop, connector broker-1 of INT.B",
     ]
 
 
-def test_messages_that_went_by_are_counted(run: Run) -> None:
+def test_deliveries_are_counted(run: Run) -> None:
     with RouterNetwork("EA1-INT.A") as network, jmsish.connect(network["EA1"].url) as connection:
         session = connection.create_session()
         consumer = session.create_consumer(session.create_queue("orders"))
         producer = session.create_producer(session.create_queue("orders"))
         producer.send(session.create_text_message("one"), on_completion=lambda *_: None)
         assert consumer.receive(timeout=30) is not None
-        said = run("topology", network["EA1"].url)
-    assert "└─ orders  here  1 in, 1 out, 1 receiver, 1 sender\n" in said
+        output = run("topology", network["EA1"].url)
+    assert "└─ orders  here  1 in, 1 out, 1 receiver, 1 sender\n" in output
 
 
-def test_a_connector_that_is_down_is_told(run: Run) -> None:
+def test_failed_connector_is_shown(run: Run) -> None:
     with RouterNetwork("INT.A") as network:
         connector = network["INT.A"].connector("vm://me:secret@nobody", role="inter-router", name="to nobody")
         network["INT.A"].router._wait_until(lambda: bool(connector.error), "the failure", 30)
-        said = run("topology", network["INT.A"].url)
-    assert said.startswith("INT.A (interior)\n\nnot connected\n└─ to nobody  vm://nobody: ") and "secret" not in said
+        output = run("topology", network["INT.A"].url)
+    assert (
+        output.startswith("INT.A (interior)\n\nnot connected\n└─ to nobody  vm://nobody: ") and "secret" not in output
+    )
 
 
-def test_the_files(routers: RouterNetwork, run: Run, tmp_path: Path) -> None:
+def test_output_files(routers: RouterNetwork, run: Run, tmp_path: Path) -> None:
     for name in ("n.svg", "n.mmd", "n.txt"):
         assert run("topology", routers["INT.A"].url, "-o", str(tmp_path / name)) == ""
     drawn = (tmp_path / "n.mmd").read_text(encoding="utf-8").splitlines()
     assert drawn == [
         "---",
-        "title: 'the network of INT.A'",
+        "title: 'network of INT.A'",
         "---",
         "flowchart LR",
         '    r0["INT.A (interior)"]',
@@ -115,33 +116,35 @@ def test_the_files(routers: RouterNetwork, run: Run, tmp_path: Path) -> None:
     ]
     picture = ElementTree.parse(tmp_path / "n.svg").getroot()
     texts = ["".join(each.itertext()) for each in picture.iter("{http://www.w3.org/2000/svg}text")]
-    assert {"INT.A", "EA1", "INT.B", "EB1", "EB2", "broker-1", "work.*", "returns", "asked"} <= set(texts)
+    assert {"INT.A", "EA1", "INT.B", "EB1", "EB2", "broker-1", "work.*", "returns", "queried"} <= set(texts)
     assert "INT.A: 5 routers, 3 addresses" in texts
 
 
 def large(seed: int) -> Network:
-    """A tree at random, with ugly names and many rows."""
-    chance = random.Random(seed)
+    """Generate a random tree with many rows and names that need escaping."""
+    rng = random.Random(seed)
     numbers = iter(range(1000))
 
-    def grown(hops: int) -> Router:
-        name = f"router-{next(numbers)}" + UGLY * chance.randrange(3)
-        beyond = tuple(grown(hops + 1) for _ in range(chance.randrange(4) if 0 < hops < 4 else 3 * (hops == 0)))
-        return Router(name, chance.choice(["edge", "interior"]), hops, beyond)
+    def subtree(hops: int) -> Router:
+        name = f"router-{next(numbers)}" + AWKWARD_NAME * rng.randrange(3)
+        beyond = tuple(subtree(hops + 1) for _ in range(rng.randrange(4) if 0 < hops < 4 else 3 * (hops == 0)))
+        return Router(name, rng.choice(["edge", "interior"]), hops, beyond)
 
-    root = grown(0)
+    root = subtree(0)
     names = [router.name for router in Network(root, (), (), ()).routers]
     addresses = tuple(
-        Address(f"address-{number}" + UGLY * 5, number % 2 == 0, 1, chance.choice(names), (), "1 in, 1 out", 123456)
+        Address(
+            f"address-{number}" + AWKWARD_NAME * 5, number % 2 == 0, 1, rng.choice(names), (), "1 in, 1 out", 123456
+        )
         for number in range(20)
     )
-    routes = tuple(Route(chance.choice(names), f"broker-{number}", (UGLY, "x"), 1) for number in range(5))
-    return Network(root, addresses, routes, ((UGLY, UGLY),))
+    routes = tuple(Route(rng.choice(names), f"broker-{number}", (AWKWARD_NAME, "x"), 1) for number in range(5))
+    return Network(root, addresses, routes, ((AWKWARD_NAME, AWKWARD_NAME),))
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_no_box_overlaps_another_and_all_are_in_the_picture(seed: int) -> None:
-    picture = network_drawings.layout(large(seed))
+def test_boxes_fit_without_overlap(seed: int) -> None:
+    picture = network_render.layout(large(seed))
     boxes = picture.exchanges + picture.queues
     for one, other in combinations(boxes, 2):
         apart = one.x + one.width <= other.x or other.x + other.width <= one.x
@@ -150,45 +153,45 @@ def test_no_box_overlaps_another_and_all_are_in_the_picture(seed: int) -> None:
         assert 0 <= box.x and box.x + box.width <= picture.width and svg.TOP <= box.y + 1e-6
         assert box.y + box.height <= picture.height
         for first, second in box.lines:
-            assert (svg._cells(first) + svg._cells(second)) * svg.LETTER + 2 * svg.PAD <= box.width
+            assert (
+                svg._display_width(first) + svg._display_width(second)
+            ) * svg.CHAR_WIDTH + 2 * svg.PADDING <= box.width
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_ugly_names_break_no_form(seed: int) -> None:
+def test_names_are_escaped(seed: int) -> None:
     network = large(seed)
-    ElementTree.fromstring(network_drawings.draw(network))
-    for text in (network_drawings.tree(network), network_drawings.mermaid(network)):
+    ElementTree.fromstring(network_render.draw(network))
+    for text in (network_render.tree(network), network_render.mermaid(network)):
         text.encode("utf-8")
         assert "\x1b" not in text
 
 
-def test_a_network_that_changes_while_it_is_read_is_no_endless_tree() -> None:
+def test_cycle_in_rows_terminates() -> None:
     class Changing:
-        """Joins that make a ring, as rows of two moments may."""
+        """Reports a cycle, as rows read at different times can."""
 
-        def ask(self, *_: object, **__: object) -> dict[str, object]:
+        def request(self, *_: object, **__: object) -> dict[str, object]:
             return {"name": "A", "mode": "interior"}
 
-        def rows(self, kind: str) -> list[dict[str, object]]:
+        def query(self, kind: str) -> list[dict[str, object]]:
             joins = [("A", "B"), ("B", "C"), ("C", "A")]
             rows = [{"role": "inter-router", "dialler": near, "dialled": far} for near, far in joins]
             return rows if kind == "join" else []
-
-    from jmsish.cli.topology.network import read
 
     network = read(Changing())  # type: ignore[arg-type]
     assert sorted(router.name for router in network.routers) == ["A", "B", "C"]
 
 
-def test_a_list_of_what_a_router_knows(routers: RouterNetwork, run: Run) -> None:
-    said = run("list", routers["INT.A"].url)
+def test_list_router_entities(routers: RouterNetwork, run: Run) -> None:
+    output = run("list", routers["INT.A"].url)
     for head in ("router ", "neighbour ", "connector ", "address ", "link_route ", "connection ", "link "):
-        assert any(line.startswith(head) for line in said.splitlines()), head
+        assert any(line.startswith(head) for line in output.splitlines()), head
     rows = [json.loads(line) for line in run("list", "--json", routers["INT.A"].url).splitlines()]
     assert {row["name"] for row in rows if row["type"] == "router"} == {"EA1", "INT.A", "INT.B", "EB1", "EB2"}
 
 
-def test_a_router_is_seen_from_python(routers: RouterNetwork) -> None:
+def test_router_python_view(routers: RouterNetwork) -> None:
     router = routers["INT.A"].router
     assert [(join.dialler, join.dialled) for join in router.joins] == [
         ("EA1", "INT.A"), ("EB1", "INT.B"), ("EB2", "INT.B"), ("INT.A", "INT.B"),

@@ -1,4 +1,4 @@
-"""What tells a command to end comes in the middle of anything, of its wait for it too."""
+"""Signals are handled wherever they interrupt `SignalWaiter.wait`."""
 
 from __future__ import annotations
 
@@ -13,23 +13,22 @@ from typing import Any
 
 import pytest
 
-from jmsish.cli.signals import Told, told_by_signals
+from jmsish.cli.signals import SignalWaiter, handle_signals
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
-def interrupted_at(line: int, wait: Callable[[], Any], what: Callable[[], None]) -> bool:
-    """Waits in a thread that does ``what`` in the middle, when it comes to so many lines; whether there were so many.
-
-    As a signal does, it does that between two lines, whatever is held there.
+def interrupted_at(line: int, wait: Callable[[], Any], handler: Callable[[], None]) -> bool:
+    """Run ``wait`` and call ``handler`` before its n-th executed line, as a signal would. Return whether it got
+    there.
     """
-    lines, came, returned = count(1), threading.Event(), threading.Event()
+    lines, reached, returned = count(1), threading.Event(), threading.Event()
 
     def trace(frame: FrameType, event: str, argument: object) -> Any:
         if event == "line" and next(lines) == line:
-            came.set()
+            reached.set()
             sys.settrace(None)
-            what()
+            handler()
             return None
         return trace
 
@@ -42,72 +41,71 @@ def interrupted_at(line: int, wait: Callable[[], Any], what: Callable[[], None])
             returned.set()
 
     threading.Thread(target=run, daemon=True).start()
-    assert returned.wait(PATIENCE), f"it hangs at line {line}"
-    return came.is_set()
+    assert returned.wait(TIMEOUT), f"it hangs at line {line}"
+    return reached.is_set()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_command_that_is_told_to_end_amid_its_wait_ends(number: signal.Signals) -> None:
-    """An event is no way to tell it: who was interrupted while it had the lock of the event waited for itself."""
+def test_stop_signal_at_any_line(number: signal.Signals) -> None:
+    """A handler that used `threading.Event` would deadlock if it interrupted the holder of the event's lock."""
     for line in count(1):
-        with told_by_signals() as told:
-            heard = signal.getsignal(number)
-            assert callable(heard)
-            there = interrupted_at(line, lambda: told.wait(0.001), lambda: heard(number, None))  # noqa: B023
-            assert not there or told.wait(PATIENCE)
-        if not there:
+        with handle_signals() as waiter:
+            handled = signal.getsignal(number)
+            assert callable(handled)
+            interrupted = interrupted_at(line, lambda: waiter.wait(0.001), lambda: handled(number, None))  # noqa: B023
+            assert not interrupted or waiter.wait(TIMEOUT)
+        if not interrupted:
             break
     assert line > 5
 
 
-def test_a_hangup_amid_a_wait_is_heard() -> None:
+def test_reload_signal_at_any_line() -> None:
     for line in count(1):
-        heard: list[int] = []
-        told = Told(lambda: heard.append(1))  # noqa: B023
-        there = interrupted_at(line, lambda: told.wait(0.001), told.hang_up)  # noqa: B023
-        told.wait(0)
-        assert bool(heard) is there
-        told.close()
-        if not there:
+        handled: list[int] = []
+        waiter = SignalWaiter(lambda: handled.append(1))  # noqa: B023
+        interrupted = interrupted_at(line, lambda: waiter.wait(0.001), waiter.request_reload)  # noqa: B023
+        waiter.wait(0)
+        assert bool(handled) is interrupted
+        waiter.close()
+        if not interrupted:
             break
     assert line > 5
 
 
-def test_signals_mean_what_they_meant_before_after_the_block() -> None:
+def test_handlers_are_restored() -> None:
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     before = [signal.getsignal(number) for number in numbers]
-    heard: list[int] = []
-    with told_by_signals(lambda: heard.append(1)) as told:
+    handled: list[int] = []
+    with handle_signals(lambda: handled.append(1)) as waiter:
         signal.raise_signal(signal.SIGHUP)
-        assert not told.wait(0) and heard == [1]
+        assert not waiter.wait(0) and handled == [1]
         os.kill(os.getpid(), signal.SIGTERM)
-        assert told.wait(PATIENCE) and told.wait(0)
+        assert waiter.wait(TIMEOUT) and waiter.wait(0)
     assert [signal.getsignal(number) for number in numbers] == before
-    told.stop()  # by a thread that comes late: nobody waits any more
+    waiter.stop()  # harmless after close
 
 
-def test_a_signal_that_has_called_nothing_yet_wakes_who_waits() -> None:
-    """It came before the system had put the thread to sleep, which would have slept on: for `jmsish broker` half a
-    minute, for `jmsish freeze` as long as it held."""
-    with told_by_signals() as told:
-        written = signal.set_wakeup_fd(-1)
-        signal.set_wakeup_fd(written)
+def test_wakeup_fd_ends_wait() -> None:
+    """A signal that arrives just before the blocking call must still end the wait."""
+    with handle_signals() as waiter:
+        wakeup_fd = signal.set_wakeup_fd(-1)
+        signal.set_wakeup_fd(wakeup_fd)
 
-        def come() -> None:
-            told._is_stopped = True  # what the signal calls, if it did
-            os.write(written, bytes([signal.SIGTERM]))  # as the interpreter does, at once
+        def deliver() -> None:
+            waiter._is_stopped = True  # the handler's effect
+            os.write(wakeup_fd, bytes([signal.SIGTERM]))  # the interpreter's immediate write
 
-        coming = threading.Thread(target=come)
-        coming.start()
-        assert told.wait(1e6)
-        coming.join(PATIENCE)
+        thread = threading.Thread(target=deliver)
+        thread.start()
+        assert waiter.wait(1e6)
+        thread.join(TIMEOUT)
     assert signal.set_wakeup_fd(-1) == -1
 
 
-def test_who_waits_is_woken_by_another_thread() -> None:
-    told = Told()
-    telling = threading.Thread(target=told.stop)
-    telling.start()
-    assert told.wait(PATIENCE)
-    telling.join(PATIENCE)
-    told.close()
+def test_stop_from_another_thread() -> None:
+    waiter = SignalWaiter()
+    thread = threading.Thread(target=waiter.stop)
+    thread.start()
+    assert waiter.wait(TIMEOUT)
+    thread.join(TIMEOUT)
+    waiter.close()

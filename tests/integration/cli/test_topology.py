@@ -1,4 +1,4 @@
-"""topology: a tree of text, an SVG in which nothing overlaps, a Mermaid flowchart."""
+"""The text, SVG and Mermaid output of `jmsish topology` for a broker."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ import pytest
 import jmsish
 from jmsish.cli.topology import svg
 from jmsish.cli.topology import text as drawings
-from jmsish.cli.topology.command import Binding, Exchange, Queue, Topology
-from tests.integration.cli.conftest import Complaint, Run
+from jmsish.cli.topology.broker import Binding, Exchange, Queue, Topology
+from tests.support.cli.commands import Run, RunFailing
 
 SVG = "{http://www.w3.org/2000/svg}"
-UGLY = "<&\"'#\n\x1b[31m]]>--> \ud800 名前"
+AWKWARD_NAME = "<&\"'#\n\x1b[31m]]>--> \ud800 名前"
 
 
 @pytest.fixture
@@ -34,20 +34,26 @@ def broker() -> Iterator[jmsish.EmbeddedBroker]:
 
 
 def large(exchanges: int = 5, queues: int = 20, seed: int = 1) -> Topology:
-    """Many exchanges and queues with long and ugly names, bound at random, to one another too."""
-    chance = random.Random(seed)
-    names = [f"exchange-{number}" + "x" * chance.randrange(70) for number in range(exchanges)]
-    targets = [f"queue-{number}" + UGLY * chance.randrange(3) for number in range(queues)]
+    """Generate a randomly bound topology with long names that need escaping."""
+    rng = random.Random(seed)
+    names = [f"exchange-{number}" + "x" * rng.randrange(70) for number in range(exchanges)]
+    targets = [f"queue-{number}" + AWKWARD_NAME * rng.randrange(3) for number in range(queues)]
     found = []
     for name in names:
-        ways = [Binding(chance.choice(targets), False, UGLY, UGLY * chance.randrange(4), 12345) for _ in range(8)]
-        ways.append(Binding(chance.choice(names), True, "", "everything", 0))
-        alternate = chance.choice([None, *names])
-        found.append(Exchange(name, "headers", alternate, chance.random() < 0.5, "1,234,567 in, 7 routed", tuple(ways)))
-    return Topology(UGLY, tuple(found), tuple(Queue(name, name, 3, "3 deep, 1 consumer, 4 in") for name in targets))
+        bindings = [
+            Binding(rng.choice(targets), False, AWKWARD_NAME, AWKWARD_NAME * rng.randrange(4), 12345) for _ in range(8)
+        ]
+        bindings.append(Binding(rng.choice(names), True, "", "everything", 0))
+        alternate = rng.choice([None, *names])
+        found.append(
+            Exchange(name, "headers", alternate, rng.random() < 0.5, "1,234,567 in, 7 routed", tuple(bindings))
+        )
+    return Topology(
+        AWKWARD_NAME, tuple(found), tuple(Queue(name, name, 3, "3 deep, 1 consumer, 4 in") for name in targets)
+    )
 
 
-def test_the_tree(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+def test_text_tree(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "orders/eu.x", "-m", "hello")
     assert run("topology", broker.url).splitlines() == [
         "shop",
@@ -58,27 +64,27 @@ def test_the_tree(broker: jmsish.EmbeddedBroker, run: Run) -> None:
         "├─ orders (topic, alternate amq.fanout)  1 in, 1 routed",
         "│  ├─ eu.# ─1→ blue  1 deep, 0 consumers, 1 in",
         "│  └─ eu.# ─1→ green  1 deep, 0 consumers, 1 in",
-        "└─ queues that no exchange leads to",
+        "└─ unbound queues",
         "   └─ alone  0 deep, 0 consumers, 0 in",
     ]
 
 
-def test_exchanges_that_nobody_uses_are_shown_if_wanted(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+def test_all_includes_unused_exchanges(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert "amq.direct" not in run("topology", broker.url)
     assert "amq.direct (direct)" in run("topology", broker.url, "--all")
 
 
-def test_a_subscription_is_shown_by_its_name(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+def test_subscription_label(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     with jmsish.connect(broker.url, client_id="ann") as connection:
         session = connection.create_session()
         session.create_durable_consumer(session.create_topic("news"), "daily")
         temporary = session.create_temporary_queue()
-        shown = run("topology", broker.url)
-    assert "news ─0→ subscription daily of ann  0 deep, 1 consumer" in shown
-    assert re.search(r"temporary [0-9a-f]{8}  0 deep", shown) and temporary.name not in shown
+        output = run("topology", broker.url)
+    assert "news ─0→ subscription daily of ann  0 deep, 1 consumer" in output
+    assert re.search(r"temporary [0-9a-f]{8}  0 deep", output) and temporary.name not in output
 
 
-def test_pictures_go_to_files(broker: jmsish.EmbeddedBroker, run: Run, complaint: Complaint, tmp_path: Path) -> None:
+def test_output_files(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing, tmp_path: Path) -> None:
     for name in ("a.svg", "a.mmd", "a.txt", "a.SVG"):
         assert run("topology", broker.url, "-o", str(tmp_path / name)) == ""
     root = ElementTree.parse(tmp_path / "a.svg").getroot()
@@ -103,13 +109,13 @@ def test_pictures_go_to_files(broker: jmsish.EmbeddedBroker, run: Run, complaint
         '    e2 -- "eu.#35; (0)" --> q1',
         '    e2 -. "alternate" .-> e0',
     ]
-    status, line = complaint("topology", broker.url, "-o", str(tmp_path / "a.png"))
+    status, line = run_failing("topology", broker.url, "-o", str(tmp_path / "a.png"))
     assert status == 2 and ".svg, .mmd, .txt" in line
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_in_the_picture_nothing_overlaps(seed: int) -> None:
-    """Boxes stand apart, texts inside their boxes, beside one another, and curves only where no boxes are."""
+def test_svg_has_no_overlaps(seed: int) -> None:
+    """Boxes do not overlap, text fits its box, and curves avoid the boxes."""
     picture = svg.layout(large(seed=seed))
     boxes = picture.exchanges + picture.queues
     assert len(boxes) == 25
@@ -119,19 +125,21 @@ def test_in_the_picture_nothing_overlaps(seed: int) -> None:
     for box in boxes:
         assert 0 <= box.x and box.x + box.width <= picture.width and box.y + box.height <= picture.height
         for first, second in box.lines:
-            assert (svg._cells(first) + svg._cells(second)) * svg.LETTER + 2 * svg.PAD <= box.width
+            assert (
+                svg._display_width(first) + svg._display_width(second)
+            ) * svg.CHAR_WIDTH + 2 * svg.PADDING <= box.width
     left = max(box.x + box.width for box in picture.exchanges)
     right, start = min(box.x for box in picture.queues), min(box.x for box in picture.exchanges)
     for curve in picture.curves:
         numbers = [float(each) for each in re.findall(r"[\d.]+", curve.path)]
-        if "alternate" in curve.shape:
+        if "alternate" in curve.css_class:
             assert 0 < min(numbers) and numbers[2] < start
         else:
             across = numbers[0:1] + numbers[-6::2]
             assert left <= min(across) and max(across) <= right
 
 
-def test_the_picture_is_valid_whatever_the_names() -> None:
+def test_svg_escapes_names() -> None:
     root = ElementTree.fromstring(svg.draw(large()).encode("utf-8"))
     boxes = root.findall(f"{SVG}g")
     assert len(boxes) == 25 and len(root.findall(f"{SVG}path")) == len(svg.layout(large()).curves) >= 40
@@ -139,16 +147,16 @@ def test_the_picture_is_valid_whatever_the_names() -> None:
     assert "<&\"'#\\u000a\\u001b[31m]]>--> \\ud800 名前" in names
 
 
-def test_a_broker_with_nothing_is_drawn_too() -> None:
+def test_empty_broker() -> None:
     empty = Topology("shop", (), ())
     assert ElementTree.fromstring(svg.draw(empty)).find(f"{SVG}g") is None
     assert drawings.tree(empty) == "shop\n" and drawings.mermaid(empty).endswith("flowchart LR\n")
 
 
-def test_nothing_in_a_tree_or_a_flowchart_is_obeyed() -> None:
-    """No name moves a cursor, ends a line, or closes a label."""
+def test_text_and_mermaid_escape_names() -> None:
+    """A name cannot move the cursor, end a line or close a label."""
     tree, flowchart = drawings.tree(large()), drawings.mermaid(large())
-    assert all(letter.isprintable() for line in tree.splitlines() for letter in line)
+    assert all(char.isprintable() for line in tree.splitlines() for char in line)
     lines = flowchart.splitlines()[4:]
     assert all(line.count('"') == 2 and re.fullmatch(r"    [eq]\d+ ?(\{\{|\[\(|--|-\.).*", line) for line in lines)
     assert all("<" not in line.replace("<br>", "") for line in lines)

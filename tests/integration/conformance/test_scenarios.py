@@ -1,4 +1,4 @@
-"""The conformance scenarios: the bundled broker passes them, and what is wrong with another is told."""
+"""The conformance scenarios pass on the bundled broker, and the runner reports failures correctly."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 import jmsish
 from jmsish import conformance
 from jmsish.conformance import FAIL, NOT_SUPPORTED, PASS, Scenario
-from jmsish.conformance.registry import TABLE, scenario
-from jmsish.conformance.stage import Difference, Stage, equal, raises, seen
+from jmsish.conformance.registry import REGISTRY, scenario
+from jmsish.conformance.stage import MismatchError, Stage, expect_equal, expect_raises, script_word
 
-HASTE = {"patience": 5.0, "quiet": 0.01}
+FAST = {"timeout": 5.0, "quiet": 0.01}
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def broker() -> Iterator[jmsish.EmbeddedBroker]:
 
 
 @pytest.mark.parametrize("each", conformance.scenarios(), ids=lambda each: each.name)
-def test_the_bundled_broker_passes(each: Scenario, broker: jmsish.EmbeddedBroker) -> None:
-    card = conformance.check(broker.url, only=[each.name], **HASTE)
+def test_bundled_broker_passes(each: Scenario, broker: jmsish.EmbeddedBroker) -> None:
+    card = conformance.check(broker.url, only=[each.name], **FAST)
     (result,) = card.results
     assert (result.result, result.why) == (PASS, "")
     left = {queue.name: [message.body for message in queue.messages()] for queue in broker.queues() if queue.depth}
@@ -31,77 +31,85 @@ def test_the_bundled_broker_passes(each: Scenario, broker: jmsish.EmbeddedBroker
     assert not broker.subscriptions()
 
 
-def test_redelivery_one_to_twelve_are_all_there() -> None:
+def test_redelivery_scenarios_are_registered() -> None:
     assert [each.name for each in conformance.scenarios(["redelivery-*"])] == [
         f"redelivery-{n:03}" for n in range(1, 13)
     ]
 
 
-def test_over_one_given_queue(broker: jmsish.EmbeddedBroker) -> None:
+def test_fixed_queue(broker: jmsish.EmbeddedBroker) -> None:
     with jmsish.connect(broker.url) as connection:
         connection.create_session().create_producer(jmsish.Queue("scratch")).send("left over")
-    card = conformance.check(broker.url, only=["redelivery-00*", "rollback-033"], queue="scratch", **HASTE)
+    card = conformance.check(broker.url, only=["redelivery-00*", "rollback-033"], queue="scratch", **FAST)
     assert [each.result for each in card.results] == [PASS] * 9 + [NOT_SUPPORTED]
     assert "only one was given" in card.results[-1].why
     assert broker.queue("scratch").depth == 0
 
 
-def test_a_broker_that_makes_no_queues_is_told_so() -> None:
+def test_missing_queue_is_not_supported() -> None:
     with jmsish.EmbeddedBroker(config={"policy": {"auto_create": False}}) as broker:
-        (result,) = conformance.check(broker.url, only=["redelivery-001"], **HASTE).results
-    assert result.result == NOT_SUPPORTED and result.why.startswith("the broker has no such node and makes none:")
+        (result,) = conformance.check(broker.url, only=["redelivery-001"], **FAST).results
+    assert result.result == NOT_SUPPORTED and result.why.startswith("the destination does not exist")
 
 
-def test_what_a_profile_lacks_is_not_tried(broker: jmsish.EmbeddedBroker) -> None:
-    card = conformance.check(broker.url, only=["redelivery-001", "redelivery-009"], profile="solace", **HASTE)
+def test_missing_feature_skips_scenario(broker: jmsish.EmbeddedBroker) -> None:
+    card = conformance.check(broker.url, only=["redelivery-001", "redelivery-009"], profile="solace", **FAST)
     assert [each.result for each in card.results] == [NOT_SUPPORTED, PASS]
     assert card.results[0].why.startswith("Solace has no transactions")
     assert card.profile == "solace" and card.product == "jmsish"
 
 
-def test_a_difference_and_an_error_of_the_broker_are_failures(broker: jmsish.EmbeddedBroker) -> None:
+def test_mismatch_and_broker_error_fail(broker: jmsish.EmbeddedBroker) -> None:
     broker.declare_queue("few", max_messages=1)
 
     @scenario("test-difference", "expects too much")
-    def play(stage: Stage) -> None:
+    def mismatch(stage: Stage) -> None:
         stage.send("m1")
         stage.expect(stage.session().create_consumer(stage.queue()), "m1*2")
 
     @scenario("test-error", "sends too much")
-    def play_on(stage: Stage) -> None:
+    def overflow(stage: Stage) -> None:
         stage.send("m1 m2", jmsish.Queue("few"))
 
     try:
-        card = conformance.check(broker.url, only=["test-*"], **HASTE)
+        card = conformance.check(broker.url, only=["test-*"], **FAST)
     finally:
-        del TABLE["test-difference"], TABLE["test-error"]
+        del REGISTRY["test-difference"], REGISTRY["test-error"]
     assert [each.result for each in card.results] == [FAIL, FAIL]
     assert card.results[0].why == "expected 'm1*2', got 'm1'"
-    assert card.results[1].why.startswith("SendRejectedError: the broker rejected the message")
+    assert card.results[1].why.startswith("SendRejectedError")
     assert (card.passed, card.failed, card.not_supported) == (0, 2, 0)
 
 
-def test_the_card_as_a_mapping(broker: jmsish.EmbeddedBroker) -> None:
-    card = conformance.check(f"{broker.url}?jms.prefetch=10", only=["message-text"], **HASTE).as_dict()
+def test_scorecard_as_dict(broker: jmsish.EmbeddedBroker) -> None:
+    card = conformance.check(f"{broker.url}?jms.prefetch=10", only=["message-text"], **FAST).as_dict()
     assert card["url"] == broker.url and card["broker"]["profile"] == "jmsish"
     assert (card["passed"], card["failed"], card["not_supported"]) == (1, 0, 0)
     assert card["results"][0].keys() == {"scenario", "title", "result", "why", "seconds"}
 
 
-def test_a_pattern_that_fits_nothing_names_what_was_meant() -> None:
+@pytest.mark.parametrize(("timeout", "callback"), [("timeout", "on_result"), ("patience", "tell")])
+def test_argument_aliases(broker, monkeypatch, timeout, callback):
+    timeouts, results = [], []
+    monkeypatch.setitem(REGISTRY, "probe", Scenario("probe", "", lambda stage: timeouts.append(stage.timeout)))
+    card = conformance.check(broker.url, only=["probe"], **{timeout: 7, callback: results.append})
+    assert timeouts == [7] and results == card.results
+
+
+def test_unknown_pattern_suggests_name() -> None:
     with pytest.raises(ValueError, match="did you mean 'redelivery-001'"):
         conformance.scenarios(["redelivry-001"])
 
 
-def test_two_of_one_name() -> None:
-    with pytest.raises(ValueError, match="two scenarios 'redelivery-001'"):
+def test_duplicate_name_is_rejected() -> None:
+    with pytest.raises(ValueError, match="duplicate .* 'redelivery-001'"):
         scenario("redelivery-001", "again")(lambda stage: None)
 
 
-def test_the_words_of_a_script() -> None:
-    assert seen(None) == "none"
-    with pytest.raises(Difference, match=r"x: expected 1, got 2"):
-        equal(2, 1, "x")
-    with pytest.raises(Difference, match="raised nothing, where KeyError"):
-        raises(KeyError, dict)
-    raises(KeyError, {}.__getitem__, "x")
+def test_assertion_helpers() -> None:
+    assert script_word(None) == "none"
+    with pytest.raises(MismatchError, match=r"x: expected 1, got 2"):
+        expect_equal(2, 1, "x")
+    with pytest.raises(MismatchError, match="did not raise KeyError"):
+        expect_raises(KeyError, dict)
+    expect_raises(KeyError, {}.__getitem__, "x")

@@ -1,6 +1,4 @@
-"""A toy broker in memory that performs the demo's story: one queue order, positional put-back, a limit, and faults
-on request.
-"""
+"""An in-memory broker and runner for the demo's workflows, with fault injection."""
 
 from __future__ import annotations
 
@@ -14,38 +12,40 @@ from jmsish.cli.demo.workflow import (
     CloseConsumer,
     Commit,
     Cut,
+    Delivery,
     Drain,
-    Peek,
     Open,
     OpenConsumer,
+    Peek,
     Receive,
     Rollback,
     Send,
     Workflow,
-    Delivery,
 )
 from jmsish.errors import ConnectionLostError
 
 
 @dataclass
-class ToyMessage:
+class FakeMessage:
     number: int
     body: Body
     failures: int = 0
-    attempts: int = 0  # a cut raises the count of what lay in a buffer, and is no attempt
+    attempts: int = 0  # excludes counts that a prefetched message gains from a connection failure
 
 
 @dataclass
-class ToyBroker:
-    """`limit` 0: the broker never dead-letters. `buffered` marks that many messages behind the head at a cut."""
+class FakeBroker:
+    """``limit`` is the delivery limit (0 for none); ``buffered`` messages count as prefetched when a connection
+    fails.
+    """
 
     orders: str
     dead: str
     limit: int = 0
     buffered: int = 2
-    queues: dict[str, list[ToyMessage]] = field(default_factory=lambda: defaultdict(list))
+    queues: dict[str, list[FakeMessage]] = field(default_factory=lambda: defaultdict(list))
 
-    def give_back(self, received: list[ToyMessage]) -> None:
+    def requeue(self, received: list[FakeMessage]) -> None:
         for message in received:
             message.failures += 1
             message.attempts += 1
@@ -54,10 +54,10 @@ class ToyBroker:
         self.queues[self.orders].sort(key=lambda message: message.number)
 
 
-class ToyStage:
-    """`vanish`: orders that a commit loses; `keep`: orders that a commit forgets to remove."""
+class FakeRunner:
+    """A commit loses the results of the orders in ``vanish`` and fails to remove the orders in ``keep``."""
 
-    def __init__(self, broker: ToyBroker, *, vanish: tuple[int, ...] = (), keep: tuple[int, ...] = ()) -> None:
+    def __init__(self, broker: FakeBroker, *, vanish: tuple[int, ...] = (), keep: tuple[int, ...] = ()) -> None:
         self.broker = broker
         self.vanish = vanish
         self.keep = list(keep)
@@ -65,8 +65,8 @@ class ToyStage:
         self.reset()
 
     def reset(self) -> None:
-        self.received: list[ToyMessage] = []
-        self.sent: list[tuple[str, ToyMessage]] = []
+        self.received: list[FakeMessage] = []
+        self.sent: list[tuple[str, FakeMessage]] = []
         self.consumers: set[str] = set()
         self.is_cut = False
 
@@ -94,14 +94,14 @@ class ToyStage:
             case CloseConsumer(name):
                 self.consumers.remove(name)
             case Send(queue, number, body):
-                self.sent.append((queue, ToyMessage(number, body)))
+                self.sent.append((queue, FakeMessage(number, body)))
             case Receive(name):
                 assert name in self.consumers
                 return self.receive()
             case Commit():
                 self.commit()
             case Rollback():
-                self.broker.give_back(self.received)
+                self.broker.requeue(self.received)
                 self.received, self.sent = [], []
             case Cut():
                 self.cut()
@@ -131,12 +131,12 @@ class ToyStage:
         for message in self.received:
             if message.number in self.keep:
                 self.keep.remove(message.number)
-                self.broker.give_back([message])
+                self.broker.requeue([message])
         self.received, self.sent = [], []
 
     def cut(self) -> None:
         self.is_cut = True
         for message in self.broker.queues[self.broker.orders][: self.broker.buffered]:
             message.failures += 1
-        self.broker.give_back(self.received)
+        self.broker.requeue(self.received)
         self.received = []

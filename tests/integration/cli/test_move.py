@@ -1,0 +1,155 @@
+"""`jmsish move`, within one broker and between two."""
+
+import pytest
+
+import jmsish
+from tests.support.cli.commands import Run, RunFailing, bodies, dead_letter
+
+
+def test_dead_letters_return_to_original_queue(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    dead_letter(broker, "red 1", "blue 2", "red 3")
+    dead_letter(broker, "red 4", queue="others")
+    broker.declare_queue("orders", max_delivery_attempts=0)
+    assert run("move", broker.url, "dead") == "3 to queue://orders\n1 to queue://others\n"
+    assert bodies(broker, "orders") == ["red 1", "blue 2", "red 3"] and bodies(broker, "others") == ["red 4"]
+    (first, *_) = broker.queue("orders").messages()
+    assert first.delivery_count == 1 and first.jms_priority == 7 and first.properties["colour"] == "red"
+    assert broker.queue("dead").depth == 0
+
+
+def test_selector_and_count(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    dead_letter(broker, "red 1", "blue 2", "red 3", "red 4")
+    assert run("move", broker.url, "dead", "kept", "--selector", "colour = 'red'", "-n", "2") == "2 to queue://kept\n"
+    assert bodies(broker, "kept") == ["red 1", "red 3"] and bodies(broker, "dead") == ["blue 2", "red 4"]
+
+
+def test_batches_keep_order(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    run("send", broker.url, "q", stdin="".join(f"{number}\n" for number in range(25)))
+    assert run("move", broker.url, "q", "r", "--batch", "10") == "25 to queue://r\n"
+    assert bodies(broker, "r") == [str(number) for number in range(25)]
+
+
+def test_returning_messages_end_move(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    """A failing listener dead-letters the messages again during the move."""
+    dead_letter(broker, "red 1", "red 2")
+    with jmsish.connect(broker.url) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.AUTO)
+        consumer = session.create_consumer(session.create_queue("orders"))
+
+        def fail(message: jmsish.Message) -> None:
+            raise ValueError("processing failed")
+
+        consumer.listener = fail
+        moved = run("move", broker.url, "dead", "--batch", "1")
+    count = int(moved.split()[0])
+    assert 2 <= count <= 4
+
+
+def test_expiration_is_kept(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    with jmsish.connect(broker.url) as connection:
+        session = connection.create_session()
+        session.create_producer(session.create_queue("q")).send("mayfly", time_to_live=3600)
+    run("move", broker.url, "q", "r")
+    (message,) = broker.queue("r").messages()
+    assert 3590_000 < message.jms_expiration - message.jms_timestamp <= 3600_000
+
+
+def test_unknown_target_leaves_message(broker: jmsish.EmbeddedBroker, run_failing: RunFailing, run: Run) -> None:
+    run("send", broker.url, "q", stdin="a\n")
+    status, line = run_failing("move", broker.url, "q")
+    assert status == 1 and "is unknown; give TO" in line
+    assert bodies(broker, "q") == ["a"]
+    assert run_failing("move", broker.url, "q", "q")[0] == 2
+    assert run_failing("move", broker.url, "topic://q", "r")[0] == 2
+
+
+def test_move_stops_at_deleted_original_queue(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing) -> None:
+    """Earlier messages move, later ones stay, and the error suggests a working selector."""
+    dead_letter(broker, "red 1", "blue 2")
+    with jmsish.connect(broker.url) as connection, connection.create_session(transacted=True) as session:
+        temporary = session.create_temporary_queue()
+        dead_letter_from_temporary(broker, session, temporary)
+    dead_letter(broker, "red 3")
+    broker.declare_queue("orders", max_delivery_attempts=0)
+    status, output = run_failing("move", broker.url, "dead")
+    assert status == 1 and "no longer exists" in output and "--selector \"JMSMessageID = 'ID:" in output
+    assert bodies(broker, "orders") == ["red 1", "blue 2"] and bodies(broker, "dead") == ["lost", "red 3"]
+    selector = output.split('--selector "')[1].split('"')[0]
+    assert run("move", broker.url, "dead", "kept", "--selector", selector) == "1 to queue://kept\n"
+    assert run("move", broker.url, "dead") == "1 to queue://orders\n"
+
+
+def dead_letter_from_temporary(
+    broker: jmsish.EmbeddedBroker, session: jmsish.Session, temporary: jmsish.TemporaryQueue
+) -> None:
+    broker.declare_queue(temporary.name, max_delivery_attempts=1, dead_letter="dead")
+    session.create_producer(temporary).send("lost", priority=7)
+    session.commit()
+    consumer = session.create_consumer(temporary)
+    assert consumer.receive(timeout=30) is not None
+    session.rollback()
+    consumer.close()
+
+
+def test_queue_names_are_escaped(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing) -> None:
+    name = "or\x1b]0;mine\x07ders\nnone"
+    dead_letter(broker, "red 1", queue=name)
+    broker.declare_queue(name, max_delivery_attempts=0)
+    assert run("move", broker.url, "dead") == "1 to queue://or\\u001b]0;mine\\u0007ders\\u000anone\n"
+    assert "or\\u001b]0;mine\\u0007ders\\u000anone" in run("list", broker.url)
+    assert "\x1b" not in run_failing("delete", broker.url, "no\x1bwhere")[1]
+
+
+@pytest.fixture
+def other():
+    with jmsish.EmbeddedBroker() as broker:
+        yield broker
+
+
+def test_to_url_keeps_content_and_order(broker, other, run):
+    extras = ("--header", "priority=7", "--header", "correlation-id=c", "--property", "n:long=1")
+    run("send", broker.url, "q", "--json", *extras, stdin='{"a": [1]}\n"b"\n"c"\n')
+    assert run("move", broker.url, "q", "--to-url", other.url, "-n", "2") == "2 to queue://q\n"
+    assert (bodies(other, "q"), bodies(broker, "q")) == ([{"a": [1]}, "b"], ["c"])
+    first = other.queue("q").messages()[0]
+    assert (first.jms_priority, first.jms_correlation_id, type(first.properties["n"])) == (7, "c", jmsish.Long)
+
+
+@pytest.mark.parametrize("mode", ["persistent", "non-persistent"])
+@pytest.mark.parametrize("overflow", ["reject", "block"])
+@pytest.mark.parametrize("remote", [False, True])
+def test_full_target_loses_nothing(broker, other, run, run_failing, remote, overflow, mode):
+    target = other if remote else broker
+    target.declare_queue("full", max_messages=2, overflow=overflow)
+    run("send", broker.url, "q", "--header", f"delivery-mode={mode}", stdin="a\nb\nc\nd\ne\n")
+    options = ("--to-url", other.url) if remote else ("--batch", "2")
+    status, _ = run_failing("move", broker.url, "q", "full", "--timeout", "0.5", *options)
+    assert status == 1
+    assert bodies(target, "full") + bodies(broker, "q") == list("abcde")
+    if remote:
+        assert {message.delivery_count for message in broker.queue("q").messages()} == {1}
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_missing_target_uses_no_delivery_attempt(run, run_failing, remote):
+    config = {"policy": {"auto_create": False}, "queues": {"q": {"max_delivery_attempts": 1}}}
+    with jmsish.EmbeddedBroker(config=config) as broker:
+        run("send", broker.url, "q", "-m", "a")
+        status, error = run_failing("move", broker.url, "q", "typo", *(("--to-url", broker.url) if remote else ()))
+        assert status == 1 and "typo" in error and bodies(broker, "q") == ["a"]
+
+
+def test_to_url_onto_same_queue_terminates(broker, run, run_failing):
+    run("send", broker.url, "q", stdin="a\nb\n")
+    assert run_failing("move", broker.url, "q", "--to-url", broker.url)[0] == 1
+    assert bodies(broker, "q") == ["a", "b"]
+
+
+def test_target_has_separate_credentials(broker, run, run_failing, monkeypatch):
+    run("send", broker.url, "q", "-m", "a")
+    with jmsish.EmbeddedBroker(config={"users": {"ann": {"password": "secret"}}}) as target:
+        command = ("move", broker.url, "q", "--to-url", target.listen().url)
+        assert run_failing(*command, "--username", "ann", "--password", "secret")[0] == 1
+        monkeypatch.setenv("JMSISH_TO_PASSWORD", "secret")
+        run(*command, "--to-username", "ann")
+        assert bodies(target, "q") == ["a"]
