@@ -284,7 +284,7 @@ def print_unless_quiet(arguments: argparse.Namespace, text: str) -> None:
 
 
 def output_width(arguments: argparse.Namespace) -> int:
-    return int(arguments.width or shutil.get_terminal_size((100, 24)).output_width)
+    return int(arguments.width or shutil.get_terminal_size((100, 24)).columns)
 
 
 def is_unicode() -> bool:

@@ -13,7 +13,7 @@ from typing import Final
 from jmsish.cli.output import printable
 from jmsish.cli.topology.network import Address, Network, Route, Router
 from jmsish.cli.topology.svg import COLOURS, GAP, TOP, Box, Curve, Picture, to_xml, truncate, width_of
-from jmsish.cli.topology.text import escape_mermaid
+from jmsish.cli.topology.text import escape_mermaid, quote_yaml
 
 GUTTER: Final = 90.0
 """Pixels between two columns."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import jmsish
 from jmsish.cli.main import main
 from tests.support.cli.commands import Run, RunFailing
+from tests.support.jms.foreign import ForeignClient
 from tests.support.relay import vacant_port
 
 
@@ -200,3 +202,38 @@ def test_help_has_examples(command: str, capsys: pytest.CaptureFixture[str]) -> 
         main([command, "--help"] if command else ["--help"])
     assert end.value.code == 0
     assert f"jmsish {command}".strip() in capsys.readouterr().out.partition("examples:")[2]
+
+
+def test_browse_does_not_create_queue(broker, run_failing):
+    status, error = run_failing("browse", broker.url, "typo")
+    assert status == 1 and "no such queue: 'typo'" in error
+    assert broker.queues() == []
+
+
+def test_browse_needs_no_management_permission(run):
+    group = {"users": ["ann"], "remote_hosts": ["*"], "sources": ["q"], "targets": ["q"]}
+    with jmsish.EmbeddedBroker(config={"vhosts": {"$default": {"groups": {"staff": group}}}}) as broker:
+        run("send", broker.url, "q", "-m", "x", "--username", "ann")
+        assert run("browse", broker.url, "q", "--username", "ann") == "x\n"
+
+
+def test_rejected_non_persistent_send_exits_1(broker, run_failing):
+    broker.declare_queue("q", max_messages=1)
+    status, error = run_failing("send", broker.url, "q", "--header", "delivery-mode=non-persistent", stdin=b"a\nb\n")
+    assert status == 1 and "SendRejectedError" in error
+
+
+@pytest.mark.parametrize("options", [(), ("--transacted",)])
+@pytest.mark.parametrize(
+    "payload", [b"\x00\x53\x77\xa1\x05ab", b"\x00\x53\x77\xa1\x01\xff"], ids=["truncated", "invalid"]
+)
+def test_unreadable_message_can_be_removed(broker, run, tmp_path, payload, options):
+    with ForeignClient(SimpleNamespace(listener=broker.listen())) as client:
+        client.put("q", payload)
+    run("send", broker.url, "q", "-m", "good")
+    saved = tmp_path / "saved"
+    run(
+        "receive", broker.url, "q", "-n", "1", "--timeout", "30", "--include-unreadable", "--file", str(saved), *options
+    )
+    assert saved.read_bytes().endswith(payload)
+    assert [message.body for message in broker.queue("q").messages()] == ["good"]

@@ -145,3 +145,23 @@ def test_map_body_detection(value: object, fits: bool) -> None:
 def test_digest_ignores_key_order() -> None:
     assert digest({"a": 1, "b": "x"}) == digest(json.loads('{"b": "x", "a": 1}'))
     assert digest("a") != digest("b")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "sep=;\nitem;qty\nlamp, red;2\nbook;3\n",
+        "Orders, March\n\nitem;qty\nlamp, red;2\nbook;3\n",
+        'Orders,\n,\nitem,qty\n"lamp, red",2\nbook,3\n',
+        ',item,qty\n0,"lamp, red",2\n1,book,3\n',
+        'item,qty,\n"lamp, red",2,\nbook,3,\n',
+        'item,qty\n"lamp, red",2,\nbook,3,\n',
+    ],
+    ids=["sep line", "title", "padded title", "index", "trailing separator", "trailing separator in data"],
+)
+def test_spreadsheet_exports(text):
+    assert bodies(text.encode(), "a.csv") == [{"item": "lamp, red", "qty": "2"}, {"item": "book", "qty": "3"}]
+
+
+def test_unnamed_label_column_is_kept():
+    assert bodies(b",qty\nlamp,2\n", "a.csv") == [{"column_1": "lamp", "qty": "2"}]

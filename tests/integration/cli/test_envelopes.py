@@ -1,0 +1,52 @@
+"""`send --envelope` reads the output of `receive --json`, including output saved by version 0.1.0."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import jmsish
+
+SAVED = Path(__file__).parent / "data" / "receive-0.1.0.jsonl"  # written by that version; do not regenerate
+KEPT_HEADERS = ("correlation-id", "type", "reply-to", "priority", "delivery-mode")
+
+
+def contents(text):
+    envelopes = map(json.loads, text.rstrip("\n").split("\n"))
+    return [
+        (item["type"], item["body"], item["properties"], [item["headers"].get(name) for name in KEPT_HEADERS])
+        for item in envelopes
+    ]
+
+
+def test_saved_output_is_restored(broker, run):
+    expected = contents(SAVED.read_text("utf-8"))
+    run("send", broker.url, "q", "--envelope", str(SAVED))
+    current = run("browse", broker.url, "q", "--json")
+    assert contents(current) == expected
+    run("send", broker.url, "copy", "--envelope", stdin=current)
+    assert contents(run("browse", broker.url, "copy", "--json")) == expected
+
+
+def test_base64_values_become_bytes(broker, run):
+    run("send", broker.url, "q", "--envelope", str(SAVED))
+    messages = broker.queue("q").messages()
+    assert {"lines": [{"n": 1, "x": b"\3"}]} in [message.body for message in messages]
+    assert b"\xff" in [message.properties.get("raw") for message in messages]
+
+
+def test_serialized_object_keeps_content_type(broker, run):
+    message = jmsish.ObjectMessage()
+    message.pickle({1, 2})
+    with jmsish.connect(broker.url) as connection:
+        connection.create_session().create_producer(jmsish.Queue("q")).send(message)
+    run("send", broker.url, "copy", "--envelope", stdin=run("browse", broker.url, "q", "--json"))
+    assert broker.queue("copy").messages()[0].unpickle(allow=[]) == {1, 2}
+
+
+@pytest.mark.parametrize(
+    "line", [b'{"body": "x", "headers": 1}', b'{"body": "x', b"[" * 100_000], ids=["headers", "truncated", "deep"]
+)
+def test_malformed_envelope_names_line(broker, run_failing, line):
+    status, error = run_failing("send", broker.url, "q", "--envelope", stdin=b"\n" + line)
+    assert status == 1 and "line 2" in error

@@ -1,0 +1,74 @@
+"""Files and standard input as other programs write them."""
+
+import io
+import os
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from jmsish.cli.main import main
+from tests.support.cli.commands import bodies
+
+
+@pytest.mark.parametrize("source", ["file", "stdin"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_windows_text_is_decoded(broker, tmp_path, monkeypatch, capfd, encoding, source):
+    data = "one\r\n€5 O’Brien\r\n".encode(encoding)
+    (tmp_path / "in").write_bytes(data)
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(data)))
+    assert main(["send", broker.url, "q", str(tmp_path / "in") if source == "file" else "-"]) == 0
+    assert bodies(broker, "q") == ["one", "€5 O’Brien"]
+    assert ("Windows-1252" in capfd.readouterr().err) == (encoding == "cp1252")
+
+
+def test_encoding_option_before_file(broker, run, run_failing, tmp_path):
+    (tmp_path / "in").write_text('"Привет"', "cp1251")
+    run("send", broker.url, "q", "--json", "--encoding", "cp1251", str(tmp_path / "in"))
+    assert bodies(broker, "q") == ["Привет"]
+    assert run_failing("send", broker.url, "q", "--encoding", "base64")[0] == 2
+
+
+def test_overlong_line_states_limit(broker, run_failing):
+    status, error = run_failing("send", broker.url, "q", "--max-line-length", "10", stdin=b"x" * 11)
+    assert status == 1 and "line 1" in error and "10 characters" in error
+
+
+def test_file_is_read_in_pieces(broker, run, monkeypatch):
+    data, sizes = bytes(range(256)) * 16384, []
+
+    class Recorder(io.BytesIO):
+        def read(self, size=-1):
+            chunk = super().read(size)
+            sizes.append(len(chunk))
+            return chunk
+
+    monkeypatch.setattr("jmsish.cli.commands.send.open_input", lambda path: Recorder(data))
+    run("send", broker.url, "q", "--file", "big")
+    assert bodies(broker, "q") == [data] and max(sizes) <= len(data) // 4
+
+
+def test_count_repeats_piped_input(broker, monkeypatch):
+    reader, writer = os.pipe()
+    os.write(writer, b"a\nb\n")
+    os.close(writer)
+    with open(reader, encoding="utf-8") as pipe:
+        monkeypatch.setattr(sys, "stdin", pipe)
+        assert main(["send", broker.url, "q", "--count", "2"]) == 0
+    assert bodies(broker, "q") == ["a", "b", "a", "b"]
+
+
+def test_empty_input_is_reported(broker, run_failing):
+    assert run_failing("demo", "-") == (1, "jmsish: no orders in standard input\n")
+    status, warning = run_failing("send", broker.url, "q")
+    assert status == 0 and "empty" in warning
+
+
+def test_config_encodings(run, run_failing, tmp_path):
+    path = tmp_path / "broker.toml"
+    path.write_text("# café\n[queues.orders]\n", "utf-16")
+    assert ": valid" in run("broker", "--config", str(path), "--check")
+    assert ": valid" in run("broker", "--check", "--config", str(path))
+    path.write_text("# café\n[queues.orders]\n", "cp1252")
+    status, error = run_failing("broker", "--check", str(path))
+    assert status == 1 and "line 1" in error and "UTF-8" in error

@@ -1,0 +1,55 @@
+"""Secrets, control characters and log levels in command output."""
+
+import json
+import sys
+from contextlib import suppress
+
+import pytest
+
+from jmsish.cli.main import main
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "demo --url {url} --limit 1",
+        "doctor {url} --no-trials --json",
+        "check {url} --only message-text --json",
+        "send {url} q -m x --log-level debug",
+        "move {url} q r --to-url {url} --to-password HUNTER --log-level debug",
+        "send q {url} --debug",
+        "move {url} q {url}",
+        "demo {url}",
+        "{url} send",
+        "--password HUNTER send {url} q",
+        "send {url} q --pasword HUNTER",
+        "browse {url} q --pasword HUNTER",
+        "browse {url} q --pasword=HUNTER -pHUNTER",
+        "browse {url} q --option password:HUNTER",
+        "browse {url} q --option password=a&HUNTER=b",
+        "browse {url} Endpoint=sb://localhost/;SharedAccessKey=HUNTER",
+        "user add users.toml alice HUNTER",
+    ],
+)
+def test_secrets_are_not_printed(broker, capfd, line):
+    url = broker.listen().url.replace("://", "://al:HUNTER@")
+    with suppress(SystemExit):
+        main(line.format(url=url).split())
+    output = "".join(capfd.readouterr())
+    assert output and "HUNTER" not in output
+
+
+def test_controls_are_escaped_only_on_a_terminal(broker, run, monkeypatch):
+    body = "red\x1b[31m\x9b\t日本"
+    run("send", broker.url, "q", "-m", body)
+    assert run("browse", broker.url, "q") == body + "\n"
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert run("browse", broker.url, "q") == "red\\u001b[31m\\u009b\t日本\n"
+    envelope = run("browse", broker.url, "q", "--json")
+    assert "\x9b" not in envelope and json.loads(envelope)["body"] == body
+
+
+def test_log_level_applies_to_one_command(broker, run, capfd):
+    assert main(["--log-level", "DEBUG", "send", broker.url, "q", "-m", "x"]) == 0
+    assert "DEBUG jmsish." in capfd.readouterr().err
+    assert run("browse", broker.url, "q") == "x\n"
