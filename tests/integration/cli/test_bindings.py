@@ -95,7 +95,7 @@ arguments = { x-filter-jms-selector = "a = 1" }
 
 
 @pytest.mark.parametrize("name", REBINDS)
-@pytest.mark.parametrize("place", ["file", "standard input"])
+@pytest.mark.parametrize("source", ["file", "standard input"])
 def test_rebind_applies_all_changes(
     broker: jmsish.EmbeddedBroker, run: Run, tmp_path: Path, name: str, source: str
 ) -> None:

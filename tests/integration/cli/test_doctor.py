@@ -13,8 +13,8 @@ import trustme
 import jmsish
 from jmsish.cli.main import main
 from jmsish.testing import RouterNetwork
-from tests.integration.jms.test_websocket import Proxy
 from tests.support.cli import servers
+from tests.support.proxy import Proxy
 from tests.support.relay import vacant_port
 
 Diagnosis = tuple[int, dict[str, dict[str, str]], dict[str, Any]]

@@ -14,7 +14,7 @@ import jmsish
 from tests.integration.jms.test_connecting import contexts, refused
 from tests.support.jms.face import Face
 from tests.support.jms.steps import outcome, send
-from tests.support.relay import Relay, onward
+from tests.support.proxy import Proxy
 
 pytestmark = pytest.mark.parametrize("face", ["sync-tcp", "aio-tcp"], indirect=True)
 
@@ -31,30 +31,6 @@ def listen(face: Face, secure: bool, **options: Any) -> Reach:
 
 
 BOTH = pytest.mark.parametrize("secure", [False, True], ids=["ws", "wss"])
-
-
-class Proxy(Relay):
-    """An HTTP proxy that opens the ways it is asked for."""
-
-    def __init__(self, answer: bytes = b"HTTP/1.1 200 Connection established\r\n\r\n") -> None:
-        self.requests: list[bytes] = []
-        self._answer = answer
-        super().__init__()
-
-    @property
-    def url(self) -> str:
-        return f"http://ann:s3cret@127.0.0.1:{self.port}"
-
-    def reach(self, near: socket.socket) -> socket.socket | None:
-        request = near.recv(4096)
-        self.requests.append(request)
-        if b" 200 " not in self._answer:
-            near.sendall(self._answer)
-            return None
-        host, _, port = request.split()[1].decode().rpartition(":")
-        far = onward(near, (host, int(port)))
-        near.sendall(self._answer)
-        return far
 
 
 @pytest.fixture
