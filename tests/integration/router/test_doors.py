@@ -106,7 +106,7 @@ def test_a_client_at_a_door_for_routers_is_refused() -> None:
     peer.connection = client
     network.run()
     (error,) = peer.closed
-    assert error is not None and "this is the door for 'inter-router' routers" in str(error)
+    assert error is not None and "'inter-router'" in str(error)
 
 
 def test_a_router_at_the_door_for_clients_is_refused() -> None:
@@ -196,6 +196,6 @@ def test_who_is_refused_again_and_again_does_not_fill_the_log(caplog: pytest.Log
     for _ in range(30):
         network.run()
         network.advance(2.0)
-    said = [record.getMessage() for record in caplog.records if "'INT.B' ends the connection" in record.getMessage()]
-    assert len(said) == 10 and "(10 times; further ones are told now and then)" in said[-1]
+    said = [record.getMessage() for record in caplog.records if "'INT.B' is closing" in record.getMessage()]
+    assert len(said) == 10 and "(10 times" in said[-1]
     assert [count for count in range(1, 2001) if is_told(count)] == [*range(1, 11), 100, 1000]

@@ -239,7 +239,7 @@ def test_a_forged_origin_gets_no_way_of_another(line: Network) -> None:
         )  # fmt: skip
         line.run()
         assert end.error is not None and end.error.condition == "amqp:not-allowed"
-    assert {way.whence.container_id for way in line["INT.A"].link_routes._paths.values()} == {"EA1"}
+    assert {way.inbound.container_id for way in line["INT.A"].link_routes._paths.values()} == {"EA1"}
     assert controller.commit(txn) is None
     assert line.brokers["broker"].queue("orders.1").depth == 1
 

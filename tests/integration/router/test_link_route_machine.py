@@ -243,7 +243,7 @@ class LinkRouting(RuleBasedStateMachine):
             if is_there(sender) and not (settled or letter.aborted):
                 assert told, f"{letter} was not answered"
 
-    def home_of(self, txn: Txn) -> str:
+    def broker_for(self, txn: Txn) -> str:
         """The prefix of the broker that a transaction is at: a client's session has one."""
         ends = [end for end in (*self.senders, *self.receivers) if end.link.session is txn.controller.link.session]
         return next((self.addresses[end][:6] for end in ends if is_there(end)), "")
