@@ -329,7 +329,7 @@ class BrokerLife:
 
     def _explained(self) -> int:
         """About how many blocks of memory its connections, links, queues and messages are made of."""
-        return self._call(self._core.explained)
+        return self._call(self._core.estimated_blocks)
 
     def _call(self, function: Callable[[], _T]) -> _T:
         return self._driver.call(function)

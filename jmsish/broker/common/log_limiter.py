@@ -27,7 +27,7 @@ class _Window:
         self.logged = self.suppressed = 0
 
 
-class Told:
+class LogRateLimiter:
     """Rate-limits log records by category and counts those it suppresses."""
 
     def __init__(self) -> None:

@@ -80,7 +80,7 @@ class JobScheduler:
 _MIN_COMPACT_SIZE = 64
 
 
-class Timed(Protocol):
+class TimerTarget(Protocol):
     """An object that timers call back."""
 
     def on_time(self, now: float) -> None:
@@ -96,14 +96,14 @@ class Timers:
     def __init__(self) -> None:
         self._heap: list[tuple[float, int]] = []
         self._numbers = count()
-        self._targets: dict[int, Timed] = {}
-        self._by_target: dict[Timed, set[int]] = {}
+        self._targets: dict[int, TimerTarget] = {}
+        self._by_target: dict[TimerTarget, set[int]] = {}
 
     def __len__(self) -> int:
         """Return the heap size, including cancelled timers."""
         return len(self._heap)
 
-    def add(self, due: float, target: Timed) -> None:
+    def add(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
         heap = self._heap
         if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * len(self._targets):
@@ -114,12 +114,12 @@ class Timers:
         self._by_target.setdefault(target, set()).add(number)
         heappush(heap, (due, number))
 
-    def dismiss(self, target: Timed) -> None:
+    def cancel(self, target: TimerTarget) -> None:
         """Cancel all timers of a target."""
         for number in self._by_target.pop(target, ()):
             del self._targets[number]
 
-    def ring(self, now: float) -> float | None:
+    def fire_due(self, now: float) -> float | None:
         """Call every target that is due and return the next deadline."""
         heap = self._heap
         while heap and heap[0][0] <= now:
@@ -130,7 +130,7 @@ class Timers:
             heappop(heap)
         return heap[0][0] if heap else None
 
-    def _take(self, number: int) -> Timed | None:
+    def _take(self, number: int) -> TimerTarget | None:
         target = self._targets.pop(number, None)
         if target is not None:
             numbers = self._by_target[target]

@@ -26,7 +26,7 @@ from jmsish.errors import (
 )
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import Timed
+    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.exchanges.changeset import ChangeSet, Savepoint
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.exchanges.registry import ExchangeRegistry
@@ -274,10 +274,10 @@ class TimerService(Protocol):
     def now(self) -> float:
         """Return the time in seconds."""
 
-    def remind(self, due: float, timed: Timed) -> None:
+    def remind(self, due: float, timed: TimerTarget) -> None:
         """Schedule a timer for the time ``due``."""
 
-    def dismiss(self, timed: Timed) -> None:
+    def cancel_timers(self, timed: TimerTarget) -> None:
         """Cancel a timer."""
 
 
@@ -409,7 +409,7 @@ class FreezeManager:
             owned.remove(freeze)
             if not owned:
                 del self._by_owner[freeze.owner]
-        self._timers.dismiss(freeze)
+        self._timers.cancel_timers(freeze)
         for hold, savepoint in freeze.inner:
             hold.depth -= 1
             if not commit and hold.freeze.state == HOLDING:
@@ -443,7 +443,7 @@ class FreezeManager:
                 other.inner.remove((hold, savepoint))
                 other.holds.append(hold)
             if shared and other.state == HOLDING:
-                self._timers.dismiss(other)
+                self._timers.cancel_timers(other)
                 self._timers.remind(self._timers.now() + other.max_hold, other)
 
     def expire(self, freeze: Freeze, now: float) -> None:

@@ -26,12 +26,12 @@ from jmsish.broker.exchanges.gates import WRITER, Gate, GateClosed, Waiter
 from jmsish.broker.links.authorization import (
     LinkDenied,
     check_bindings,
-    check_count,
+    check_link_limits,
     check_node_options,
     check_source,
     check_superseded,
     check_target,
-    note_denied,
+    record_link_denied,
 )
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
@@ -170,7 +170,7 @@ def answer_attach(connection: LinkHost, link: Link) -> LinkHandler | None:
     """Answer the peer's attach and return the link's handler, or None if the link is refused."""
     try:
         if not isinstance(link.context, PendingAttach):  # a pending attach was counted on arrival
-            check_count(connection, link)
+            check_link_limits(connection, link)
         if link.is_sender:
             return _attach_outgoing(connection, link)
         if isinstance(link.remote_target, Coordinator):
@@ -178,7 +178,7 @@ def answer_attach(connection: LinkHost, link: Link) -> LinkHandler | None:
         return _attach_incoming(connection, link)
     except Refusal as refusal:
         if refusal.error.condition == UNAUTHORIZED_ACCESS or isinstance(refusal, LinkDenied):
-            note_denied(connection, link, refusal)
+            record_link_denied(connection, link, refusal)
         connection.refuse(link, refusal.error)
         return None
     except GateClosed as closed:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 LINK_DISALLOWED: Final = "link disallowed by local policy"
 SESSION_DISALLOWED: Final = AmqpError(RESOURCE_LIMIT_EXCEEDED, "session disallowed by local policy")
-TOLD_EACH: Final = 10
+ALWAYS_LOGGED: Final = 10
 """The first this many denials of a connection are all logged."""
 _log = logging.getLogger("jmsish.broker")
 
@@ -53,10 +53,10 @@ class LinkDenied(Refusal):
 
 def is_told(denials: int) -> bool:
     """Return whether to log this occurrence: the first ten, then the 100th, the 1,000th and so on."""
-    return denials <= TOLD_EACH or 10 ** (len(str(denials)) - 1) == denials
+    return denials <= ALWAYS_LOGGED or 10 ** (len(str(denials)) - 1) == denials
 
 
-def note_denied(connection: PolicySubject, link: Link, denied: Refusal) -> None:
+def record_link_denied(connection: PolicySubject, link: Link, denied: Refusal) -> None:
     """Count and log a denied link. The peer controls names and frequency, so both are limited in the log."""
     grant = connection.grant
     connection.broker.denials.link_denied(grant.vhost, sender=not link.is_sender)
@@ -89,12 +89,12 @@ def _describe_user(grant: Grant) -> str:
 
 
 def _count_suffix(role: str, denials: int) -> str:
-    if denials < TOLD_EACH:
+    if denials < ALWAYS_LOGGED:
         return ""
     return f" ({denials} {role} denied on this connection; further denials are counted but rarely logged)"
 
 
-def check_count(connection: PolicySubject, link: Link) -> None:
+def check_link_limits(connection: PolicySubject, link: Link) -> None:
     """Reject a link that exceeds the limits on link count or name length."""
     limits = connection.broker.config.caps
     if limits.max_links and connection.engine.remote_link_count > limits.max_links:

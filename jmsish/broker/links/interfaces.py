@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from jmsish.broker.common.log_limiter import Told
-from jmsish.broker.common.scheduler import JobScheduler, Timed
+from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.scheduler import JobScheduler, TimerTarget
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.nodes.filters import Filters
@@ -81,15 +81,15 @@ class BrokerContext(PolicyContext, Protocol):
     """The broker-wide services that links use."""
 
     freezes: FreezeManager
-    portions: JobScheduler
+    jobs: JobScheduler
     nodes: NodeRegistry
     settlement: Settlement
-    told: Told
+    log_limiter: LogRateLimiter
 
     def now(self) -> float: ...
     def next_number(self) -> int: ...
-    def remind(self, due: float, target: Timed, /) -> None: ...
-    def dismiss(self, target: Timed, /) -> None: ...
+    def remind(self, due: float, target: TimerTarget, /) -> None: ...
+    def cancel_timers(self, target: TimerTarget, /) -> None: ...
 
 
 class LinkHost(PolicySubject, AddressSubject, Protocol):

@@ -325,7 +325,7 @@ class OutgoingLink(Consumer):
         self.ended = True
         self.requeue_unsent()
         broker = self.connection.broker
-        broker.portions.start(AbandonJob(broker.settlement, deliveries, {self.link: self}, session))
+        broker.jobs.start(AbandonJob(broker.settlement, deliveries, {self.link: self}, session))
 
     def _unsettled(self) -> list[Delivery]:
         """Return the link's unsettled deliveries, without scanning the session's older ones, which can be many."""

@@ -17,7 +17,7 @@ from jmsish.broker.queues.settlement import Settlement
 from jmsish.codec.transactions import Accepted, AmqpError, DeliveryState
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import Timed
+    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.links.coordinator import ControlLink
     from jmsish.broker.links.incoming import ParkedDelivery
     from jmsish.broker.links.interfaces import LinkHost
@@ -87,7 +87,7 @@ class Transaction:
         """Time of the first work, or 0. The timeout starts here, since clients declare well before they need to."""
         self.last_activity = 0.0
         """Time of the latest work. Maintained only if a timeout is set."""
-        self.timers: list[Timed] = []
+        self.timers: list[TimerTarget] = []
         self.posts: list[Post] = []
         self.copies = 0
         """Extra copies that the commit must enqueue for posts routed to several queues."""
@@ -219,7 +219,7 @@ class Transaction:
         if not (self.posts or self.work):
             return
         broker = self.connection.broker
-        suffix = broker.told.admit("rollback", broker.now())
+        suffix = broker.log_limiter.admit("rollback", broker.now())
         if suffix is not None:
             _log.warning(
                 "transaction %s of %r is rolled back: %s (%d sent, %d received)%s",
@@ -232,7 +232,7 @@ class Transaction:
             link.transaction = None
         self.acquirers.clear()
         for timer in self.timers:
-            self.connection.broker.dismiss(timer)
+            self.connection.broker.cancel_timers(timer)
         self.timers.clear()
         work, posts = self.work, self.posts
         self.work, self.posts = [], []

@@ -280,7 +280,7 @@ class ViewableConnection(Protocol):
     identity: str | None
     transactions: dict[bytes, Transaction]
 
-    def census(self) -> tuple[int, int, int]:
+    def count_endpoints(self) -> tuple[int, int, int]:
         """Return the numbers of sessions, producer links and consumer links."""
 
 
@@ -311,7 +311,7 @@ class ConnectionView:
         set_field(self, "container_id", connection.container_id)
         set_field(self, "peer", connection.peer)
         set_field(self, "identity", connection.identity)
-        sessions, senders, receivers = connection.census()
+        sessions, senders, receivers = connection.count_endpoints()
         set_field(self, "sessions", sessions)
         set_field(self, "senders", senders)
         set_field(self, "receivers", receivers)

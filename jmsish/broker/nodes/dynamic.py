@@ -19,7 +19,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.types import Array, Described, Symbol, ULong
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import Timed
+    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.exchanges.registry import ExchangeRegistry
 
 PERMANENT: Final = 0
@@ -149,10 +149,10 @@ class _TimerService(Protocol):
     def now(self) -> float:
         """Return seconds since the epoch."""
 
-    def remind(self, due: float, target: Timed) -> None:
+    def remind(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
 
-    def dismiss(self, target: Timed) -> None:
+    def cancel_timers(self, target: TimerTarget) -> None:
         """Cancel all timers of a target."""
 
 
@@ -261,4 +261,4 @@ class Lifetimes:
         """Unregister a deleted queue."""
         lifetime = self._by_queue.pop(queue, None)
         if lifetime is not None:
-            self.timers.dismiss(lifetime)
+            self.timers.cancel_timers(lifetime)

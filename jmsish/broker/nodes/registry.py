@@ -158,7 +158,7 @@ class NodeRegistry:
         if self.queues.get(queue.name) is queue:
             del self.queues[queue.name]
         queue.deleted = True
-        self._host.dismiss(queue)
+        self._host.cancel_timers(queue)
         self.exchanges.unbind_everywhere(queue)
         self.subscriptions.forget(queue)
         self.lifetimes.forget(queue)

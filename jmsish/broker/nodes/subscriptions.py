@@ -26,7 +26,7 @@ from jmsish.broker.queues.queue import Queue, QueueHost
 from jmsish.codec.transactions import AmqpError, Source
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import Timed
+    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.nodes.registry import NodeRegistry
     from jmsish.broker.security.permissions import Grant
     from jmsish.engine.native.link import Link
@@ -39,10 +39,10 @@ CONNECTION_CLOSE: Final = "connection-close"
 class NodeHost(QueueHost, Protocol):
     """What nodes need from the broker."""
 
-    def remind(self, due: float, target: Timed) -> None:
+    def remind(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
 
-    def dismiss(self, target: Timed) -> None:
+    def cancel_timers(self, target: TimerTarget) -> None:
         """Cancel all timers of a target."""
 
     def next_number(self) -> int:
@@ -231,7 +231,7 @@ class Subscriptions:
         subscription.timeout = source.timeout
         if subscription.due:
             subscription.due = 0.0
-            self._host.dismiss(subscription)
+            self._host.cancel_timers(subscription)
         if subscription.shared:
             return
         subscription.origin = connection
@@ -339,7 +339,7 @@ class Subscriptions:
         subscription = self._by_queue.pop(queue.name, None)
         if subscription is not None:
             self._release(subscription)
-            self._host.dismiss(subscription)
+            self._host.cancel_timers(subscription)
 
     def _release(self, subscription: Subscription) -> None:
         holder, subscription.holder = subscription.holder, None

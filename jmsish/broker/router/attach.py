@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, Refusal
 from jmsish.broker.common.names import MANAGEMENT
-from jmsish.broker.links.authorization import LinkDenied, check_count
+from jmsish.broker.links.authorization import LinkDenied, check_link_limits
 from jmsish.broker.router.authorization import check_length
 from jmsish.broker.router.control import CONTROL, ControlReceiver
 from jmsish.broker.router.egress import Egress
@@ -30,7 +30,7 @@ def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | 
     if connection.is_broker:
         raise Refusal(NOT_IMPLEMENTED, "the broker of a link route cannot attach links to the router")
     if not connection.is_neighbour:
-        check_count(connection, link)
+        check_link_limits(connection, link)
     relay = _relay(connection, link)
     if relay is not None:
         return relay

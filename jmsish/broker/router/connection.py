@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.errors import Refusal
 from jmsish.broker.config.limits import MAX_UINT
-from jmsish.broker.links.authorization import LinkDenied, note_denied
+from jmsish.broker.links.authorization import LinkDenied, record_link_denied
 from jmsish.broker.router.attach import accept_link
 from jmsish.broker.router.connectors import Connector
 from jmsish.broker.router.control import (
@@ -31,8 +31,8 @@ from jmsish.broker.router.management import execute_request
 from jmsish.broker.router.relay import RelayIn
 from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, read_hello, validate_neighbour
 from jmsish.broker.router.routing_table import ROUTER, RoutingLoopError, join_key
-from jmsish.broker.server.base_connection import Guest
-from jmsish.broker.server.connection import open_granted
+from jmsish.broker.server.base_connection import BaseConnection
+from jmsish.broker.server.connection import open_with_limits
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, EngineStateError
 from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target, TransactionalState
 from jmsish.engine import events
@@ -60,7 +60,7 @@ FOREIGN_WINDOW: Final = 40
 LinkEndpoint = Egress | Ingress | ControlReceiver | ControlSender | RelayIn
 
 
-class RouterConnection(Guest):
+class RouterConnection(BaseConnection):
     """Handles the engine events of one inbound or outbound router connection."""
 
     def __init__(
@@ -124,7 +124,7 @@ class RouterConnection(Guest):
     def take_output(self) -> bytes:
         """Return the pending output and resume the senders that waited for buffer space."""
         if self.engine.has_events:
-            self.work()
+            self.process_events()
         data = self.engine.take_output()
         if self._stalled:
             stalled, self._stalled = self._stalled, {}
@@ -148,7 +148,7 @@ class RouterConnection(Guest):
         """Call ``resume`` after the next input, which may settle deliveries or open a window."""
         self._held[resume] = None
 
-    def worked_off(self) -> None:
+    def after_batch(self) -> None:
         if self._held:
             held, self._held = self._held, {}
             for resume in held:
@@ -160,7 +160,7 @@ class RouterConnection(Guest):
         self._handle_open()
         if self.connector is None and not self.is_neighbour:
             self.max_unsettled = self.node.config.caps.max_unsettled or maxsize
-        limit_messages(self.engine, self.max_message_size, self._at_hand)
+        limit_messages(self.engine, self.max_message_size, self._batch)
 
     def _handle_open(self) -> None:
         """Identify the peer from its open frame, and accept or reject it."""
@@ -173,7 +173,7 @@ class RouterConnection(Guest):
             engine.incoming_window = FOREIGN_WINDOW
             for session in engine.remote_sessions.values():
                 narrow_window(session, FOREIGN_WINDOW)
-        if connector is not None and any(event[0] == events.CLOSED for event in self._at_hand):
+        if connector is not None and any(event[0] == events.CLOSED for event in self._batch):
             return  # The peer rejected the connection; its close frame carries the reason.
         try:
             hello = read_hello(remote)
@@ -196,7 +196,7 @@ class RouterConnection(Guest):
                 self.grant = replace(
                     self.grant, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
                 )
-            open_granted(engine, self.grant)
+            open_with_limits(engine, self.grant)
             self._add_neighbour(hello)
 
     def _rejection_reason(self, hello: Hello | None) -> str | None:
@@ -347,7 +347,7 @@ class RouterConnection(Guest):
         if session.local_open or session.local_closed:
             return
         session.context = []
-        self.let_begin(session, self.sessions)
+        self.accept_session(session, self.sessions)
 
     def _ended(self, session: EngineSession, error: AmqpError | None) -> None:
         if session in self.sessions:
@@ -355,7 +355,7 @@ class RouterConnection(Guest):
             session.end()
             self._lose_session(session, error)
         else:
-            self._parting.ended(session)
+            self._cleanup.ended(session)
 
     def _attached(self, link: Link) -> None:
         if self.ended:
@@ -368,7 +368,7 @@ class RouterConnection(Guest):
             link.context = accept_link(self, link)
         except Refusal as refusal:
             if isinstance(refusal, LinkDenied):
-                note_denied(self, link, refusal)
+                record_link_denied(self, link, refusal)
             link.refuse(refusal.error)
             return
         link.session.context.append(link.context)
@@ -378,7 +378,7 @@ class RouterConnection(Guest):
         if endpoint is None:
             link.detach(closed=closed)
             return
-        self._parting.detached(link)
+        self._cleanup.detached(link)
         if endpoint in link.session.context:
             link.session.context.remove(endpoint)
             endpoint.detached(closed, error)
@@ -476,7 +476,7 @@ class RouterConnection(Guest):
             endpoint.aborted(delivery)  # Abort the forwarded copies now; the rejection may be sent later.
         self._oversize.begun(self, link, delivery)
 
-    def census(self) -> tuple[int, int, int]:
+    def count_endpoints(self) -> tuple[int, int, int]:
         """Return the number of sessions, of the peer's senders and of the peer's receivers."""
         links = [endpoint.link for session in self.sessions for endpoint in session.context]
         receivers = sum(link.is_sender for link in links)
@@ -504,7 +504,7 @@ class RouterConnection(Guest):
         for egress in graces:
             egress.give_back()
         forget_copies(session)
-        self._parting.ended(session)
+        self._cleanup.ended(session)
 
     def end(self, reason: str = "the connection was lost") -> None:
         """Clean up after the connection. Its routes are removed first, so that nothing more is forwarded to it."""
@@ -521,7 +521,7 @@ class RouterConnection(Guest):
         if self.connector is not None:
             self.connector.lost(reason)
 
-    def farewell(self, error: AmqpError | None) -> str:
+    def close_reason(self, error: AmqpError | None) -> str:
         return "closed" if error is None else error.description or error.condition
 
 

@@ -139,7 +139,7 @@ class Connector:
         self._advance(CLOSE)
         if was_up:
             self.node.connector_down(self)
-        self.node.dismiss(self)
+        self.node.cancel_timers(self)
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.close(None)

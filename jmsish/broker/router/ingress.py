@@ -240,7 +240,7 @@ class Branch:
         """Close the onward links. No message may be in flight."""
         self.address.remove_branch(self)
         if self._refused:
-            self.address.node.dismiss(self)
+            self.address.node.cancel_timers(self)
         self.nearest = None
         onward, self.onward = self.onward, {}
         for egress in onward.values():
@@ -467,7 +467,7 @@ class Ingress:
         if self.over:
             return
         self.over = True
-        self.connection.node.dismiss(self)
+        self.connection.node.cancel_timers(self)
         partial, self.partial = self.partial, None
         if partial is not None and not partial.finished:
             partial.abort()

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 from jmsish._version import VERSION
-from jmsish.broker.common.log_limiter import Told
-from jmsish.broker.common.scheduler import Timed, Timers
+from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.scheduler import Timers, TimerTarget
 from jmsish.broker.config.remote_hosts import is_loopback_host
-from jmsish.broker.links.authorization import TOLD_EACH, is_told, shortened
+from jmsish.broker.links.authorization import ALWAYS_LOGGED, is_told, shortened
 from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router.address import Address
 from jmsish.broker.router.connection import RouterConnection
@@ -32,8 +32,8 @@ from jmsish.broker.router.routing_table import ADDRESS, PREFIX, RoutingTable, jo
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.throttle import LoginThrottle
-from jmsish.broker.server.connection import REFUSED_PROPERTY, describe
-from jmsish.broker.server.memory import blocks_of
+from jmsish.broker.server.connection import REFUSED_PROPERTY, product_properties
+from jmsish.broker.server.memory import estimate_blocks
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.trace import engine_kind
@@ -83,7 +83,7 @@ class RouterNode:
             _log.warning("router %r ignores the configured queues, exchanges and bindings: it stores no messages", name)
         self.routing_table: RoutingTable[LinkHost] = RoutingTable(self.router)
         self.denials = Denials()
-        self.told = Told()
+        self.log_limiter = LogRateLimiter()
         self.dials: list[Dial] = []
         """Connection attempts for the driver to start."""
         self.neighbours: dict[RouterConnection, None] = {}
@@ -120,7 +120,7 @@ class RouterNode:
     ) -> RouterConnection:
         """Create an inbound connection for a listener with ``role``. In-process peers may choose any role."""
         sasl = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
-        engine = self._engine(server=True, container_id=self.router, properties=describe(VERSION), sasl=sasl)
+        engine = self._engine(server=True, container_id=self.router, properties=product_properties(VERSION), sasl=sasl)
         listener_role = role or (None if trusted else NORMAL)
         connection = RouterConnection(
             self, engine, next(self._numbers), identity=identity, peer=peer, listener_role=listener_role
@@ -214,7 +214,7 @@ class RouterNode:
 
     def tick(self, now: float) -> float | None:
         """Run the timers that are due and return the next deadline."""
-        return self._timers.ring(now)
+        return self._timers.fire_due(now)
 
     def close(self, reason: str = "the router is shutting down") -> None:
         """Close all connectors and connections."""
@@ -264,9 +264,9 @@ class RouterNode:
                 waiting.append((condition, done))
         self._waiters = waiting
 
-    def explained(self) -> int:
+    def estimated_blocks(self) -> int:
         """Estimate the number of memory blocks that the router's state occupies."""
-        return blocks_of(self._connections)
+        return estimate_blocks(self._connections)
 
     def connections(self) -> list[ConnectionView]:
         """Return views of the open connections."""
@@ -357,7 +357,7 @@ class RouterNode:
         self._rejections[text] = times
         if not is_told(times):
             return
-        more = f" ({times} times; further occurrences are logged less often)" if times >= TOLD_EACH else ""
+        more = f" ({times} times; further occurrences are logged less often)" if times >= ALWAYS_LOGGED else ""
         peer = connection.peer or "its peer"
         _log.warning("router %r is closing the connection with %s: %s%s", self.router, peer, text, more)
 
@@ -408,8 +408,8 @@ class RouterNode:
     def touch(self, connection: RouterConnection) -> None:
         self._touched[connection] = None
 
-    def remind(self, due: float, timed: Timed) -> None:
+    def remind(self, due: float, timed: TimerTarget) -> None:
         self._timers.add(due, timed)
 
-    def dismiss(self, timed: Timed) -> None:
-        self._timers.dismiss(timed)
+    def cancel_timers(self, timed: TimerTarget) -> None:
+        self._timers.cancel(timed)

@@ -240,7 +240,7 @@ class Admission:
         try:
             grant = self.decide(user, host, hostname)
         except Denied as denied:
-            suffix = connection.broker.told.admit("connection", connection.broker.now())
+            suffix = connection.broker.log_limiter.admit("connection", connection.broker.now())
             if suffix is not None:
                 _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), suffix)
             denials.connection_denied(denied.vhost)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from jmsish.broker.common.log_limiter import Told
-from jmsish.broker.common.scheduler import Timed
+from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.scheduler import TimerTarget
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.sasl.mechanisms import Question
 
@@ -16,7 +16,7 @@ class SecurityContext(Protocol):
     questions: list[tuple[Any, Question]]
     """Slow credential checks for the driver to run, each with its connection."""
     slowing: LoginThrottle
-    told: Told
+    log_limiter: LogRateLimiter
 
     def now(self) -> float: ...
-    def remind(self, due: float, timer: Timed, /) -> None: ...
+    def remind(self, due: float, timer: TimerTarget, /) -> None: ...

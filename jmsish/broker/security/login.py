@@ -29,7 +29,7 @@ class LoginConnection(Protocol):
     def closed(self) -> bool:
         """Whether the connection has closed."""
 
-    def work(self) -> None:
+    def process_events(self) -> None:
         """Process pending engine events."""
 
 
@@ -74,7 +74,7 @@ class Login:
             due = broker.slowing.record_attempt(self.crowd, verdict.identity is not None, now)
         if verdict.identity is None:
             # Do not log the user name: people type passwords there by mistake.
-            suffix = broker.told.admit("login", now)
+            suffix = broker.log_limiter.admit("login", now)
             if suffix is not None:
                 _log.warning("a login from %s is refused: %s%s", connection.peer, verdict.reason, suffix)
         if due > now:
@@ -89,7 +89,7 @@ class Login:
 
     def _send(self, result: bytes | Verdict) -> None:
         self._connection.engine.decide(result)
-        self._connection.work()
+        self._connection.process_events()
 
 
 class _DelayedVerdict:

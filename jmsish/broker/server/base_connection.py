@@ -31,7 +31,7 @@ GRACE: Final = 1.0
 """Seconds after a link closes during which dispositions still take precedence over the default outcome."""
 
 
-class Guest:
+class BaseConnection:
     """A server-side connection without I/O: it consumes bytes and produces bytes and deadlines."""
 
     acts: ClassVar[Mapping[int, Callable[..., None]]]
@@ -58,8 +58,8 @@ class Guest:
         self._graces: list[tuple[float | None, Any]] = []
         """Links closed by their receivers, each with the deadline for late dispositions."""
         self._oversize = OversizeTracker()
-        self._parting = Parting()
-        self._at_hand: list[tuple[Any, ...]] = []
+        self._cleanup = Parting()
+        self._batch: list[tuple[Any, ...]] = []
         """The batch being processed."""
         self._close_deadline: float | None = None
         """When to stop waiting for the peer's ``close``. Infinite until the next tick sets it."""
@@ -102,18 +102,18 @@ class Guest:
     def receive(self, data: bytes) -> None:
         """Process input. Resulting deliveries are dispatched in the next broker step."""
         self.engine.receive(data)
-        self.work()
+        self.process_events()
 
     def receive_eof(self) -> None:
         """Handle the end of input. Without a preceding ``close`` this counts as a lost connection."""
         self.engine.receive_eof()
-        self.work()
+        self.process_events()
         self.end()
 
-    def work(self) -> None:
+    def process_events(self) -> None:
         """Handle all pending engine events."""
         self.broker.touch(self)
-        events = self._at_hand = self.engine.take_events()
+        events = self._batch = self.engine.take_events()
         handlers = self.acts
         while events:
             for event in events:
@@ -124,29 +124,29 @@ class Guest:
                     handlers[event[0]](self, *event[1:])
             events.clear()
             # Handlers can cause more events, such as the failure of a link whose response is too large for the peer.
-            events = self._at_hand = self.engine.take_events()
-        self.worked_off()
-        if self._parting or self.ended:
+            events = self._batch = self.engine.take_events()
+        self.after_batch()
+        if self._cleanup or self.ended:
             self._free_ended()
 
     def _free_ended(self) -> None:
         """Break the reference cycles of ended endpoints, so that they are freed without the garbage collector."""
         if self.ended:
-            self._parting.all_over(self.engine)
+            self._cleanup.all_over(self.engine)
         else:
-            self._parting.batch_done(self.still_sending())
+            self._cleanup.batch_done(self.still_sending())
 
     def still_sending(self) -> Iterable[Delivery]:
         """Return settled deliveries that may still have frames to send."""
         return ()
 
-    def worked_off(self) -> None:
+    def after_batch(self) -> None:
         """Hook that runs after each batch of events."""
 
     def tick(self, now: float) -> float | None:
         """Run the timers that are due and return the next deadline, both in monotonic seconds."""
         deadline = self.engine.tick(now)
-        self.work()
+        self.process_events()
         if self._graces:
             deadline = _earlier(deadline, self._expire_graces(now))
         if self._oversize:
@@ -180,19 +180,19 @@ class Guest:
 
     def close(self, error: AmqpError | None) -> None:
         """Close the connection from this side."""
-        self.end(self.farewell(error))
+        self.end(self.close_reason(error))
         self.engine.close(error)
         self.drop_batch()
         self._close_deadline = inf
         self.broker.touch(self)
 
-    def farewell(self, error: AmqpError | None) -> str:
+    def close_reason(self, error: AmqpError | None) -> str:
         """Describe a local close for the log."""
         return "the connection was closed by the broker" if error is None else str(error)
 
     def drop_batch(self) -> None:
         """Discard the remaining events of the current batch."""
-        self._at_hand.clear()
+        self._batch.clear()
 
     def _await_close(self, now: float) -> float | None:
         """Return the deadline for the peer's ``close``, or stop reading once it has arrived or is overdue."""
@@ -209,7 +209,7 @@ class Guest:
 
     # --- event handlers shared by broker and router
 
-    def let_begin(self, session: EngineSession, sessions: list[EngineSession]) -> None:
+    def accept_session(self, session: EngineSession, sessions: list[EngineSession]) -> None:
         """Accept a new session and add it to ``sessions``, or end it if it exceeds the limit."""
         grant = self.grant
         if grant.max_sessions and len(sessions) >= grant.max_sessions:

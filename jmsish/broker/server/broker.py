@@ -17,8 +17,8 @@ from sys import maxsize
 from typing import Any
 
 from jmsish._version import VERSION
-from jmsish.broker.common.log_limiter import Told
-from jmsish.broker.common.scheduler import Job, JobScheduler, Timed, Timers
+from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.scheduler import Job, JobScheduler, Timers, TimerTarget
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.registry import NAMELESS
@@ -35,8 +35,8 @@ from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.throttle import LoginThrottle
-from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, describe
-from jmsish.broker.server.memory import blocks_of
+from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, product_properties
+from jmsish.broker.server.memory import estimate_blocks
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.trace import engine_kind
 from jmsish.errors import InvalidDestinationError
@@ -78,7 +78,7 @@ class Broker:
         """Credential checks for the driver to run outside the broker lock."""
         self.dials: list[Any] = []
         self.denials = Denials()
-        self.told = Told()
+        self.log_limiter = LogRateLimiter()
         self.admission = Admission(self.config, self.denials)
         self.settlement = Settlement()
         self._connections: dict[ServerConnection, None] = {}
@@ -89,8 +89,8 @@ class Broker:
         """Connections that may have output."""
         self._timers = Timers()
         self._numbers = count(1)
-        self.portions = JobScheduler()
-        self.queries = QueryRunner(self.portions)
+        self.jobs = JobScheduler()
+        self.queries = QueryRunner(self.jobs)
         self._engine_limits = replace(self.config.caps.engine_limits(), most_disposed=DISPOSITION_BATCH)
         self.nodes = self._create_nodes()
         self.freezes = self.nodes.freezes
@@ -152,13 +152,13 @@ class Broker:
             "channel_max": limits.max_sessions - 1,
             "idle_timeout": limits.idle_timeout or None,
             "offered_capabilities": CAPABILITIES,
-            "properties": describe(VERSION),
+            "properties": product_properties(VERSION),
         }
 
     def step(self) -> list[ServerConnection]:
         """Dispatch from every woken queue and return the connections that have output."""
         now = self.now()
-        self.portions.run_batch()
+        self.jobs.run_batch()
         if self._unfinished:
             for queue in list(islice(self._unfinished, SCANS_PER_STEP)):
                 del self._unfinished[queue]
@@ -199,7 +199,7 @@ class Broker:
     @property
     def unfinished(self) -> bool:
         """Whether the last step deferred work, so that the driver must call another soon."""
-        return bool(self._unfinished or self.freezes.unfinished or self.portions or self.settlement.has_dead)
+        return bool(self._unfinished or self.freezes.unfinished or self.jobs or self.settlement.has_dead)
 
     def _dead_letter(self, limit: int) -> int:
         """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
@@ -210,7 +210,7 @@ class Broker:
 
     def tick(self, now: float) -> float | None:
         """Run expiry, delay and transaction timers. Return the next deadline on the broker's clock."""
-        return self._timers.ring(now)
+        return self._timers.fire_due(now)
 
     def close(self, reason: str = "the broker is shutting down") -> None:
         """Close all connections and finish outstanding work."""
@@ -218,7 +218,7 @@ class Broker:
         self.freezes.stop()
         for connection in list(self._connections):
             connection.close(error)
-        self.portions.finish()
+        self.jobs.finish()
         self._dead_letter(maxsize)
 
     # --- administration
@@ -298,9 +298,9 @@ class Broker:
         """Return a snapshot of the open connections."""
         return [ConnectionView(connection) for connection in self.opened_connections()]
 
-    def explained(self) -> int:
+    def estimated_blocks(self) -> int:
         """Estimate how many allocator blocks the broker's contents need."""
-        return blocks_of(self._connections, self.nodes.queues.values())
+        return estimate_blocks(self._connections, self.nodes.queues.values())
 
     # --- called by queues, nodes, links and connections
 
@@ -311,7 +311,7 @@ class Broker:
         self._unfinished[queue] = None
 
     def start_job(self, job: Job) -> None:
-        self.portions.start(job)
+        self.jobs.start(job)
 
     def schedule(self, due: float, queue: Queue) -> None:
         self._timers.add(due, queue)
@@ -319,12 +319,12 @@ class Broker:
     def expired(self, queue: Queue, entry: Entry) -> None:
         self.nodes.forward_expired(queue, entry)
 
-    def remind(self, due: float, target: Timed) -> None:
+    def remind(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
         self._timers.add(due, target)
 
-    def dismiss(self, target: Timed) -> None:
-        self._timers.dismiss(target)
+    def cancel_timers(self, target: TimerTarget) -> None:
+        self._timers.cancel(target)
 
     def touch(self, connection: ServerConnection) -> None:
         """Note that a connection may have output."""

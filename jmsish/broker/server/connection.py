@@ -30,7 +30,7 @@ from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.server.base_connection import Guest
+from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.transactions import AmqpError, TransactionalState
 from jmsish.engine import events
@@ -82,7 +82,7 @@ class _DispositionJob:
         cost = min(len(rest), connection.engine.limits.most_disposed)
         try:
             go_on(connection.engine)
-            connection.work()
+            connection.process_events()
             if not rest:
                 self._pause.lift()  # before later input, which may be another large disposition
         except BaseException:
@@ -109,7 +109,7 @@ REFUSE_NEW: Final = 0
 CLOSE_EXISTING: Final = 1
 
 
-def describe(version: str) -> dict[Symbol, str]:
+def product_properties(version: str) -> dict[Symbol, str]:
     """Return the product information for the broker's ``open``."""
     return {
         Symbol("product"): "jmsish",
@@ -118,7 +118,7 @@ def describe(version: str) -> dict[Symbol, str]:
     }
 
 
-def open_granted(engine: Engine, grant: Grant) -> None:
+def open_with_limits(engine: Engine, grant: Grant) -> None:
     """Send ``open`` with the limits that apply to this connection."""
     size = grant.max_frame_size or engine.max_frame_size
     if grant.max_session_window:
@@ -148,7 +148,7 @@ small messages, or 0.3 ms of work, before other connections get a turn.
 """
 
 
-class ServerConnection(Guest):
+class ServerConnection(BaseConnection):
     """One client's connection to the broker."""
 
     broker: Broker
@@ -207,7 +207,7 @@ class ServerConnection(Guest):
     def take_output(self) -> bytes:
         """Return the pending output. This frees space, so the next step may produce more."""
         if self.engine.has_events:
-            self.work()
+            self.process_events()
         data = self.engine.take_output()
         self.output_space = OUTPUT_LIMIT
         if self.stalled or self.half_sent or self.held_control_links:
@@ -219,7 +219,7 @@ class ServerConnection(Guest):
     def still_sending(self) -> Iterable[Delivery]:
         return [delivery for _, delivery, _ in self.half_sent]
 
-    def worked_off(self) -> None:
+    def after_batch(self) -> None:
         if self.needs_credit:
             fed, self.needs_credit = self.needs_credit, []
             for link in fed:
@@ -254,7 +254,7 @@ class ServerConnection(Guest):
     def _opened(self) -> None:
         self._answer_open()
         # Fixed from here on: configuration changes apply only to new connections.
-        limit_messages(self.engine, self.grant.max_message_size, self._at_hand)
+        limit_messages(self.engine, self.grant.max_message_size, self._batch)
 
     def _answer_open(self) -> None:
         """Accept or refuse the connection, checking the admission policy first and the container id second."""
@@ -274,7 +274,7 @@ class ServerConnection(Guest):
             engine.properties = {**(engine.properties or {}), SHARED_WINDOWS: True}
             agree(engine)
         broker.opened(self)
-        open_granted(engine, self.grant)
+        open_with_limits(engine, self.grant)
 
     def _enforce_sole_connection(self, remote: Open) -> AmqpError | None:
         """Close conflicting connections of the same container, or return the error with which to refuse this one."""
@@ -299,7 +299,7 @@ class ServerConnection(Guest):
 
     def _begun(self, session: EngineSession) -> None:
         session.context = []
-        self.let_begin(session, self._sessions)
+        self.accept_session(session, self._sessions)
 
     def _ended(self, session: EngineSession, error: AmqpError | None) -> None:
         if session in self._sessions:
@@ -333,7 +333,7 @@ class ServerConnection(Guest):
         if handler is None:
             link.detach(closed=closed)
             return
-        self._parting.detached(link)
+        self._cleanup.detached(link)
         if handler in link.session.context:
             link.session.context.remove(handler)
         handler.detached(closed)
@@ -393,7 +393,7 @@ class ServerConnection(Guest):
         if self.disposition_job is None:
             self.disposition_job = _DispositionJob(self)
             self.begin_waiting()
-            self.broker.portions.add(self.disposition_job)
+            self.broker.jobs.add(self.disposition_job)
         if requeues:
             self.disposition_job.pause_queues(deliveries)
 
@@ -405,7 +405,7 @@ class ServerConnection(Guest):
             self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
         self._oversize.begun(self, link, delivery)
 
-    def census(self) -> tuple[int, int, int]:
+    def count_endpoints(self) -> tuple[int, int, int]:
         """Return the number of sessions, of links on which the peer sends, and of links on which it receives."""
         handlers = [handler for session in self._sessions for handler in session.context]
         receivers = sum(isinstance(handler, (OutgoingLink, LookupLink, PendingAttach)) for handler in handlers)
@@ -473,13 +473,13 @@ class ServerConnection(Guest):
                 self.temporaries.release(handler.created_node)
         handlers.clear()
         self.broker.nodes.subscriptions.ended(session)
-        self._parting.ended(session)
+        self._cleanup.ended(session)
 
     def _abandon_all(self, deliveries: list[Delivery]) -> None:
         """Apply the default outcomes. The job keeps its own map of consumers, since links are freed before it ends."""
         links = ((link, link.context) for link in {delivery.link for delivery in deliveries})
         consumers = {link: consumer for link, consumer in links if isinstance(consumer, OutgoingLink)}
-        self.broker.portions.start(AbandonJob(self.broker.settlement, deliveries, consumers))
+        self.broker.jobs.start(AbandonJob(self.broker.settlement, deliveries, consumers))
 
     def end(self, reason: str = "the connection was lost") -> None:
         """End all sessions and delete the temporary nodes."""
@@ -510,7 +510,7 @@ class ServerConnection(Guest):
     def drop_batch(self) -> None:
         """Discard the rest of the batch and apply the default outcome to deliveries that it would have settled."""
         settlement = self.broker.settlement
-        for event in self._at_hand:
+        for event in self._batch:
             if event[0] == events.DISPOSED:
                 for delivery in event[2]:
                     consumer = delivery.link.context

@@ -8,9 +8,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from jmsish.broker.queues.queue import Queue
-    from jmsish.broker.server.base_connection import Guest
+    from jmsish.broker.server.base_connection import BaseConnection
 
-__all__ = ["blocks_of"]
+__all__ = ["estimate_blocks"]
 
 # Measured values, including the driver's share, plus 50 %. Too high an estimate hides garbage for a while; too low an
 # estimate triggers needless collections.
@@ -20,7 +20,7 @@ _BLOCKS_PER_QUEUE: Final = 40
 _BLOCKS_PER_MESSAGE: Final = 8
 
 
-def blocks_of(connections: Iterable[Guest], queues: Iterable[Queue] = ()) -> int:
+def estimate_blocks(connections: Iterable[BaseConnection], queues: Iterable[Queue] = ()) -> int:
     """Estimate the number of blocks from object counts."""
     blocks = 0
     for connection in connections:

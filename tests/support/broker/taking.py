@@ -64,7 +64,7 @@ class Home:
 
     def advance(self, seconds: float) -> None:
         self.time += seconds
-        self.timers.ring(self.time)
+        self.timers.fire_due(self.time)
         self.run()
 
 

@@ -50,7 +50,7 @@ class World:
         self.clock = Clock()
         self.broker = create_broker("test", config, clock=self.clock, **options)
         if portion:
-            self.broker.portions.size = portion
+            self.broker.jobs.size = portion
             self.broker._engine_limits = replace(self.broker._engine_limits, most_disposed=portion)
         self.peers: list[Peer] = []
         self.monotonic = 1000.0

@@ -243,7 +243,7 @@ def test_a_session_too_many() -> None:
     room.say(connection, opening("c"))
     begin = write("begin", 1, next_outgoing_id=0, incoming_window=9, outgoing_window=9)
     leaves_nothing(lambda: room.say(connection, begin, write("end", 1)))
-    assert connection.census()[0] == 1 and not connection.ended
+    assert connection.count_endpoints()[0] == 1 and not connection.ended
 
 
 def test_a_transaction_that_is_discharged() -> None:

@@ -229,7 +229,7 @@ def test_what_was_said_holds_though_the_connection_ends(
     taken = world.connect().receiver().drain() if end is not stop_it else left
     assert taken == left  # and not counted by the loss
     assert (world.bodies("DLQ") if isinstance(outcome, Rejected) else TEN) == TEN
-    assert peer.connection.ended and not peer.connection.is_busy and not world.broker.portions
+    assert peer.connection.ended and not peer.connection.is_busy and not world.broker.jobs
 
 
 @ENDS
@@ -333,7 +333,7 @@ def test_a_fault_in_the_middle_ends_the_connection_and_nobody_else_waits(
         with pytest.raises(ZeroDivisionError):
             world.broker.step()
     world.run()
-    assert peer.connection.ended and not peer.connection.is_busy and not world.broker.portions
+    assert peer.connection.ended and not peer.connection.is_busy and not world.broker.jobs
     assert waiting.receive() == ["m0", "m1", *(f"{body}+1" for body in TEN[2:])]
 
 
@@ -426,10 +426,10 @@ def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
             return most if len(done) < 4000 else 0
 
     for name in "abcd":
-        world.broker.portions.add(Endless(name))
+        world.broker.jobs.add(Endless(name))
     world.broker.step()
     assert [done.count(name) for name in "abcd"] == [MIN_BATCH] * 4
-    world.broker.portions.finish()
+    world.broker.jobs.finish()
 
 
 def test_queues_are_halted_for_one_disposition_and_not_for_those_behind_it() -> None:

@@ -128,7 +128,7 @@ def test_who_has_gone_is_not_answered_and_those_behind_it_are() -> None:
     other.ask(all_queues())
     gone.peer.cut()
     assert other.heard() == [("m1", 200, NAMES)]
-    assert not world.broker.portions
+    assert not world.broker.jobs
 
 
 def test_what_has_no_amqp_form_is_told_and_does_not_stop_the_line(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,13 +6,13 @@ import logging
 
 import pytest
 
-from jmsish.broker.common.log_limiter import MAX_RECORDS, WINDOW_SECONDS, Told
+from jmsish.broker.common.log_limiter import MAX_RECORDS, WINDOW_SECONDS, LogRateLimiter
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import World, in_transaction
 
 
 def test_so_many_lines_in_a_while_and_the_next_one_says_how_many_had_none() -> None:
-    told = Told()
+    told = LogRateLimiter()
     assert [told.admit("login", 5.0) for _ in range(MAX_RECORDS + 7)] == [""] * MAX_RECORDS + [None] * 7
     assert told.admit("login", 5.0 + WINDOW_SECONDS - 1) is None
     assert told.admit("login", 5.0 + WINDOW_SECONDS) == " (8 similar records suppressed)"
@@ -20,14 +20,14 @@ def test_so_many_lines_in_a_while_and_the_next_one_says_how_many_had_none() -> N
 
 
 def test_each_kind_counts_by_itself() -> None:
-    told = Told()
+    told = LogRateLimiter()
     for _ in range(MAX_RECORDS):
         told.admit("login", 0.0)
     assert told.admit("login", 0.0) is None and told.admit("rollback", 0.0) == ""
 
 
 def test_a_clock_that_is_set_back_silences_nothing() -> None:
-    told = Told()
+    told = LogRateLimiter()
     for _ in range(MAX_RECORDS):
         told.admit("login", 1000.0)
     assert told.admit("login", 10.0) == ""

@@ -46,7 +46,7 @@ class Peer:
 @pytest.fixture
 def broker() -> Broker:
     broker = Broker("long", clock=lambda: 1000.0)
-    broker.portions.size = 2
+    broker.jobs.size = 2
     broker._engine_limits = replace(broker._engine_limits, most_disposed=2)
     return broker
 
@@ -111,7 +111,7 @@ def test_the_broker_stops_in_the_middle(broker: Broker, driver: BrokerDriver, in
     peer = holding(driver, inside)
     say(peer, ACCEPTED)
     driver.stop()
-    assert broker.queue("q").depth == 0 and peer.lane.removed and not broker.portions
+    assert broker.queue("q").depth == 0 and peer.lane.removed and not broker.jobs
 
 
 def test_others_are_served_meanwhile(broker: Broker, driver: BrokerDriver) -> None:
