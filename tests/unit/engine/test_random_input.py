@@ -134,9 +134,9 @@ def test_random_bytes_fail_cleanly(data: bytes, cuts: list[int]) -> None:
 
 @given(st.binary(max_size=200), cuts)
 def test_random_bytes_after_open_fail_cleanly(data: bytes, cuts: list[int]) -> None:
-    assert_failed_cleanly(feed(OPENING + BEGIN + bytes, cuts)[0])
+    assert_failed_cleanly(feed(OPENING + BEGIN + data, cuts)[0])
     assert_failed_cleanly(
-        feed(SASL_HEADER + bytes, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0]
+        feed(SASL_HEADER + data, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0]
     )
 
 

@@ -354,7 +354,7 @@ def test_deeply_nested_frame_closes(server: bool) -> None:
     peer = LimitedPeer(server)
     nested = b"\x00\x53\x01" * 70 + b"\x40"
     data = b"\x00\x53\x11\xd0" + pack(">II", 4 + len(nested), 1) + nested
-    peer.engine.receive(pack(">IBBH", len(data) + 8, 2, 0, 0) + bytes)
+    peer.engine.receive(pack(">IBBH", len(data) + 8, 2, 0, 0) + data)
     condition, text = peer.close()
     assert condition == "amqp:decode-error" and text is not None and "deeper than 64" in text
 
