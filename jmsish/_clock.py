@@ -1,9 +1,9 @@
-"""Moments until which something is waited for: monotonic seconds, which a test may move on (`jmsish.testing`)."""
+"""Marks deadlines that a test clock must not advance. Deadlines are monotonic times in seconds."""
 
 from __future__ import annotations
 
 
 class RealMoment(float):
-    """One that only real time brings, however far a clock is moved: until then a broker may answer what was asked."""
+    """A deadline that expires only in real time, so that advancing a test clock does not time out a broker request."""
 
     __slots__ = ()

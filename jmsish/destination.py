@@ -1,4 +1,4 @@
-"""Destinations: queues and topics, and the temporary ones that live as long as their connection."""
+"""Queues, topics and temporary destinations, and their AMQP addresses."""
 
 from __future__ import annotations
 
@@ -23,28 +23,35 @@ __all__ = [
 
 
 class Destination:
-    """A place that messages are sent to and received from; equal by kind and name, and never changed."""
+    """Base class of queues and topics. Destinations are immutable and compare by type and name.
+
+    Args:
+        name: The name, without a broker-specific prefix.
+
+    Raises:
+        ValueError: The name is empty.
+    """
 
     __slots__ = ("name",)
 
     name: str
-    """The name, without any prefix that a broker wants on the wire."""
+    """The name, without a broker-specific prefix."""
     scheme: ClassVar[str]
-    """What stands before ``://`` in the text of a destination of this kind."""
+    """The part of ``str(destination)`` before ``://``."""
     kind_byte: ClassVar[int]
-    """The number of the kind in the annotations ``x-opt-jms-dest`` and ``x-opt-jms-reply-to``."""
+    """The type code in the ``x-opt-jms-dest`` and ``x-opt-jms-reply-to`` annotations."""
     capability: ClassVar[str]
-    """The capability of the kind on a source or target."""
+    """The capability that identifies this type on an AMQP source or target."""
     is_topic: ClassVar[bool] = False
     """True for a topic, temporary or not."""
     is_temporary: ClassVar[bool] = False
-    """True for a destination that goes with the connection that made it."""
+    """True if the destination is deleted when the connection that created it closes."""
 
     def __init__(self, name: str) -> None:
         if not isinstance(name, str):
-            raise TypeError(f"the name of a destination is a str, not {type(name).__name__}")
+            raise TypeError(f"a destination name must be a str, not {type(name).__name__}")
         if not name:
-            raise ValueError("the name of a destination is empty")
+            raise ValueError("a destination name must not be empty")
         object.__setattr__(self, "name", name)
 
     def __setattr__(self, attribute: str, value: Any) -> None:
@@ -91,7 +98,10 @@ class Topic(Destination):
 
 
 class TemporaryQueue(Queue):
-    """A queue that the broker made for one connection; anyone may send to it, only that connection consumes."""
+    """A queue that lasts as long as its connection. Any connection can send to it; only its owner can consume.
+
+    Create one with ``Session.create_temporary_queue``.
+    """
 
     __slots__ = ("_owner",)
     scheme = "temp-queue"
@@ -105,15 +115,20 @@ class TemporaryQueue(Queue):
         object.__setattr__(self, "_owner", owner)
 
     def delete(self) -> Any:
-        """Delete the queue with what is in it; refused while a consumer of it is open.
+        """Delete the queue and its messages. With ``jmsish.aio``, await the result.
 
-        Only the connection that made it can; a temporary queue that came in a message raises ``IllegalStateError``.
+        Raises:
+            IllegalStateError: The queue has an open consumer, or this object came from a received message instead of
+                the session that created the queue.
         """
         return _delete(self, self._owner)
 
 
 class TemporaryTopic(Topic):
-    """A topic that the broker made for one connection; anyone may publish to it, only that connection consumes."""
+    """A topic that lasts as long as its connection. Any connection can publish to it; only its owner can consume.
+
+    Create one with ``Session.create_temporary_topic``.
+    """
 
     __slots__ = ("_owner",)
     scheme = "temp-topic"
@@ -127,58 +142,75 @@ class TemporaryTopic(Topic):
         object.__setattr__(self, "_owner", owner)
 
     def delete(self) -> Any:
-        """Delete the topic; refused while a consumer of it is open.
+        """Delete the topic. With ``jmsish.aio``, await the result.
 
-        Only the connection that made it can; a temporary topic that came in a message raises ``IllegalStateError``.
+        Raises:
+            IllegalStateError: The topic has an open consumer, or this object came from a received message instead of
+                the session that created the topic.
         """
         return _delete(self, self._owner)
 
 
 def _delete(destination: Destination, owner: Any) -> Any:
-    """What the owner's ``delete_temporary`` gives back is passed on: nothing, or something to await."""
+    """Return None for a threaded owner, or an awaitable for an asyncio owner."""
     if owner is None:
-        raise IllegalStateError(f"{destination} belongs to another connection, which alone can delete it")
+        raise IllegalStateError(f"cannot delete {destination}: it belongs to another connection")
     return owner.delete_temporary(destination)
 
 
-_KINDS: tuple[type[Destination], ...] = (Queue, Topic, TemporaryQueue, TemporaryTopic)
-_BY_SCHEME = {kind.scheme: kind for kind in _KINDS}
+_CLASSES: tuple[type[Destination], ...] = (Queue, Topic, TemporaryQueue, TemporaryTopic)
+_BY_SCHEME = {cls.scheme: cls for cls in _CLASSES}
 
 
 def destination_of_kind(kind_byte: int, name: str) -> Destination:
-    """The destination of a kind given as its number (0 queue, 1 topic, 2 temporary queue, 3 temporary topic)."""
-    if not 0 <= kind_byte < len(_KINDS):
-        raise ValueError(f"{kind_byte} is no kind of destination (0 to 3)")
-    return _KINDS[kind_byte](name)
+    """Create a destination from its type code.
+
+    Args:
+        kind_byte: 0 for a queue, 1 for a topic, 2 for a temporary queue, 3 for a temporary topic.
+        name: The destination name.
+
+    Raises:
+        ValueError: The code is out of range or the name is empty.
+    """
+    if not 0 <= kind_byte < len(_CLASSES):
+        raise ValueError(f"invalid destination type {kind_byte}: expected 0 to 3")
+    return _CLASSES[kind_byte](name)
 
 
 def parse_destination(text: str) -> Destination:
-    """The destination that a text means: ``queue://NAME``, ``topic://NAME``, or a bare name, which is a queue.
+    """Create a destination from a string.
 
-    A scheme that looks like one of these but is none raises ``ValueError``; any other text is a name as it stands.
+    Args:
+        text: ``queue://NAME`` or ``topic://NAME``. Any other text is taken as a queue name.
+
+    Raises:
+        ValueError: The name is empty, or the scheme looks misspelled (``topics://NAME``).
     """
     if not isinstance(text, str):
-        raise TypeError(f"the text of a destination is a str, not {type(text).__name__}")
-    scheme, mark, name = text.partition("://")
-    if not mark:
+        raise TypeError(f"the destination must be a str, not {type(text).__name__}")
+    scheme, separator, name = text.partition("://")
+    if not separator:
         return Queue(text)
-    kind = _BY_SCHEME.get(scheme)
-    if kind is not None:
-        return kind(name)
-    if near := get_close_matches(scheme.lower(), _BY_SCHEME, n=1):
-        raise ValueError(f"unknown kind of destination {scheme!r} in {text!r}: did you mean {near[0]}://{name}?")
+    cls = _BY_SCHEME.get(scheme)
+    if cls is not None:
+        return cls(name)
+    if suggestions := get_close_matches(scheme.lower(), _BY_SCHEME, n=1):
+        raise ValueError(f"unknown destination type {scheme!r} in {text!r}: did you mean {suggestions[0]}://{name}?")
     return Queue(text)
 
 
 Prefixes = tuple[str, str] | tuple[str, str, tuple[str, ...]]
-"""What a broker wants before the names of queues, and of topics.  With a third part names are percent-encoded behind
-the prefix, but for those that begin with a text in that part: they are whole addresses (RabbitMQ)."""
+"""A broker's address prefixes for queues and topics. If there is a third item (RabbitMQ), names are percent-encoded,
+except that a name starting with one of that item's strings is already a complete address.
+"""
 
 
 def wire_name(destination: Destination, prefixes: Prefixes) -> str:
-    """The address of a destination at a broker that wants a prefix before the names of queues, or of topics.
+    """Return the AMQP address of a destination.
 
-    Temporary destinations have the names the broker gave them; a prefix that is there already is not added again.
+    Args:
+        destination: The destination. A temporary one keeps the name that the broker assigned.
+        prefixes: The broker's prefixes. A prefix that the name already has is not added again.
     """
     name = destination.name
     if destination.is_temporary:
@@ -190,7 +222,13 @@ def wire_name(destination: Destination, prefixes: Prefixes) -> str:
 
 
 def name_on_wire(address: str, kind_byte: int, prefixes: Prefixes) -> str:
-    """The name of a destination whose address came in a message: `wire_name` the other way round."""
+    """Return the destination name for an AMQP address. This is the inverse of :func:`wire_name`.
+
+    Args:
+        address: The ``to`` or ``reply-to`` address of a received message.
+        kind_byte: The destination's type code.
+        prefixes: The broker's prefixes.
+    """
     prefix = "" if kind_byte > 1 else prefixes[1] if kind_byte else prefixes[0]
     if not prefix or not address.startswith(prefix) or address == prefix:
         return address

@@ -1,7 +1,6 @@
-"""What a connection tells its application beside messages and errors: interrupted, restored, and what that cost.
+"""Events that report connection interruptions, recovery and their effects.
 
-A callable set as `connection.event_listener` gets one of these for each thing that happens, in order, in the thread or
-task that also calls the exception listener.
+``Connection.event_listener`` receives them in order, on the thread or task that also runs the exception listener.
 """
 
 from __future__ import annotations
@@ -24,65 +23,75 @@ __all__ = [
 
 @dataclass(frozen=True)
 class ConnectionEvent:
-    """The base of them all."""
+    """Base class of connection events."""
 
 
 @dataclass(frozen=True)
 class ConnectionInterrupted(ConnectionEvent):
-    """The connection to `peer` was lost, for `cause`, and is being made again."""
+    """The connection was lost and the client is reconnecting."""
 
     peer: str
+    """The address of the broker that was lost."""
     cause: JMSError
+    """The error that ended the connection."""
     unconfirmed: int = 0
-    """Messages that had left without a call or callback to hear their outcome (not persistent ones): the broker may
-    have them or not."""
+    """Number of non-persistent messages in flight whose outcome no caller or callback will learn. The broker may or may
+    not have them.
+    """
 
 
 @dataclass(frozen=True)
 class ConnectionRestored(ConnectionEvent):
-    """The connection stands again, to `peer`, with all its sessions, consumers and producers."""
+    """The client has reconnected and restored its sessions, consumers and producers."""
 
     peer: str
+    """The address of the broker that is now connected."""
     attempts: int
-    """How many attempts it took."""
+    """Number of reconnection attempts."""
 
 
 @dataclass(frozen=True)
 class DeliveriesLost(ConnectionEvent):
-    """One session lost deliveries with its connection, or with a link; the broker gives them out again."""
+    """A session lost unsettled deliveries when its connection or a link failed. The broker redelivers them."""
 
     destinations: tuple[Destination, ...]
-    """Whose consumers had them."""
+    """The destinations of the affected consumers."""
     prefetched: int
-    """What nobody had received: it comes again, perhaps elsewhere."""
+    """Number of buffered messages that the application had not received. They may go to another consumer."""
     unacknowledged: int
-    """What was received and not acknowledged: it comes again, marked as redelivered, and to acknowledge the messages
-    received before has no effect."""
+    """Number of messages received but not acknowledged. They are marked as redelivered, and acknowledging the old
+    copies has no effect.
+    """
 
 
 @dataclass(frozen=True)
 class TransactionLost(ConnectionEvent):
-    """A transaction that had work was lost with its connection: the broker rolls it back, and its commit will raise
-    `TransactionRolledBackError`."""
+    """The connection failed during a transaction. The broker rolls it back, and ``commit`` raises
+    ``TransactionRolledBackError``.
+    """
 
     sent: int
-    """How many messages had been sent in it."""
+    """Number of messages sent in the transaction."""
     cause: JMSError
+    """The error that ended the connection."""
 
 
 @dataclass(frozen=True)
 class TemporaryDestinationRenamed(ConnectionEvent):
-    """A temporary destination was made again, and has another name: replies to the old one arrive nowhere.
+    """A temporary destination was recreated under a new name. Replies sent to the old name do not arrive.
 
-    The object that the application has goes on working: consumers, producers and `jms_reply_to` use the new name.
+    The application's destination object stays valid: consumers, producers and ``jms_reply_to`` use the new name.
     """
 
     old: Destination
+    """The destination under its previous name."""
     new: Destination
+    """The destination under its new name."""
 
 
 @dataclass(frozen=True)
 class LinkReattached(ConnectionEvent):
-    """The broker had detached a consumer's or producer's link for being idle, and has it again."""
+    """The client reattached a consumer or producer that the broker had detached for being idle."""
 
     destination: Destination | None
+    """The link's destination, or None for an anonymous producer."""

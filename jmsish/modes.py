@@ -1,4 +1,4 @@
-"""The choices of Jakarta Messaging that are numbers in Java."""
+"""Acknowledgement and delivery modes."""
 
 from __future__ import annotations
 
@@ -8,36 +8,37 @@ from typing import Any, NoReturn
 __all__ = ["AcknowledgeMode", "DeliveryMode"]
 
 
-class Choice(IntEnum):
-    """What is not one of them raises `ValueError` that names those there are."""
+class _Mode(IntEnum):
+    """An enumeration whose ValueError lists the valid members."""
 
     @classmethod
     def _missing_(cls, value: Any) -> NoReturn:
-        known = ", ".join(f"{each.name} ({each.value})" for each in cls)
-        raise ValueError(f"{value!r} is no {cls.__name__}: there are {known}")
+        members = ", ".join(f"{member.name} ({member.value})" for member in cls)
+        raise ValueError(f"{value!r} is not a valid {cls.__name__}: expected one of {members}")
 
 
-class AcknowledgeMode(Choice):
-    """Who acknowledges what a session receives, and when (the values are those of JMS and Qpid JMS)."""
+class AcknowledgeMode(_Mode):
+    """How a session acknowledges messages. The values match the constants of JMS and Qpid JMS."""
 
     TRANSACTED = 0
-    """`commit` acknowledges all that was received, and sends all that was sent, as one; `rollback` undoes both."""
+    """``commit`` atomically acknowledges the received messages and publishes the sent ones; ``rollback`` undoes both.
+    """
     AUTO = 1
-    """Each message as it is received, or when its listener returns."""
+    """The session acknowledges each message when ``receive`` or the listener returns."""
     CLIENT = 2
-    """`Message.acknowledge` acknowledges all that the session has received."""
+    """``Message.acknowledge`` acknowledges every message that the session has received."""
     DUPS_OK = 3
-    """Lazily, in batches: after a crash some messages may come again."""
+    """The session acknowledges in batches, so a crash can cause duplicates."""
     NONE = 100
-    """Nothing: the broker sends messages settled and forgets them."""
+    """The broker forgets each message as it sends it, so a crash can lose messages."""
     INDIVIDUAL = 101
-    """`Message.acknowledge` acknowledges that message only."""
+    """``Message.acknowledge`` acknowledges only that message."""
 
 
-class DeliveryMode(Choice):
+class DeliveryMode(_Mode):
     """Whether a message must survive a restart of the broker."""
 
     NON_PERSISTENT = 1
-    """It may be lost with the broker; a send does not wait for it to be taken."""
+    """The message may be lost if the broker stops. By default, ``send`` does not wait for the broker."""
     PERSISTENT = 2
-    """It is kept; a send returns when the broker has taken it."""
+    """The broker is asked to store the message. Outside a transaction, ``send`` waits until the broker accepts it."""

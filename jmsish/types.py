@@ -1,12 +1,12 @@
-"""Values that say how wide they travel.
+"""Wrappers that give a Python value an explicit AMQP type.
 
-Python has one ``int`` and one ``float``; AMQP and JMS have several widths of each. A plain value takes a sensible
-width by itself (an ``int`` travels as a 32-bit int when it fits and as a 64-bit long otherwise, a ``float`` as a
-double, a ``str`` as a string). Wrap a value in one of these classes to fix its width::
+By default, an ``int`` is sent as a 32-bit int if it fits and as a long otherwise, a ``float`` as a double, and a
+``str`` as a string. Wrap a value to choose another type::
 
     message.properties["count"] = Long(5)
 
-They are ordinary numbers and strings otherwise: equal to, hashed like and usable as the plain value.
+Integer, floating-point and string wrappers compare, hash and behave like the plain value. Their constructors raise
+``ValueError`` if the value is out of range.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import math
 import struct
 from collections.abc import Iterable
 from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 from operator import index
 from typing import Any, ClassVar, TypeVar
 
@@ -61,7 +62,7 @@ class _FixedInt(int):
     def __repr__(self) -> str:
         return f"{type(self).__name__}({int.__repr__(self)})"
 
-    # str() and format() fall back on __repr__, which would put the class name into every text made of a number.
+    # Otherwise str() and format() would use __repr__ and include the class name.
     __str__ = int.__repr__
 
 
@@ -138,18 +139,26 @@ class Timestamp(_FixedInt):
 
     @classmethod
     def from_datetime(cls, moment: datetime) -> Timestamp:
-        """The timestamp of ``moment``; one without a time zone is local time, as in ``datetime.timestamp``."""
+        """Convert a datetime, rounding down to the millisecond.
+
+        Args:
+            moment: The time to convert. A naive datetime is taken as local time.
+        """
         if moment.tzinfo is None:
             moment = moment.astimezone()
         return cls((moment - _EPOCH) // _MILLISECOND)
 
     def to_datetime(self) -> datetime:
-        """The same moment as a ``datetime`` in UTC; ``OverflowError`` outside the years 1 to 9999."""
+        """Return the time as a datetime in UTC.
+
+        Raises:
+            OverflowError: The year is outside 1 to 9999.
+        """
         return _EPOCH + int(self) * _MILLISECOND
 
 
 class Float(float):
-    """A 32-bit floating point number, JMS's ``float``; the value is rounded to 32 bits when it is made."""
+    """A 32-bit floating-point number, JMS's ``float``. The constructor rounds the value to 32 bits."""
 
     __slots__ = ()
 
@@ -170,7 +179,7 @@ class Float(float):
 
 
 class Double(float):
-    """A 64-bit floating point number, JMS's ``double``; what a plain ``float`` is anyway."""
+    """A 64-bit floating-point number, JMS's ``double``. It is sent like a plain ``float``."""
 
     __slots__ = ()
 
@@ -187,7 +196,7 @@ class Char(str):
 
     def __new__(cls, value: str) -> Char:
         if not isinstance(value, str):
-            raise TypeError(f"a Char is made of a str, not {type(value).__name__}")
+            raise TypeError(f"Char requires a str, not {type(value).__name__}")
         if len(value) != 1 or "\ud800" <= value <= "\udfff":
             raise ValueError(f"{value!r} is not one character")
         return str.__new__(cls, value)
@@ -200,7 +209,7 @@ class Char(str):
 
 
 class Symbol(str):
-    """A name of the protocol: ASCII text that AMQP keeps apart from strings."""
+    """An AMQP symbol: an ASCII name, encoded differently from a string."""
 
     __slots__ = ()
 
@@ -212,36 +221,67 @@ class Symbol(str):
 
 
 class Decimal32(bytes):
-    """An IEEE 754 decimal of 32 bits, kept as its four octets: Python has no such number."""
+    """An IEEE 754 decimal32, stored as bytes so that it can be forwarded unchanged.
+
+    Use :meth:`to_decimal` or ``float()`` to get its value.
+
+    Args:
+        octets: The big-endian Binary Integer Decimal encoding, ``WIDTH`` bytes long.
+    """
 
     __slots__ = ()
     WIDTH: ClassVar[int] = 4
+    _EXPONENT_BITS, _BIAS, _DIGITS = 8, 101, 7
 
     def __new__(cls, octets: bytes) -> Decimal32:
         if len(octets) != cls.WIDTH:
-            raise ValueError(f"{cls.__name__} takes {cls.WIDTH} octets, not {len(octets)}")
+            raise ValueError(f"{cls.__name__} requires {cls.WIDTH} bytes, not {len(octets)}")
         return bytes.__new__(cls, octets)
+
+    def to_decimal(self) -> Decimal:
+        """Return the exact value as a ``decimal.Decimal``."""
+        # IEEE 754-2008, section 3.5.2.
+        bits = f"{int.from_bytes(self, 'big'):0{self.WIDTH * 8}b}"
+        sign, bits = "-" if bits[0] == "1" else "", bits[1:]
+        if bits.startswith("1111"):
+            return Decimal(sign + ("NaN" if bits[4] == "1" else "Infinity"))
+        implied, bits = ("100", bits[2:]) if bits.startswith("11") else ("", bits)
+        exponent = int(bits[: self._EXPONENT_BITS], 2) - self._BIAS
+        coefficient = int(implied + bits[self._EXPONENT_BITS :], 2)
+        if coefficient >= 10**self._DIGITS:
+            coefficient = 0  # The standard defines non-canonical coefficients as zero.
+        return Decimal(f"{sign}{coefficient}E{exponent}")
+
+    def __float__(self) -> float:
+        return float(self.to_decimal())
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({bytes.__repr__(self)})"
 
 
 class Decimal64(Decimal32):
-    """An IEEE 754 decimal of 64 bits, kept as its eight octets."""
+    """An IEEE 754 decimal64, stored as 8 bytes."""
 
     __slots__ = ()
     WIDTH = 8
+    _EXPONENT_BITS, _BIAS, _DIGITS = 10, 398, 16
 
 
 class Decimal128(Decimal32):
-    """An IEEE 754 decimal of 128 bits, kept as its sixteen octets."""
+    """An IEEE 754 decimal128, stored as 16 bytes."""
 
     __slots__ = ()
     WIDTH = 16
+    _EXPONENT_BITS, _BIAS, _DIGITS = 14, 6176, 34
 
 
 class Described:
-    """A value with a descriptor that says what it means; equal when both parts are."""
+    """An AMQP described value. Two are equal if their descriptors and values are equal.
+
+    Args:
+        descriptor: Identifies the type; usually a ``Symbol`` or ``ULong``.
+        value: The underlying value.
+    """
 
     __slots__ = ("descriptor", "value")
 
@@ -261,18 +301,20 @@ class Described:
         return f"Described({self.descriptor!r}, {self.value!r})"
 
 
-# Format codes that write the same type in another width, by the widest of them.
-_SAME_TYPE = {
+# Maps each compact format code to the widest encoding of the same type.
+_WIDEST_CODE = {
     0x41: 0x56, 0x42: 0x56, 0x43: 0x70, 0x52: 0x70, 0x44: 0x80, 0x53: 0x80, 0x54: 0x71, 0x55: 0x81, 0xA0: 0xB0,
     0xA1: 0xB1, 0xA3: 0xB3, 0x45: 0xD0, 0xC0: 0xD0, 0xC1: 0xD1, 0xE0: 0xF0,
 }  # fmt: skip
 
 
 class Array:
-    """Values of one AMQP type, written with one constructor; equal when type, descriptor and items are.
+    """An AMQP array: an immutable sequence of values of one type.
 
-    ``code`` is the format code of the elements (0xA3 for symbols, 0x71 for ints …); ``descriptor`` is that of an
-    array of described values, whose ``items`` are then the bare values.
+    Args:
+        items: The elements, without descriptors.
+        code: The AMQP format code of the elements, such as 0xA3 for symbols or 0x71 for ints.
+        descriptor: The descriptor that all elements share, if they are described values.
     """
 
     __slots__ = ("code", "descriptor", "items")
@@ -291,7 +333,7 @@ class Array:
         return hash(self._identity())
 
     def _identity(self) -> tuple[Any, ...]:
-        return self.items, _SAME_TYPE.get(self.code, self.code), self.descriptor
+        return self.items, _WIDEST_CODE.get(self.code, self.code), self.descriptor
 
     def __len__(self) -> int:
         return len(self.items)

@@ -7,16 +7,15 @@ from functools import lru_cache
 from typing import Any
 from unicodedata import category
 
-__all__ = ["check_name"]
 
-_RESERVED = frozenset({"NULL", "TRUE", "FALSE", "NOT", "AND", "OR", "BETWEEN", "LIKE", "IN", "IS", "ESCAPE"})
+KEYWORDS = frozenset({"NULL", "TRUE", "FALSE", "NOT", "AND", "OR", "BETWEEN", "LIKE", "IN", "IS", "ESCAPE"})
 
 _PLAIN = re.compile(r"[A-Za-z_$][A-Za-z0-9_$]*", re.ASCII).fullmatch
 
 # Java's isJavaIdentifierStart and isJavaIdentifierPart by general category: letters, numbers that are letters, signs of
 # currency, and what joins words; then also digits, marks, and what is not seen.
-_START = frozenset({"Lu", "Ll", "Lt", "Lm", "Lo", "Nl", "Sc", "Pc"})
-_PART = _START | {"Nd", "Mn", "Mc", "Cf"}
+IDENTIFIER_START = frozenset({"Lu", "Ll", "Lt", "Lm", "Lo", "Nl", "Sc", "Pc"})
+IDENTIFIER_PART = IDENTIFIER_START | {"Nd", "Mn", "Mc", "Cf"}
 
 _HEADERS = frozenset(
     {"JMSCorrelationID", "JMSDeliveryMode", "JMSDeliveryTime", "JMSDestination", "JMSExpiration", "JMSMessageID"}
@@ -28,7 +27,11 @@ def is_identifier(name: str) -> bool:
     """Whether the name is an identifier as Java has it (jms rule 186)."""
     if _PLAIN(name) is not None:
         return True
-    return name != "" and category(name[0]) in _START and all(category(char) in _PART for char in name[1:])
+    return (
+        name != ""
+        and category(name[0]) in IDENTIFIER_START
+        and all(category(char) in IDENTIFIER_PART for char in name[1:])
+    )
 
 
 @lru_cache(maxsize=1024)
@@ -37,7 +40,7 @@ def _fault_of(name: str) -> str | None:
         return "the name of a property is empty"
     if not is_identifier(name):
         return f"{name!r} is no name of a property: letters, digits, '_' and '$', not beginning with a digit"
-    if name.upper() in _RESERVED:
+    if name.upper() in KEYWORDS:
         return f"{name!r} is a word of the selector language, not a name of a property"
     if name in _HEADERS:
         attribute = "jms_" + re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name[3:]).lower()

@@ -1,11 +1,11 @@
-"""Message selectors: the conditional expressions of JMS 3.1, 3.8, checked and compiled once.
+"""Parser and compiler for message selectors (Jakarta Messaging 3.1, section 3.8).
 
 ::
 
     selector = Selector("colour = 'red' AND weight > 10")
     selector.matches(message)
 
-A selector sees header fields and properties, never the body. The grammar by example is in docs/selectors.md.
+A selector can refer to headers and properties, but not to the body.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from jmsish.selector.ast import identifiers_of
-from jmsish.selector.compiler import Lookup, selecting
-from jmsish.selector.names import value_of
+from jmsish.selector.ast import collect_identifiers
+from jmsish.selector.compiler import Lookup, compile_selector
+from jmsish.selector.names import look_up
 from jmsish.selector.parser import parse
 
 if TYPE_CHECKING:
@@ -25,44 +25,67 @@ __all__ = ["Selector"]
 
 
 class Selector:
-    """A selector, compiled; nothing of it changes, so any number of threads may share it.
+    """A compiled message selector. Instances are immutable and thread-safe.
 
-    ``InvalidSelectorError`` for a fault in ``text``: its message shows the place with a caret, its ``position`` is the
-    offset. An empty or blank text is such a fault too; :meth:`parse` takes it for no selector (rules 180 and 181).
+    Write a property name that is not a Java identifier in double quotes: ``"event-type" = 'paid'``.
+
+    Args:
+        text: The selector expression. Use :meth:`parse` if it may be empty.
+
+    Raises:
+        InvalidSelectorError: The text is blank or invalid. The error's ``position`` is the offset of the problem.
     """
 
     __slots__ = ("identifiers", "select", "text")
 
     text: str
-    """The selector as it was given."""
+    """The source text."""
     identifiers: frozenset[str]
-    """The names of properties and headers in it."""
+    """The property and header names that the selector refers to."""
     select: Callable[[Lookup], bool]
-    """Whether it selects a message whose values a function looks up: called with a name, it gives a number, a string or
-    a boolean, and ``None`` where the message has nothing of that name. ``JMSDeliveryMode`` is the string ``PERSISTENT``
-    or ``NON_PERSISTENT``."""
+    """Evaluates the selector against a lookup function, such as ``dict.get``. The function takes a name and returns a
+    number, string or boolean, or None if the value is absent. For ``JMSDeliveryMode`` it must return ``"PERSISTENT"``
+    or ``"NON_PERSISTENT"``.
+    """
 
     def __init__(self, text: str) -> None:
         if not isinstance(text, str):
-            raise TypeError(f"a selector is a str, not {type(text).__name__}")
+            raise TypeError(f"a selector must be a str, not {type(text).__name__}")
         tree = parse(text)
         self.text = text
-        self.identifiers = identifiers_of(tree)
-        self.select = selecting(tree)
+        self.identifiers = collect_identifiers(tree)
+        self.select = compile_selector(tree)
 
     @classmethod
     def parse(cls, text: str | None) -> Selector | None:
-        """The selector of a text, or ``None``: null, empty and blank texts select everything (rule 180)."""
+        """Compile an optional selector.
+
+        Args:
+            text: The selector expression. None and blank text select every message.
+
+        Returns:
+            The selector, or None if every message is selected.
+
+        Raises:
+            InvalidSelectorError: The text is invalid.
+        """
         if text is None or (isinstance(text, str) and not text.strip()):
             return None
         return cls(text)
 
     def matches(self, message: Message) -> bool:
-        """Whether it selects ``message``, made here or received; the message is not changed.
+        """Test a message against the selector.
 
-        ``MessageFormatError`` if the message was received and its properties cannot be read.
+        Args:
+            message: A new or received message.
+
+        Returns:
+            True if the expression is true, False if it is false or unknown.
+
+        Raises:
+            MessageFormatError: The properties of a received message cannot be decoded.
         """
-        return self.select(lambda name: value_of(message, name))
+        return self.select(lambda name: look_up(message, name))
 
     def __eq__(self, other: object) -> bool:
         return self.text == other.text if isinstance(other, Selector) else NotImplemented

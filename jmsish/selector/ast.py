@@ -1,25 +1,8 @@
-"""What a selector is made of: one class for each kind of expression. ``position`` is where it begins in the text."""
+"""Syntax tree of a selector. Each node's ``position`` is its offset in the source text."""
 
 from __future__ import annotations
 
 from typing import NamedTuple, TypeAlias
-
-__all__ = [
-    "Arithmetic",
-    "Between",
-    "Both",
-    "Comparison",
-    "Either",
-    "Identifier",
-    "InList",
-    "IsNull",
-    "Like",
-    "Literal",
-    "Node",
-    "Not",
-    "Signed",
-    "identifiers_of",
-]
 
 
 class Literal(NamedTuple):
@@ -34,10 +17,11 @@ class Identifier(NamedTuple):
 
     name: str
     position: int
+    quoted: bool = False
 
 
 class Signed(NamedTuple):
-    """A minus before a number, or a plus, which changes nothing but has a value only for numbers."""
+    """Unary minus or plus. Both evaluate to unknown unless the operand is a number."""
 
     negative: bool
     operand: Node
@@ -45,7 +29,7 @@ class Signed(NamedTuple):
 
 
 class Arithmetic(NamedTuple):
-    """Operations of one level of precedence, from left to right: ``+ -``, or ``* /``."""
+    """A left-associative chain of operators of equal precedence: ``+ -`` or ``* /``."""
 
     first: Node
     rest: list[tuple[str, Node]]
@@ -62,7 +46,7 @@ class Comparison(NamedTuple):
 
 
 class Between(NamedTuple):
-    """``operand BETWEEN low AND high``, both included."""
+    """``operand BETWEEN low AND high``, with inclusive bounds."""
 
     operand: Node
     low: Node
@@ -102,33 +86,33 @@ class Not(NamedTuple):
     position: int
 
 
-class Both(NamedTuple):
-    """Conditions joined by AND: a chain of them is one node, however long."""
+class And(NamedTuple):
+    """A flat chain of conditions joined by AND."""
 
     items: list[Node]
     position: int
 
 
-class Either(NamedTuple):
-    """Conditions joined by OR."""
+class Or(NamedTuple):
+    """A flat chain of conditions joined by OR."""
 
     items: list[Node]
     position: int
 
 
 Node: TypeAlias = (
-    "Literal | Identifier | Signed | Arithmetic | Comparison | Between | InList | Like | IsNull | Not | Both | Either"
+    "Literal | Identifier | Signed | Arithmetic | Comparison | Between | InList | Like | IsNull | Not | And | Or"
 )
 
 
-def identifiers_of(tree: Node) -> frozenset[str]:
-    """The names in a tree."""
+def collect_identifiers(tree: Node) -> frozenset[str]:
+    """Return the property and header names used in a tree."""
     names = set()
-    waiting: list[object] = [tree]
-    while waiting:
-        node = waiting.pop()
+    stack: list[object] = [tree]
+    while stack:
+        node = stack.pop()
         if isinstance(node, (Identifier, InList, Like, IsNull)):
             names.add(node.name)
         elif isinstance(node, (tuple, list)):
-            waiting.extend(node)
+            stack.extend(node)
     return frozenset(names)

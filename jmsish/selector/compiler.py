@@ -1,4 +1,4 @@
-"""A tree made into functions: each takes what looks up names, and gives a value, or None for unknown.
+"""Compile a syntax tree into closures. Each takes a lookup function and returns a value, or None for unknown.
 
 ::
 
@@ -7,7 +7,7 @@
     false    false    false    false          false    true     false    unknown        false    true
     unknown  unknown  false    unknown        unknown  true     unknown  unknown        unknown  unknown
 
-The shapes that most selectors have, ``name operator literal`` and an AND of two, have functions of their own.
+The most common forms, ``name operator literal`` and a two-term AND, have specialised closures for speed.
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ from typing import Any
 
 from jmsish.selector import like
 from jmsish.selector.ast import (
+    And,
     Arithmetic,
     Between,
-    Both,
     Comparison,
-    Either,
     Identifier,
     InList,
     IsNull,
@@ -29,11 +28,12 @@ from jmsish.selector.ast import (
     Literal,
     Node,
     Not,
+    Or,
     Signed,
 )
 from jmsish.selector.values import ARITHMETIC, OPERATORS, compare, is_number, negative
 
-__all__ = ["Lookup", "condition", "selecting"]
+__all__ = ["Lookup", "compile_selector"]
 
 Lookup = Callable[[str], Any]
 Condition = Callable[[Lookup], "bool | None"]
@@ -42,14 +42,14 @@ Value = Callable[[Lookup], Any]
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
-def selecting(node: Node) -> Callable[[Lookup], bool]:
-    """Whether the condition is true: only true selects (rule 192), so what is false need not be told from unknown."""
-    if isinstance(node, Both):
-        return _all_true([selecting(item) for item in node.items])
-    if isinstance(node, Either):
-        return _any_true([selecting(item) for item in node.items])
-    found = condition(node)
-    return lambda get: found(get) is True
+def compile_selector(node: Node) -> Callable[[Lookup], bool]:
+    """Compile a top-level condition. Only true selects a message, so false and unknown are equivalent here."""
+    if isinstance(node, And):
+        return _all_true([compile_selector(item) for item in node.items])
+    if isinstance(node, Or):
+        return _any_true([compile_selector(item) for item in node.items])
+    evaluate = _condition(node)
+    return lambda get: evaluate(get) is True
 
 
 def _all_true(items: list[Callable[[Lookup], bool]]) -> Callable[[Lookup], bool]:
@@ -76,16 +76,16 @@ def _any_true(items: list[Callable[[Lookup], bool]]) -> Callable[[Lookup], bool]
     return any_true
 
 
-def condition(node: Node) -> Condition:
-    """The function of a node that is a condition."""
-    made: Condition = _CONDITIONS[node.__class__](node)
-    return made
+def _condition(node: Node) -> Condition:
+    """Compile a node that evaluates to true, false or unknown."""
+    compiled: Condition = _CONDITIONS[node.__class__](node)
+    return compiled
 
 
 def _value(node: Node) -> Value:
-    """The function of any node."""
-    made: Value = _VALUES[node.__class__](node)
-    return made
+    """Compile a node that is used as an operand."""
+    compiled: Value = _VALUES[node.__class__](node)
+    return compiled
 
 
 # -- operands ----------------------------------------------------------------------------------------------------------
@@ -102,21 +102,21 @@ def _identifier(node: Identifier) -> Value:
 
 
 def _signed(node: Signed) -> Value:
-    operand, turned = _value(node.operand), node.negative
+    operand, is_negative = _value(node.operand), node.negative
 
     def signed(get: Lookup) -> Any:
         value = operand(get)
         if not is_number(value):
             return None
-        return negative(value) if turned else value
+        return negative(value) if is_negative else value
 
     return signed
 
 
 def _arithmetic(node: Arithmetic) -> Value:
-    """Rule 192: arithmetic with NULL is unknown; so is arithmetic with what is no number, or has no result."""
+    """The result is unknown if an operand is NULL or not a number, or on division by zero."""
     first = _value(node.first)
-    steps = [(ARITHMETIC[sign], _value(operand)) for sign, operand in node.rest]
+    steps = [(ARITHMETIC[operator], _value(operand)) for operator, operand in node.rest]
 
     def arithmetic(get: Lookup) -> Any:
         result = first(get)
@@ -133,51 +133,51 @@ def _arithmetic(node: Arithmetic) -> Value:
 # -- predicates --------------------------------------------------------------------------------------------------------
 
 
-def _truth(node: Literal) -> Condition:
+def _boolean_literal(node: Literal) -> Condition:
     value = node.value is True
     return lambda get: value
 
 
-def _flag(node: Identifier) -> Condition:
-    """A name alone is its own comparison with TRUE."""
+def _boolean_identifier(node: Identifier) -> Condition:
+    """A bare identifier means ``identifier = TRUE``."""
     name = node.name
 
-    def flag(get: Lookup) -> bool | None:
+    def is_true(get: Lookup) -> bool | None:
         value = get(name)
         return None if value is None else value is True
 
-    return flag
+    return is_true
 
 
 def _comparison(node: Comparison) -> Condition:
-    left, right, sign = node.left, node.right, node.operator
+    left, right, operator = node.left, node.right, node.operator
     if isinstance(left, Literal) and isinstance(right, Identifier):
-        left, right, sign = right, left, _MIRRORED[sign]
+        left, right, operator = right, left, _MIRRORED[operator]
     if isinstance(left, Identifier) and isinstance(right, Literal):
-        return _with_literal(left.name, sign, right.value)
+        return _compare_to_literal(left.name, operator, right.value)
     first, second = _value(left), _value(right)
 
     def comparison(get: Lookup) -> bool | None:
-        one = first(get)
-        if one is None:
+        left_value = first(get)
+        if left_value is None:
             return None
-        other = second(get)
-        return None if other is None else compare(sign, one, other)
+        right_value = second(get)
+        return None if right_value is None else compare(operator, left_value, right_value)
 
     return comparison
 
 
-def _with_literal(name: str, sign: str, literal: Any) -> Condition:
+def _compare_to_literal(name: str, operator: str, literal: Any) -> Condition:
     if isinstance(literal, str):
-        return _with_string(name, sign, literal)
+        return _compare_to_string(name, operator, literal)
     if isinstance(literal, bool):
-        return _with_boolean(name, sign, literal)
-    operation = OPERATORS[sign]
+        return _compare_to_boolean(name, operator, literal)
+    operation = OPERATORS[operator]
 
     def number(get: Lookup) -> bool | None:
         value = get(name)
-        kind = value.__class__
-        if kind is int or kind is float:
+        value_type = value.__class__
+        if value_type is int or value_type is float:
             return operation(value, literal)
         if value is None:
             return None
@@ -186,7 +186,7 @@ def _with_literal(name: str, sign: str, literal: Any) -> Condition:
     return number
 
 
-def _with_string(name: str, sign: str, literal: str) -> Condition:
+def _compare_to_string(name: str, operator: str, literal: str) -> Condition:
     def equal(get: Lookup) -> bool | None:
         value = get(name)
         return None if value is None else isinstance(value, str) and value == literal
@@ -195,23 +195,24 @@ def _with_string(name: str, sign: str, literal: str) -> Condition:
         value = get(name)
         return None if value is None else isinstance(value, str) and value != literal
 
-    return equal if sign == "=" else unequal
+    return equal if operator == "=" else unequal
 
 
-def _with_boolean(name: str, sign: str, literal: bool) -> Condition:
-    wanted = literal if sign == "=" else not literal
+def _compare_to_boolean(name: str, operator: str, literal: bool) -> Condition:
+    expected = literal if operator == "=" else not literal
 
     def boolean(get: Lookup) -> bool | None:
         value = get(name)
-        return None if value is None else value is wanted
+        return None if value is None else value is expected
 
     return boolean
 
 
 def _between(node: Between) -> Condition:
-    """Rule 194: ``low <= operand AND operand <= high``, by the tables above; unknown where a number is missing.
+    """Evaluate ``low <= operand AND operand <= high``.
 
-    3.8.1.2 says of NOT BETWEEN that it is ``operand < low OR operand > high``, which is not true of what is no number.
+    A non-numeric operand gives unknown rather than false. JMS 3.8.1.2 defines NOT BETWEEN as ``operand < low OR operand
+    > high``, so the negation must not select it either.
     """
     operand, low, high = _value(node.operand), _value(node.low), _value(node.high)
 
@@ -219,9 +220,9 @@ def _between(node: Between) -> Condition:
         value = operand(get)
         if not is_number(value):
             return None
-        least, most = low(get), high(get)
-        above = compare(">=", value, least) if is_number(least) else None
-        below = compare("<=", value, most) if is_number(most) else None
+        low_value, high_value = low(get), high(get)
+        above = compare(">=", value, low_value) if is_number(low_value) else None
+        below = compare("<=", value, high_value) if is_number(high_value) else None
         if above is False or below is False:
             return False
         return None if above is None or below is None else True
@@ -230,7 +231,7 @@ def _between(node: Between) -> Condition:
 
 
 def _in_list(node: InList) -> Condition:
-    """Rule 195: unknown when the identifier is null, or no string: 3.8.1.2 has a meaning for neither IN nor NOT IN."""
+    """The result is unknown unless the value is a string: JMS 3.8.1.2 defines IN and NOT IN only for strings."""
     name, values = node.name, node.values
 
     def in_list(get: Lookup) -> bool | None:
@@ -241,8 +242,8 @@ def _in_list(node: InList) -> Condition:
 
 
 def _like(node: Like) -> Condition:
-    """Rule 196: unknown when null; works on strings only, NOT LIKE too."""
-    name, matches = node.name, like.matcher(node.pattern, node.escape)
+    """The result is unknown unless the value is a string, so NOT LIKE does not select other types either."""
+    name, matches = node.name, like.compile_pattern(node.pattern, node.escape)
 
     def is_like(get: Lookup) -> bool | None:
         value = get(name)
@@ -262,7 +263,7 @@ def _is_null(node: IsNull) -> Condition:
 
 
 def _not(node: Not) -> Condition:
-    operand = condition(node.operand)
+    operand = _condition(node.operand)
 
     def negation(get: Lookup) -> bool | None:
         value = operand(get)
@@ -271,10 +272,10 @@ def _not(node: Not) -> Condition:
     return negation
 
 
-def _both(node: Both) -> Condition:
-    items = [condition(item) for item in node.items]
+def _and(node: And) -> Condition:
+    items = [_condition(item) for item in node.items]
 
-    def both(get: Lookup) -> bool | None:
+    def conjunction(get: Lookup) -> bool | None:
         result: bool | None = True
         for item in items:
             value = item(get)
@@ -284,13 +285,13 @@ def _both(node: Both) -> Condition:
                 result = None
         return result
 
-    return both
+    return conjunction
 
 
-def _either(node: Either) -> Condition:
-    items = [condition(item) for item in node.items]
+def _or(node: Or) -> Condition:
+    items = [_condition(item) for item in node.items]
 
-    def either(get: Lookup) -> bool | None:
+    def disjunction(get: Lookup) -> bool | None:
         result: bool | None = False
         for item in items:
             value = item(get)
@@ -300,20 +301,20 @@ def _either(node: Either) -> Condition:
                 result = None
         return result
 
-    return either
+    return disjunction
 
 
 _PREDICATES: dict[type, Any] = {
     Between: _between,
-    Both: _both,
+    And: _and,
     Comparison: _comparison,
-    Either: _either,
+    Or: _or,
     InList: _in_list,
     IsNull: _is_null,
     Like: _like,
     Not: _not,
 }
-_CONDITIONS: dict[type, Any] = {**_PREDICATES, Literal: _truth, Identifier: _flag}
+_CONDITIONS: dict[type, Any] = {**_PREDICATES, Literal: _boolean_literal, Identifier: _boolean_identifier}
 _VALUES: dict[type, Any] = {
     **_PREDICATES,
     Arithmetic: _arithmetic,

@@ -1,9 +1,6 @@
-"""The values of literals: strings as in SQL, numbers as Java writes them.
+"""Split a selector into tokens and evaluate its literals (SQL strings and Java numbers).
 
-The words of a selector, found in one pass that also refuses what is too long or nested too deep.
-
-The pass looks at each character once and calls nothing again for what is nested, so a hostile text is refused before
-the grammar sees it.
+The lexer enforces the length and nesting limits in one linear pass, so the parser never sees oversized input.
 """
 
 from __future__ import annotations
@@ -14,16 +11,16 @@ from re import fullmatch
 from struct import pack, unpack
 from typing import NamedTuple
 from unicodedata import category
-from unicodedata import name as name_of_char
+from unicodedata import name as unicode_name
 
-from jmsish.selector.errors import Fault
+from jmsish.message.names import IDENTIFIER_PART, IDENTIFIER_START, KEYWORDS
+from jmsish.selector.errors import ParseError
 
 LENGTH_LIMIT = 128 * 1024
-"""Characters in a selector."""
+"""Maximum length of a selector, in characters."""
 DEPTH_LIMIT = 100
-"""Parentheses, NOTs and signs inside one another."""
+"""Maximum nesting of parentheses, NOTs and unary signs."""
 
-KEYWORDS = frozenset({"AND", "BETWEEN", "ESCAPE", "FALSE", "IN", "IS", "LIKE", "NOT", "NULL", "OR", "TRUE"})
 
 _OPERANDS = frozenset({"NAME", "NUMBER", "STRING", "TRUE", "FALSE"})
 
@@ -32,103 +29,99 @@ _OPERATORS = {
     "+": "PLUS", "-": "MINUS", "*": "STAR", "/": "SLASH", "(": "OPEN", ")": "CLOSE", ",": "COMMA",
 }  # fmt: skip
 
-# What is written elsewhere, and is not written so here.
-_FOREIGN = {
-    "!=": "'!=' is no operator: unequal is written '<>'",
-    "==": "'==' is no operator: equal is written '='",
-    "&&": "'&&' is no operator: write AND",
-    "||": "'||' is no operator: write OR",
-    # Rule 198. Brokers that have comments would read another selector than those that have none.
-    "--": "'--' begins a comment in SQL, and selectors have no comments; put a space between two signs",
-    "/*": "'/*' begins a comment in SQL, and selectors have no comments",
+_UNSUPPORTED_OPERATORS = {
+    "!=": "unsupported operator '!=': use '<>'",
+    "==": "unsupported operator '==': use '='",
+    "&&": "unsupported operator '&&': use AND",
+    "||": "unsupported operator '||': use OR",
+    # Some brokers accept SQL comments and others do not, so the meaning would depend on the broker.
+    "--": "'--' starts an SQL comment, and selectors have no comments; separate two signs with a space",
+    "/*": "'/*' starts an SQL comment, and selectors have no comments",
 }
 
-# A number is whatever begins like one, up to where a number could not go on: `literals` says what is wrong with it.
+# Deliberately matches malformed numbers too, so that parse_number can report what is wrong with them.
 _NUMBER = r"0[xX][0-9A-Za-z_$.]*|\.?[0-9](?:[eE][+-]?|[0-9A-DF-Za-df-z_$.])*"
 _TOKEN = rf"""(?P<space>[ \t\n\r\f\v]+)
     |(?P<WORD>[A-Za-z_$\u0080-\U0010ffff][0-9A-Za-z_$\u0080-\U0010ffff]*)
     |(?P<NUMBER>{_NUMBER})
     |(?P<STRING>'[^']*(?:''[^']*)*'(?!'))
-    |(?P<foreign>!=|==|&&|\|\||--|/\*)
+    |(?P<NAME>"[^"]*(?:""[^"]*)*"(?!"))
+    |(?P<unsupported>!=|==|&&|\|\||--|/\*)
     |(?P<operator><>|<=|>=|[=<>+\-*/(),])"""
-
-# Java, Character.isJavaIdentifierStart and isJavaIdentifierPart, by general category.
-_START = frozenset({"Lu", "Ll", "Lt", "Lm", "Lo", "Nl", "Sc", "Pc"})
-_PART = _START | {"Nd", "Mn", "Mc", "Cf"}
 
 
 class Token(NamedTuple):
-    """One word: its type as the grammar calls it, its text, and its offset."""
+    """A token: its terminal name in the grammar, its text and its offset."""
 
     type: str
     text: str
     position: int
 
 
-def tokens(text: str) -> list[Token]:
-    """The words of ``text``; ``Fault`` for what is none, and beyond the limits."""
+def tokenize(text: str) -> list[Token]:
+    """Return the tokens of ``text``. Raise ParseError for an invalid token or an exceeded limit."""
     if len(text) > LENGTH_LIMIT:
-        raise Fault(f"a selector of {len(text)} characters: the limit is {LENGTH_LIMIT}", LENGTH_LIMIT)
-    found = []
-    # Compiled when the first selector is read: `import jmsish` does not wait for it.
+        raise ParseError(f"the selector has {len(text)} characters: the limit is {LENGTH_LIMIT}", LENGTH_LIMIT)
+    result = []
+    # Compiled on first use to keep `import jmsish` fast; the re module caches it.
     token_at = re.compile(_TOKEN, re.VERBOSE).match
-    position, size, depth = 0, len(text), _Depth()
+    position, size, depth = 0, len(text), _DepthTracker()
     while position < size:
         match = token_at(text, position)
         if match is None:
-            raise _no_word(text, position)
-        kind, word = str(match.lastgroup), match[0]
-        if kind != "space":
-            kind = _kind(position, kind, word)
-            depth.enter(kind, position)
-            found.append(Token(kind, word, position))
+            raise _invalid_token(text, position)
+        token_type, lexeme = str(match.lastgroup), match[0]
+        if token_type != "space":
+            token_type = _classify(position, token_type, lexeme)
+            depth.enter(token_type, position)
+            result.append(Token(token_type, lexeme, position))
         position = match.end()
-    return found
+    return result
 
 
-def _kind(position: int, kind: str, word: str) -> str:
-    if kind == "operator":
-        return _OPERATORS[word]
-    if kind == "foreign":
-        raise Fault(_FOREIGN[word], position)
-    if kind == "WORD":
-        if not word.isascii():
-            _check_identifier(position, word)
-        # Only ASCII: the capital of a dotless i is an I too.
-        elif (upper := word.upper()) in KEYWORDS:
+def _classify(position: int, token_type: str, lexeme: str) -> str:
+    if token_type == "operator":
+        return _OPERATORS[lexeme]
+    if token_type == "unsupported":
+        raise ParseError(_UNSUPPORTED_OPERATORS[lexeme], position)
+    if token_type == "WORD":
+        if not lexeme.isascii():
+            _check_identifier(position, lexeme)
+        # Only ASCII words can be keywords: a dotless i also upper-cases to I.
+        elif (upper := lexeme.upper()) in KEYWORDS:
             return upper
         return "NAME"
-    if kind == "STRING" and not word.isascii():
-        _check_text(position, word)
-    return kind
+    if token_type in ("STRING", "NAME") and not lexeme.isascii():
+        _check_surrogates(position, lexeme)
+    return token_type
 
 
-def _check_identifier(position: int, word: str) -> None:
-    for offset, char in enumerate(word):
-        if category(char) not in (_PART if offset else _START):
-            named = name_of_char(char, "no name")
-            raise Fault(f"U+{ord(char):04X} ({named}) cannot stand in an identifier", position + offset)
+def _check_identifier(position: int, lexeme: str) -> None:
+    for offset, char in enumerate(lexeme):
+        if category(char) not in (IDENTIFIER_PART if offset else IDENTIFIER_START):
+            char_name = unicode_name(char, "no name")
+            raise ParseError(f"U+{ord(char):04X} ({char_name}) is not allowed in an identifier", position + offset)
 
 
-def _check_text(position: int, word: str) -> None:
-    for offset, char in enumerate(word):
+def _check_surrogates(position: int, lexeme: str) -> None:
+    for offset, char in enumerate(lexeme):
         if "\ud800" <= char <= "\udfff":
-            raise Fault(f"U+{ord(char):04X} is half a character, which no text can hold", position + offset)
+            raise ParseError(f"unpaired surrogate U+{ord(char):04X}", position + offset)
 
 
-def _no_word(text: str, position: int) -> Fault:
+def _invalid_token(text: str, position: int) -> ParseError:
     char = text[position]
     if char == "'":
-        return Fault("a string that does not end: the closing ' is missing", position)
+        return ParseError("unterminated string: the closing ' is missing", position)
     if char == '"':
-        return Fault("strings stand in single quotes, not in double ones", position)
+        return ParseError('unterminated quoted name: the closing " is missing', position)
     if char == ".":
-        return Fault("'.' belongs into numbers only, not into identifiers", position)
-    return Fault(f"{char!r} is no part of a selector", position)
+        return ParseError("unexpected '.': put a name that contains a dot in double quotes", position)
+    return ParseError(f"unexpected character {char!r}", position)
 
 
-class _Depth:
-    """How deep what follows is nested: open parentheses, and the NOTs and signs that wait for their operand."""
+class _DepthTracker:
+    """Tracks the nesting depth: open parentheses, plus unary operators whose operand is incomplete."""
 
     __slots__ = ("_after_operand", "_depth", "_levels")
 
@@ -137,38 +130,37 @@ class _Depth:
         self._levels: list[int] = []
         self._after_operand = False
 
-    def enter(self, kind: str, position: int) -> None:
-        if kind == "OPEN":
+    def enter(self, token_type: str, position: int) -> None:
+        if token_type == "OPEN":
             self._levels.append(self._depth)
-            self._deeper(position)
-        elif kind == "CLOSE":
+            self._descend(position)
+        elif token_type == "CLOSE":
             if self._levels:
                 self._levels.pop()
-            self._arrive()
-        elif kind in _OPERANDS:
-            self._arrive()
-        elif kind in ("NOT", "PLUS", "MINUS") and not self._after_operand:
-            self._deeper(position)
-        # NOT and signs behind an operand join it to something: NOT LIKE, IS NOT NULL, a difference.
-        self._after_operand = kind in _OPERANDS or kind in ("CLOSE", "IS")
+            self._end_operand()
+        elif token_type in _OPERANDS:
+            self._end_operand()
+        elif token_type in ("NOT", "PLUS", "MINUS") and not self._after_operand:
+            self._descend(position)
+        # After an operand, NOT and signs are infix (NOT LIKE, IS NOT NULL, a - b) and do not nest.
+        self._after_operand = token_type in _OPERANDS or token_type in ("CLOSE", "IS")
 
-    def _arrive(self) -> None:
-        """An operand is complete, and with it whatever waited for it since the last open parenthesis."""
+    def _end_operand(self) -> None:
+        """Close the unary operators seen since the last open parenthesis."""
         self._depth = self._levels[-1] + 1 if self._levels else 0
 
-    def _deeper(self, position: int) -> None:
+    def _descend(self, position: int) -> None:
         self._depth += 1
         if self._depth > DEPTH_LIMIT:
-            raise Fault(f"parentheses, NOTs and signs nested deeper than {DEPTH_LIMIT} levels, the limit", position)
+            raise ParseError(f"the expression is nested deeper than {DEPTH_LIMIT} levels", position)
 
 
 LONG_SIZE = 1 << 64
 LONG_MAX = (1 << 63) - 1
-BEYOND_LONG = 1 << 63
-"""The one number that may be written only behind a minus: the least long is -9223372036854775808."""
+LONG_MIN_MAGNITUDE = 1 << 63
+"""Valid only after a minus sign, where it gives the smallest long."""
 
-# Compiled by `fullmatch` when the first number is read, and kept by it. No digit can be matched in two ways, or a long
-# number with a fault at its end would take quadratic time.
+# No digit can match in two ways. Otherwise a long number with an invalid last character would take quadratic time.
 _DECIMAL = r"(0|[1-9][0-9]*)[lL]?"
 _HEXADECIMAL = r"0[xX]([0-9a-fA-F]+)[lL]?"
 _OCTAL = r"0([0-7]+)[lL]?"
@@ -176,48 +168,50 @@ _FLOATING = r"((?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)([fFdD]?)"
 _NOT_OCTAL = r"0[0-7]*[89][0-9]*[lL]?"
 
 
-def string(token: Token) -> str:
-    """The text of a string literal; a quote inside is written twice."""
+def parse_string(token: Token) -> str:
+    """Return the value of a string literal, in which a quote is escaped by doubling it."""
     return token.text[1:-1].replace("''", "'")
 
 
-def number(token: Token) -> int | float:
-    """The value of a number, ``BEYOND_LONG`` included."""
-    word = token.text
-    if found := fullmatch(_DECIMAL, word):
-        # Twenty digits are more than 64 bits hold, and a longer text takes Python quadratic time.
-        value = int(found[1]) if len(found[1]) < 20 else LONG_SIZE
-        if value > BEYOND_LONG:
-            raise Fault(f"an integer beyond 64 bits: {LONG_MAX} is the largest", token.position)
+def parse_number(token: Token) -> int | float:
+    """Return the value of a numeric literal. The parser checks the use of ``LONG_MIN_MAGNITUDE``."""
+    lexeme = token.text
+    if match := fullmatch(_DECIMAL, lexeme):
+        # Twenty digits cannot fit in a long, and int() takes quadratic time on long input.
+        value = int(match[1]) if len(match[1]) < 20 else LONG_SIZE
+        if value > LONG_MIN_MAGNITUDE:
+            raise ParseError(f"integer does not fit in 64 bits: the maximum is {LONG_MAX}", token.position)
         return value
-    if found := fullmatch(_HEXADECIMAL, word):
-        return _bits(token, found[1], 16)
-    if found := fullmatch(_OCTAL, word):
-        return _bits(token, found[1], 8)
-    if fullmatch(_NOT_OCTAL, word):
-        raise Fault(f"{word} is no number: a leading 0 means octal, whose digits are 0 to 7", token.position)
-    if found := fullmatch(_FLOATING, word):
-        return _floating(token, found[1], found[2])
-    raise Fault(f"{word[:40]} is no number: write 57, 7L, 0x1F, 017, 7.5, 7E3, 1.5f or 2d", token.position)
+    if match := fullmatch(_HEXADECIMAL, lexeme):
+        return _parse_bit_pattern(token, match[1], 16)
+    if match := fullmatch(_OCTAL, lexeme):
+        return _parse_bit_pattern(token, match[1], 8)
+    if fullmatch(_NOT_OCTAL, lexeme):
+        raise ParseError(f"invalid number {lexeme[:40]}: a leading 0 means octal, with digits 0 to 7", token.position)
+    if match := fullmatch(_FLOATING, lexeme):
+        return _parse_float(token, match[1], match[2])
+    raise ParseError(
+        f"invalid number {lexeme[:40]}: expected a form such as 57, 7L, 0x1F, 7.5, 7E3 or 1.5f", token.position
+    )
 
 
-def _bits(token: Token, digits: str, base: int) -> int:
-    """Hexadecimal and octal spell out the 64 bits of a long, so the upper half of them is negative, as in Java."""
+def _parse_bit_pattern(token: Token, digits: str, base: int) -> int:
+    """Parse a hexadecimal or octal literal as a 64-bit two's complement number, as Java does."""
     digits = digits.lstrip("0") or "0"
     value = int(digits, base) if len(digits) <= 22 else LONG_SIZE
     if value >= LONG_SIZE:
-        raise Fault("an integer beyond 64 bits", token.position)
+        raise ParseError("integer does not fit in 64 bits", token.position)
     return value - LONG_SIZE if value > LONG_MAX else value
 
 
-def _floating(token: Token, digits: str, suffix: str) -> float:
-    value, kind = float(digits), "a double of 64 bits"
+def _parse_float(token: Token, digits: str, suffix: str) -> float:
+    value, type_name = float(digits), "double"
     if suffix in ("f", "F"):
-        kind = "a float of 32 bits"
+        type_name = "float"
         try:
             (value,) = unpack(">f", pack(">f", value))
         except OverflowError:
             value = inf
     if isinf(value):
-        raise Fault(f"a number too large for {kind}", token.position)
+        raise ParseError(f"number too large for a {type_name}", token.position)
     return value

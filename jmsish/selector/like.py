@@ -1,7 +1,7 @@
-"""LIKE: ``_`` is one character, ``%`` any run of them, and every other character is itself (rule 196).
+"""Pattern matching for LIKE: ``_`` matches one character and ``%`` matches any sequence.
 
-The text between two ``%`` is looked for from left to right, and each is taken where it is first found: no pattern makes
-the search go back, so none takes more than the length of the text times that of the pattern.
+The segments between ``%`` signs are matched left to right, each at its first occurrence. There is no backtracking, so
+the cost is at most the length of the text times the length of the pattern.
 """
 
 from __future__ import annotations
@@ -9,31 +9,31 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-__all__ = ["PATTERN_LIMIT", "matcher"]
+__all__ = ["PATTERN_LIMIT", "compile_pattern"]
 
 PATTERN_LIMIT = 1024
-"""Characters in a pattern: with it a long text takes long, but not for ever."""
+"""Maximum length of a pattern, in characters. It bounds the cost of matching a long value."""
 
-_Piece = list["str | None"]
-"""Characters that stand next to each other; None is any one character."""
+_Segment = list["str | None"]
+"""The characters between two ``%`` signs. None represents ``_``."""
 
 _Search = Callable[[str, int, int], int]
-"""Where a piece is found in a text between two offsets, or -1."""
+"""Takes a text and a start and end offset. Returns the offset of the segment, or -1."""
 
 
-def matcher(pattern: str, escape: str | None) -> Callable[[str], bool]:
-    """What tells whether a text is like ``pattern``."""
-    first, *others = _pieces(pattern, escape)
+def compile_pattern(pattern: str, escape: str | None) -> Callable[[str], bool]:
+    """Return a function that tests a string against ``pattern``."""
+    first, *others = _split(pattern, escape)
     if not others:
-        return _whole(first)
+        return _full_matcher(first)
     *middle, last = others
-    searches = [(_search(piece), len(piece)) for piece in middle if piece]
-    begins, ends = _at(first), _at(last)
+    searches = [(_searcher(segment), len(segment)) for segment in middle if segment]
+    matches_first, matches_last = _offset_matcher(first), _offset_matcher(last)
     head, tail = len(first), len(last)
 
     def like(text: str) -> bool:
         position, end = head, len(text) - tail
-        if position > end or not begins(text, 0) or not ends(text, end):
+        if position > end or not matches_first(text, 0) or not matches_last(text, end):
             return False
         for search, size in searches:
             position = search(text, position, end)
@@ -45,54 +45,54 @@ def matcher(pattern: str, escape: str | None) -> Callable[[str], bool]:
     return like
 
 
-def _pieces(pattern: str, escape: str | None) -> list[_Piece]:
-    """What stands between the ``%`` of a pattern; without any it is one piece."""
-    pieces: list[_Piece] = [[]]
+def _split(pattern: str, escape: str | None) -> list[_Segment]:
+    """Split a pattern at each unescaped ``%``."""
+    segments: list[_Segment] = [[]]
     characters = iter(pattern)
     for char in characters:
         if char == escape:
-            pieces[-1].append(next(characters))
+            segments[-1].append(next(characters))
         elif char == "%":
-            pieces.append([])
+            segments.append([])
         else:
-            pieces[-1].append(None if char == "_" else char)
-    return pieces
+            segments[-1].append(None if char == "_" else char)
+    return segments
 
 
-def _literal(piece: _Piece) -> str | None:
-    """The piece as text, if every character of it is given."""
-    return None if None in piece else "".join([char for char in piece if char is not None])
+def _literal(segment: _Segment) -> str | None:
+    """Return the segment as a string, or None if it contains a wildcard."""
+    return None if None in segment else "".join([char for char in segment if char is not None])
 
 
-def _expression(piece: _Piece) -> re.Pattern[str]:
-    return re.compile("".join(["." if char is None else re.escape(char) for char in piece]), re.DOTALL)
+def _regex(segment: _Segment) -> re.Pattern[str]:
+    return re.compile("".join(["." if char is None else re.escape(char) for char in segment]), re.DOTALL)
 
 
-def _whole(piece: _Piece) -> Callable[[str], bool]:
-    literal = _literal(piece)
+def _full_matcher(segment: _Segment) -> Callable[[str], bool]:
+    literal = _literal(segment)
     if literal is not None:
         return lambda text: text == literal
-    fullmatch = _expression(piece).fullmatch
+    fullmatch = _regex(segment).fullmatch
     return lambda text: fullmatch(text) is not None
 
 
-def _at(piece: _Piece) -> Callable[[str, int], bool]:
-    """Whether the piece stands at an offset."""
-    literal = _literal(piece)
+def _offset_matcher(segment: _Segment) -> Callable[[str, int], bool]:
+    """Return a function that tests whether the segment occurs at a given offset."""
+    literal = _literal(segment)
     if literal is not None:
         return lambda text, position: text.startswith(literal, position)
-    match = _expression(piece).match
+    match = _regex(segment).match
     return lambda text, position: match(text, position) is not None
 
 
-def _search(piece: _Piece) -> _Search:
-    literal = _literal(piece)
+def _searcher(segment: _Segment) -> _Search:
+    literal = _literal(segment)
     if literal is not None:
         return lambda text, position, end: text.find(literal, position, end)
-    search = _expression(piece).search
+    search = _regex(segment).search
 
     def find(text: str, position: int, end: int) -> int:
-        found = search(text, position, end)
-        return -1 if found is None else found.start()
+        match = search(text, position, end)
+        return -1 if match is None else match.start()
 
     return find

@@ -1,4 +1,4 @@
-"""The names that JMS gives a meaning of its own, and how a message answers them (rules 187, 188 and 199)."""
+"""Resolve selector identifiers to message headers and properties."""
 
 from __future__ import annotations
 
@@ -6,21 +6,19 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from jmsish.modes import DeliveryMode
-from jmsish.selector.errors import Fault
+from jmsish.selector.errors import ParseError
+from jmsish.types import Decimal32
 
 if TYPE_CHECKING:
     from jmsish.message import Message
 
-__all__ = ["HEADERS", "check_name", "delivery_mode_name", "value_of"]
-
 
 def delivery_mode_name(persistent: bool) -> str:
-    """What ``JMSDeliveryMode`` is in a selector (rule 188)."""
+    """Return the value of ``JMSDeliveryMode`` in a selector."""
     return "PERSISTENT" if persistent else "NON_PERSISTENT"
 
 
-# JMS 3.1, 3.8.1.1: "JMSMessageID, JMSCorrelationID, and JMSType values may be null and if so are treated as a NULL
-# value"; a timestamp that nobody set is 0.
+# JMS 3.8.1.1: an unset JMSMessageID, JMSCorrelationID or JMSType is NULL. An unset timestamp is 0.
 HEADERS: Mapping[str, Callable[[Message], Any]] = {
     "JMSCorrelationID": lambda message: message.jms_correlation_id,
     "JMSDeliveryMode": lambda message: delivery_mode_name(message.jms_delivery_mode == DeliveryMode.PERSISTENT),
@@ -29,16 +27,19 @@ HEADERS: Mapping[str, Callable[[Message], Any]] = {
     "JMSTimestamp": lambda message: message.jms_timestamp,
     "JMSType": lambda message: message.jms_type,
 }
-"""The headers that a selector may name, each with how it is read."""
+"""Getters for the headers that a selector may use."""
 
 
 def check_name(name: str, position: int) -> None:
-    """Refuse a header that selectors may not name: a ``Fault`` at ``position``."""
+    """Raise ParseError if ``name`` is a header that selectors cannot use."""
     if name.startswith("JMS") and not name.startswith(("JMSX", "JMS_")) and name not in HEADERS:
-        raise Fault(f"{name} cannot be selected by; of the headers only {', '.join(HEADERS)} can", position)
+        raise ParseError(
+            f"{name} cannot be used in a selector; the selectable headers are {', '.join(HEADERS)}", position
+        )
 
 
-def value_of(message: Message, name: str) -> Any:
-    """What ``name`` stands for in ``message``; ``None`` where it is absent (rule 189: as the type it was set with)."""
+def look_up(message: Message, name: str) -> Any:
+    """Return a header or property, or None if it is absent. The JMS conversions do not apply in selectors."""
     read = HEADERS.get(name)
-    return message.properties.get(name) if read is None else read(message)
+    value = message.properties.get(name) if read is None else read(message)
+    return float(value) if isinstance(value, Decimal32) else value

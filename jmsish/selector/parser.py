@@ -1,12 +1,8 @@
-"""The grammar of selectors (JMS 3.1, 3.8.1.1), and the tree that comes of a text.
+"""Parse a selector into a syntax tree (Jakarta Messaging 3.1, section 3.8.1.1).
 
-Conditions and arithmetic share one set of rules, since parentheses and identifiers may be either; what may stand where
-is checked as the tree grows (`growth`). The parser is a table with a stack of its own: nothing calls itself.
-
-The tree of a selector as it grows: called by the parser for each rule, with what the rule is made of.
-
-What may stand where is checked here, so that a selector which could never be true because of the types in it is
-refused when it is made (rule 181): a number joined by AND, a string that is added, an order of strings (rule 191).
+Conditions and arithmetic share one grammar, because an identifier or a parenthesised expression can be either.
+``TreeBuilder`` checks operand types instead, and rejects expressions such as ``a AND 5`` or ``a > 'x'``. The LALR
+parser does not recurse.
 """
 
 from __future__ import annotations
@@ -14,13 +10,11 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from jmsish.selector import lexer as literals
 from jmsish.selector.ast import (
+    And,
     Arithmetic,
     Between,
-    Both,
     Comparison,
-    Either,
     Identifier,
     InList,
     IsNull,
@@ -28,21 +22,22 @@ from jmsish.selector.ast import (
     Literal,
     Node,
     Not,
+    Or,
     Signed,
 )
-from jmsish.selector.errors import Fault
-from jmsish.selector.lexer import Token, tokens
+from jmsish.selector.errors import ParseError
+from jmsish.selector.lexer import LONG_MAX, LONG_MIN_MAGNITUDE, Token, parse_number, parse_string, tokenize
 from jmsish.selector.like import PATTERN_LIMIT
 from jmsish.selector.names import check_name
 
 if TYPE_CHECKING:
     from lark import Lark
 
-__all__ = ["Growth", "check_condition"]
+__all__ = ["parse"]
 
 
-def _kind(node: Node) -> str:
-    """What a node is known to be: what an identifier stands for is known only with a message."""
+def _static_type(node: Node) -> str:
+    """Return the type of a node. An identifier's type is unknown until a message is tested."""
     if isinstance(node, Literal):
         return "boolean" if isinstance(node.value, bool) else "string" if isinstance(node.value, str) else "number"
     if isinstance(node, Identifier):
@@ -50,68 +45,74 @@ def _kind(node: Node) -> str:
     return "number" if isinstance(node, (Arithmetic, Signed)) else "condition"
 
 
-def check_condition(node: Node, why: str) -> None:
-    """Refuse what can be neither true nor false."""
-    _check_beyond(node)
-    if (kind := _kind(node)) in ("number", "string"):
-        raise Fault(f"a {kind} where a condition is expected: {why}", node.position)
+def _check_condition(node: Node, reason: str) -> None:
+    _check_long_range(node)
+    if (node_type := _static_type(node)) in ("number", "string"):
+        raise ParseError(f"found a {node_type} where a condition is expected: {reason}", node.position)
 
 
-def _check_number(node: Node, why: str) -> None:
-    _check_beyond(node)
-    if (kind := _kind(node)) not in ("number", "identifier"):
-        raise Fault(f"a {kind} where a number is expected: {why}", node.position)
+def _check_number(node: Node, reason: str) -> None:
+    _check_long_range(node)
+    if (node_type := _static_type(node)) not in ("number", "identifier"):
+        raise ParseError(f"found a {node_type} where a number is expected: {reason}", node.position)
 
 
-def _check_beyond(node: Node) -> None:
-    if isinstance(node, Literal) and node.value == literals.BEYOND_LONG and not isinstance(node.value, float):
-        raise Fault(f"an integer beyond 64 bits: {literals.LONG_MAX} is the largest", node.position)
+def _check_long_range(node: Node) -> None:
+    if isinstance(node, Literal) and node.value == LONG_MIN_MAGNITUDE and not isinstance(node.value, float):
+        raise ParseError(f"integer does not fit in 64 bits: the maximum is {LONG_MAX}", node.position)
 
 
-def _name_of(node: Node, operator: str) -> str:
+def _identifier_name(node: Node, operator: str) -> str:
     if not isinstance(node, Identifier):
-        raise Fault(f"{operator} takes an identifier on its left", node.position)
+        raise ParseError(f"{operator} requires an identifier on its left", node.position)
     return node.name
 
 
-def _negated(node: Node, parts: list[Any]) -> Node:
-    """Rule 194, and likewise for IN and LIKE: with NOT an operator is its own negation."""
+def _apply_not(node: Node, parts: list[Any]) -> Node:
+    """Wrap the node in ``Not`` for NOT BETWEEN, NOT IN and NOT LIKE."""
     return Not(node, node.position) if parts[1].type == "NOT" else node
 
 
-class Growth:
-    """One method for each rule of the grammar. It keeps nothing between two calls: all threads share one."""
+class TreeBuilder:
+    """Lark transformer with one method per grammar rule. It is stateless, so all threads share one instance."""
 
     # -- operands ------------------------------------------------------------------------------------------------------
 
     def number(self, parts: list[Token]) -> Node:
-        return Literal(literals.number(parts[0]), parts[0].position)
+        return Literal(parse_number(parts[0]), parts[0].position)
 
     def string(self, parts: list[Token]) -> Node:
-        return Literal(literals.string(parts[0]), parts[0].position)
+        return Literal(parse_string(parts[0]), parts[0].position)
 
     def boolean(self, parts: list[Token]) -> Node:
         return Literal(parts[0].type == "TRUE", parts[0].position)
 
     def identifier(self, parts: list[Token]) -> Node:
-        check_name(parts[0].text, parts[0].position)
-        return Identifier(parts[0].text, parts[0].position)
+        _, name, position = parts[0]
+        quoted = name.startswith('"')
+        if quoted:
+            name = name[1:-1].replace('""', '"')
+            if not name:
+                raise ParseError("empty quoted name; strings use single quotes", position)
+        check_name(name, position)
+        return Identifier(name, position, quoted)
 
     def group(self, parts: list[Any]) -> Node:
-        # What is in parentheses is no literal any more: -(9223372036854775808) is beyond 64 bits in Java too.
-        _check_beyond(parts[1])
-        inside: Node = parts[1]
-        return inside
+        inner: Node = parts[1]
+        # -(9223372036854775808) is out of range, as in Java.
+        _check_long_range(inner)
+        # Parentheses confirm that a quoted name is not a mistyped string; see comparison().
+        return inner._replace(quoted=False) if isinstance(inner, Identifier) else inner
 
     # -- arithmetic ----------------------------------------------------------------------------------------------------
 
     def signed(self, parts: list[Any]) -> Node:
         sign, operand = parts
         number = isinstance(operand, Literal) and type(operand.value) in (int, float)
-        # The least long is written as the negative of a number beyond the longs; its own negative is no literal.
-        if sign.type == "MINUS" and number and operand.value != -literals.BEYOND_LONG:
+        # Fold the sign into the literal, except for the smallest long, whose negation overflows.
+        if sign.type == "MINUS" and number and operand.value != -LONG_MIN_MAGNITUDE:
             return Literal(-operand.value, sign.position)
-        _check_number(operand, "a sign stands before a number")
+        _check_number(operand, "a sign requires a number")
         return Signed(sign.type == "MINUS", operand, sign.position)
 
     def sum(self, parts: list[Any]) -> Node:
@@ -123,8 +124,8 @@ class Growth:
     def _arithmetic(self, parts: list[Any], level: str) -> Node:
         left, operator, right = parts
         for operand in (left, right):
-            _check_number(operand, f"{operator.text} joins numbers")
-        # A chain is one node however long it is: evaluating it takes a loop and no depth.
+            _check_number(operand, f"{operator.text} requires numbers")
+        # Keep chains flat, so that evaluating a long one does not recurse.
         if isinstance(left, Arithmetic) and left.rest[0][0] in level:
             left.rest.append((operator.text, right))
             return left
@@ -135,84 +136,97 @@ class Growth:
     def comparison(self, parts: list[Any]) -> Node:
         left, operator, right = parts
         for operand in (left, right):
-            _check_beyond(operand)
+            _check_long_range(operand)
             if operator.text not in ("=", "<>"):
-                _check_number(operand, f"{operator.text} orders numbers; strings and booleans have only = and <>")
+                _check_number(operand, f"{operator.text} requires numbers; strings and booleans support only = and <>")
+        # region = "eu" is almost always a mistyped string, and would silently match nothing.
+        if (
+            operator.text in ("=", "<>")
+            and isinstance(left, Identifier)
+            and isinstance(right, Identifier)
+            and right.quoted
+        ):
+            raise ParseError(
+                "ambiguous double quotes: use single quotes for a string, or parentheses around a quoted property name",
+                right.position,
+            )
         return Comparison(operator.text, left, right, left.position)
 
     def between(self, parts: list[Any]) -> Node:
         operand, low, high = parts[0], parts[-3], parts[-1]
         for part in (operand, low, high):
-            _check_number(part, "BETWEEN takes numbers")
-        return _negated(Between(operand, low, high, operand.position), parts)
+            _check_number(part, "BETWEEN requires numbers")
+        return _apply_not(Between(operand, low, high, operand.position), parts)
 
     def first_string(self, parts: list[Token]) -> list[str]:
-        return [literals.string(parts[0])]
+        return [parse_string(parts[0])]
 
     def next_string(self, parts: list[Any]) -> list[str]:
-        found: list[str] = parts[0]
-        found.append(literals.string(parts[2]))
-        return found
+        strings: list[str] = parts[0]
+        strings.append(parse_string(parts[2]))
+        return strings
 
     def in_list(self, parts: list[Any]) -> Node:
-        name = _name_of(parts[0], "IN")
-        return _negated(InList(name, frozenset(parts[-2]), parts[0].position), parts)
+        name = _identifier_name(parts[0], "IN")
+        return _apply_not(InList(name, frozenset(parts[-2]), parts[0].position), parts)
 
     def like(self, parts: list[Any]) -> Node:
-        name = _name_of(parts[0], "LIKE")
+        name = _identifier_name(parts[0], "LIKE")
         texts = [part for part in parts[1:] if part.type == "STRING"]
-        pattern, escape = literals.string(texts[0]), None
+        pattern, escape = parse_string(texts[0]), None
         if len(pattern) > PATTERN_LIMIT:
-            raise Fault(f"a pattern of {len(pattern)} characters: the limit is {PATTERN_LIMIT}", texts[0].position)
+            raise ParseError(
+                f"the pattern has {len(pattern)} characters: the limit is {PATTERN_LIMIT}", texts[0].position
+            )
         if len(texts) == 2:
-            escape = literals.string(texts[1])
+            escape = parse_string(texts[1])
             if len(escape) != 1:
-                raise Fault("ESCAPE takes a string of one character", texts[1].position)
-            if _ends_escaping(pattern, escape):
-                raise Fault(f"the pattern ends with {escape!r}, which has nothing to escape", texts[0].position)
-        return _negated(Like(name, pattern, escape, parts[0].position), parts)
+                raise ParseError("ESCAPE requires a string of one character", texts[1].position)
+            if _has_dangling_escape(pattern, escape):
+                raise ParseError(f"the pattern ends with {escape!r}, which has nothing to escape", texts[0].position)
+        return _apply_not(Like(name, pattern, escape, parts[0].position), parts)
 
     def is_null(self, parts: list[Any]) -> Node:
-        return IsNull(_name_of(parts[0], "IS"), parts[2].type == "NOT", parts[0].position)
+        return IsNull(_identifier_name(parts[0], "IS"), parts[2].type == "NOT", parts[0].position)
 
     # -- conditions ----------------------------------------------------------------------------------------------------
 
     def negation(self, parts: list[Any]) -> Node:
-        check_condition(parts[1], "NOT turns a condition round")
+        _check_condition(parts[1], "NOT requires a condition")
         return Not(parts[1], parts[0].position)
 
-    def both(self, parts: list[Any]) -> Node:
+    def conjunction(self, parts: list[Any]) -> Node:
         left, _, right = parts
         for operand in (left, right):
-            check_condition(operand, "AND joins conditions")
-        if isinstance(left, Both):
+            _check_condition(operand, "AND joins conditions")
+        if isinstance(left, And):
             left.items.append(right)
             return left
-        return Both([left, right], left.position)
+        return And([left, right], left.position)
 
-    def either(self, parts: list[Any]) -> Node:
+    def disjunction(self, parts: list[Any]) -> Node:
         left, _, right = parts
         for operand in (left, right):
-            check_condition(operand, "OR joins conditions")
-        if isinstance(left, Either):
+            _check_condition(operand, "OR joins conditions")
+        if isinstance(left, Or):
             left.items.append(right)
             return left
-        return Either([left, right], left.position)
+        return Or([left, right], left.position)
 
 
-def _ends_escaping(pattern: str, escape: str) -> bool:
-    """Whether the last character escapes: an odd number of escapes at the end."""
+def _has_dangling_escape(pattern: str, escape: str) -> bool:
+    """Return whether the pattern ends with an odd number of escape characters."""
     return (len(pattern) - len(pattern.rstrip(escape))) % 2 == 1
 
 
-# Rule 193: each rule binds tighter than the one above it.
+# Rules are listed from lowest to highest precedence.
 _GRAMMAR = """
-?start: either
+?start: disjunction
 
-?either: both
-    | either OR both                            -> either
-?both: negation
-    | both AND negation                         -> both
+?disjunction: conjunction
+    | disjunction OR conjunction                -> disjunction
+?conjunction: negation
+    | conjunction AND negation                  -> conjunction
 ?negation: predicate
     | NOT negation                              -> negation
 ?predicate: sum
@@ -243,82 +257,83 @@ strings: STRING                                 -> first_string
     | TRUE                                      -> boolean
     | FALSE                                     -> boolean
     | NAME                                      -> identifier
-    | OPEN either CLOSE                         -> group
+    | OPEN disjunction CLOSE                    -> group
 
 %declare AND BETWEEN CLOSE COMMA COMPARISON ESCAPE FALSE IN IS LIKE MINUS NAME NOT NULL NUMBER OPEN OR PLUS SLASH STAR
 %declare STRING TRUE
 """
 
-_SHOWN = {"COMMA": "','", "CLOSE": "')'", "OPEN": "'('", "STRING": "a string", "$END": "the end"}
+_DISPLAY_NAMES = {"COMMA": "','", "CLOSE": "')'", "OPEN": "'('", "STRING": "a string", "$END": "the end"}
 _ARITHMETIC = frozenset({"PLUS", "MINUS", "STAR", "SLASH"})
 
 
 def parse(text: str) -> Node:
-    """The tree of a selector; ``InvalidSelectorError`` where it has a fault."""
+    """Return the syntax tree of a selector, or raise InvalidSelectorError."""
     try:
-        tree: Node = _feed(_parser(), tokens(text), len(text))
-        check_condition(tree, "a selector is a condition")
+        tree: Node = _feed(_parser(), tokenize(text), len(text))
+        _check_condition(tree, "a selector must be a condition")
         return tree
-    except Fault as found:
-        raise found.error(text) from None
+    except ParseError as error:
+        raise error.to_public_error(text) from None
 
 
 @lru_cache(maxsize=1)
 def _parser() -> Lark:
-    """Built when the first selector is read: who has no selectors does not wait for lark."""
+    """Build the parser on first use, so that programs without selectors do not import Lark."""
     from lark import Lark
 
-    return Lark(_GRAMMAR, parser="lalr", lexer="basic", transformer=Growth())
+    return Lark(_GRAMMAR, parser="lalr", lexer="basic", transformer=TreeBuilder())
 
 
-def _feed(parser: Lark, words: list[Token], end: int) -> Any:
+def _feed(parser: Lark, tokens: list[Token], end: int) -> Any:
     from lark.exceptions import UnexpectedToken
 
-    if not words:
-        raise Fault("an empty selector; None stands for none", 0)
-    # Lark looks at the type of a token and hands the rest on, so ours will do.
-    reading: Any = parser.parse_interactive()
-    feed = reading.feed_token
+    if not tokens:
+        raise ParseError("empty selector; use None to select every message", 0)
+    # Lark reads only a token's type and passes the token on, so it accepts our Token class.
+    interactive: Any = parser.parse_interactive()
+    feed = interactive.feed_token
     try:
-        for word in words:
-            feed(word)
-        return reading.feed_eof()
+        for token in tokens:
+            feed(token)
+        return interactive.feed_eof()
     except UnexpectedToken as unexpected:
-        raise _unexpected(unexpected.token, reading.accepts(), words, end) from None
+        raise _unexpected(unexpected.token, interactive.accepts(), tokens, end) from None
 
 
-def _unexpected(token: Any, expected: set[str], words: list[Token], end: int) -> Fault:
-    """What stands where something else was expected."""
-    what = _wanted(expected)
+def _unexpected(token: Any, expected: set[str], tokens: list[Token], end: int) -> ParseError:
+    """Describe an unexpected token."""
+    expectation = _describe_expected(expected)
     if token.type == "$END":
-        unclosed = _unclosed(words)
+        unclosed = _unclosed(tokens)
         if unclosed is not None and "CLOSE" in expected:
-            return Fault("a parenthesis that is not closed", unclosed)
-        return Fault(f"the selector ends where {what} is expected", end)
+            return ParseError("unclosed parenthesis", unclosed)
+        return ParseError(f"the selector ends where {expectation} is expected", end)
     if token.type == "CLOSE" and "$END" in expected:
-        return Fault("a ')' without its '('", token.position)
+        return ParseError("unmatched ')'", token.position)
     if token.type == "NULL" and "NAME" in expected:
-        return Fault("NULL is no value: write IS NULL, or IS NOT NULL", token.position)
-    shown = token.text if len(token.text) <= 40 else token.text[:40] + "…"
-    return Fault(f"{shown} where {what} is expected", token.position)
+        return ParseError("NULL cannot be used as a value: use IS NULL or IS NOT NULL", token.position)
+    excerpt = token.text if len(token.text) <= 40 else token.text[:40] + "…"
+    hint = " (strings use single quotes)" if excerpt.startswith('"') and "STRING" in expected else ""
+    return ParseError(f"found {excerpt} where {expectation} is expected{hint}", token.position)
 
 
-def _wanted(expected: set[str]) -> str:
+def _describe_expected(expected: set[str]) -> str:
     if "NAME" in expected:
         return "an identifier, a literal or '('"
     if "COMPARISON" in expected:
         return "an operator"
-    # Behind the first half of BETWEEN arithmetic may go on, but what is missing is AND.
-    names = sorted(_SHOWN.get(name, name) for name in expected if name not in _ARITHMETIC)
+    # Arithmetic could follow the lower bound of BETWEEN, but the useful suggestion is AND.
+    names = sorted(_DISPLAY_NAMES.get(name, name) for name in expected if name not in _ARITHMETIC)
     return " or ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
 
 
-def _unclosed(words: list[Token]) -> int | None:
-    """The offset of the innermost parenthesis that is open at the end."""
+def _unclosed(tokens: list[Token]) -> int | None:
+    """Return the offset of the innermost unclosed parenthesis, if any."""
     opened: list[int] = []
-    for word in words:
-        if word.type == "OPEN":
-            opened.append(word.position)
-        elif word.type == "CLOSE" and opened:
+    for token in tokens:
+        if token.type == "OPEN":
+            opened.append(token.position)
+        elif token.type == "CLOSE" and opened:
             opened.pop()
     return opened[-1] if opened else None

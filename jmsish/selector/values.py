@@ -1,7 +1,6 @@
-"""Values of a selector as it is evaluated: numbers, strings, booleans, and None for what is unknown.
+"""Comparison and arithmetic on selector values: numbers, strings, booleans, and None for unknown.
 
-Numbers are compared exactly, whatever their types: Python compares an int with a float without rounding either.
-Arithmetic is that of Java's long and double.
+Numbers compare exactly, even an int with a float. Arithmetic follows Java's long and double.
 """
 
 from __future__ import annotations
@@ -24,63 +23,66 @@ OPERATORS: Mapping[str, Callable[[Any, Any], bool]] = {
 }
 
 _NUMBER, _STRING, _BOOLEAN = 1, 2, 3
-_KINDS: Mapping[type, int] = {int: _NUMBER, float: _NUMBER, str: _STRING, bool: _BOOLEAN}
+_CATEGORIES: Mapping[type, int] = {int: _NUMBER, float: _NUMBER, str: _STRING, bool: _BOOLEAN}
 
 
 def is_number(value: Any) -> bool:
-    """Whether a value counts as a number: booleans do not, numbers of a fixed width do."""
-    kind = value.__class__
-    return kind is int or kind is float or (kind is not bool and isinstance(value, (int, float)))
+    """Return whether a value is numeric. Fixed-width numbers are; booleans are not."""
+    value_type = value.__class__
+    return value_type is int or value_type is float or (value_type is not bool and isinstance(value, (int, float)))
 
 
-def _kind(value: Any) -> int:
-    kind = _KINDS.get(value.__class__)
-    if kind is None:
-        # Values that keep the width they travelled in, or characters and symbols.
-        kind = _NUMBER if isinstance(value, (int, float)) else _STRING if isinstance(value, str) else 0
-    return kind
+def _category(value: Any) -> int:
+    value_type = _CATEGORIES.get(value.__class__)
+    if value_type is None:
+        # Subclasses such as Long, Char and Symbol.
+        value_type = _NUMBER if isinstance(value, (int, float)) else _STRING if isinstance(value, str) else 0
+    return value_type
 
 
-def compare(sign: str, left: Any, right: Any) -> bool:
-    """Two values that are known. Those of unlike type compare to false (rule 190), with ``<>`` too, and so does what
-    is neither number, string nor boolean; strings and booleans have no order (rule 191)."""
-    kind = _kind(left)
-    if not kind or kind != _kind(right) or (kind != _NUMBER and sign not in ("=", "<>")):
+def compare(symbol: str, left: Any, right: Any) -> bool:
+    """Compare two non-null values (JMS 3.8.1.1).
+
+    The result is false, even for ``<>``, if their types differ or are not selector types. Strings and booleans are
+    unordered.
+    """
+    value_type = _category(left)
+    if not value_type or value_type != _category(right) or (value_type != _NUMBER and symbol not in ("=", "<>")):
         return False
-    return OPERATORS[sign](left, right)
+    return OPERATORS[symbol](left, right)
 
 
-def _wrapped(value: int) -> int:
-    """Java's long: what does not fit 64 bits loses the bits above them."""
+def _wrap_long(value: int) -> int:
+    """Wrap around to a signed 64-bit integer, like Java's long."""
     if -LONG_MAX <= value <= LONG_MAX:
         return value
     value &= LONG_SIZE - 1
     return value - LONG_SIZE if value > LONG_MAX else value
 
 
-def _result(value: int | float) -> int | float:
-    return _wrapped(value) if isinstance(value, int) else value
+def _wrap_if_int(value: int | float) -> int | float:
+    return _wrap_long(value) if isinstance(value, int) else value
 
 
-def _divided(left: int | float, right: int | float) -> int | float | None:
-    """Integers are divided as in Java, towards zero; nothing is divided by zero."""
+def _divide(left: int | float, right: int | float) -> int | float | None:
+    """Divide, truncating integers towards zero as Java does. Return None for division by zero."""
     if not right:
         return None
     if isinstance(left, int) and isinstance(right, int):
         quotient = abs(left) // abs(right)
-        return _wrapped(quotient if (left < 0) == (right < 0) else -quotient)
+        return _wrap_long(quotient if (left < 0) == (right < 0) else -quotient)
     return left / right
 
 
 ARITHMETIC: Mapping[str, Callable[[Any, Any], Any]] = {
-    "+": lambda left, right: _result(left + right),
-    "-": lambda left, right: _result(left - right),
-    "*": lambda left, right: _result(left * right),
-    "/": _divided,
+    "+": lambda left, right: _wrap_if_int(left + right),
+    "-": lambda left, right: _wrap_if_int(left - right),
+    "*": lambda left, right: _wrap_if_int(left * right),
+    "/": _divide,
 }
-"""Operations on two numbers; None where there is no result."""
+"""Binary operators by symbol. They return None if the result is undefined."""
 
 
 def negative(value: int | float) -> int | float:
-    """A number with its sign turned round; the least long is its own negative, as in Java."""
-    return _result(-value)
+    """Negate a number. The smallest long negates to itself, as in Java."""
+    return _wrap_if_int(-value)

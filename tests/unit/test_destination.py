@@ -101,7 +101,7 @@ def test_a_text_without_name_is_refused(text: Any, error: type[Exception]) -> No
 
 @pytest.mark.parametrize("number", [-1, 4])
 def test_there_are_four_kinds(number: int) -> None:
-    with pytest.raises(ValueError, match="no kind of destination"):
+    with pytest.raises(ValueError, match="0 to 3"):
         destination_of_kind(number, "x")
 
 

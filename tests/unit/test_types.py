@@ -94,7 +94,7 @@ def test_timestamps_and_datetimes_are_one_moment() -> None:
 
 def test_decimals_are_octets_of_their_width() -> None:
     assert repr(Decimal32(b"abcd")) == "Decimal32(b'abcd')"
-    with pytest.raises(ValueError, match="Decimal64 takes 8 octets, not 4"):
+    with pytest.raises(ValueError, match="Decimal64 requires 8 bytes, not 4"):
         Decimal64(b"abcd")
 
 

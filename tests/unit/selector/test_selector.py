@@ -65,7 +65,7 @@ def test_rule_187_the_headers_that_selectors_may_name() -> None:
     "name", ["JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSDeliveryTime", "JMSWhatever", "JMS"]
 )
 def test_rule_187_other_headers_are_refused_by_name(name: str) -> None:
-    assert refused(f"weight = 1 AND {name} IS NULL", f"{name} cannot be selected by").position == 15
+    assert refused(f"weight = 1 AND {name} IS NULL", f"{name} cannot be used").position == 15
 
 
 def test_rule_187_headers_that_are_not_there_are_null_and_a_timestamp_is_0() -> None:
@@ -159,7 +159,7 @@ def test_rule_190_texts_of_other_types_are_strings() -> None:
 
 @pytest.mark.parametrize("sign", ["<", "<=", ">", ">="])
 def test_rule_191_strings_and_booleans_have_no_order(sign: str) -> None:
-    refused(f"colour {sign} 'red'", "a string where a number is expected", f"{sign} orders numbers")
+    refused(f"colour {sign} 'red'", "a string where a number is expected", f"{sign} requires numbers")
     refused(f"TRUE {sign} yes", "a boolean where a number is expected")
     assert selects(f"NOT colour {sign} quoted")
     assert selects(f"NOT yes {sign} no")
@@ -257,8 +257,8 @@ def test_rule_194_one_bound_may_decide() -> None:
 
 
 def test_rule_194_between_is_arithmetic() -> None:
-    refused("colour BETWEEN 'a' AND 'z'", "BETWEEN takes numbers")
-    refused("weight BETWEEN 1 AND TRUE", "BETWEEN takes numbers")
+    refused("colour BETWEEN 'a' AND 'z'", "BETWEEN requires numbers")
+    refused("weight BETWEEN 1 AND TRUE", "BETWEEN requires numbers")
     refused("weight BETWEEN 1", "ends where AND is expected")
 
 
@@ -273,7 +273,7 @@ def test_rule_195_in() -> None:
 
 @pytest.mark.parametrize("text", ["5 IN ('5')", "'red' IN ('red')", "weight + 1 IN ('x')", "TRUE IN ('x')"])
 def test_rule_195_in_takes_an_identifier(text: str) -> None:
-    refused(text, "IN takes an identifier on its left")
+    refused(text, "IN requires an identifier on its left")
 
 
 @pytest.mark.parametrize(
@@ -322,11 +322,11 @@ def test_rule_196_escape(pattern: str, escape: str, text: str | None, like: bool
 
 
 def test_rule_196_like_takes_an_identifier_a_pattern_and_one_character() -> None:
-    refused("'x' LIKE 'x'", "LIKE takes an identifier")
+    refused("'x' LIKE 'x'", "LIKE requires an identifier")
     refused("word LIKE other", "a string is expected")
     refused("word LIKE 5", "a string is expected")
-    refused("word LIKE 'x' ESCAPE 'ab'", "ESCAPE takes a string of one character")
-    refused("word LIKE 'x' ESCAPE ''", "ESCAPE takes a string of one character")
+    refused("word LIKE 'x' ESCAPE 'ab'", "ESCAPE requires a string of one character")
+    refused("word LIKE 'x' ESCAPE ''", "ESCAPE requires a string of one character")
     refused("word LIKE 'x' ESCAPE", "ends where a string is expected")
 
 
@@ -336,14 +336,14 @@ def test_rule_197_null() -> None:
     assert not selects("weight IS NULL")
     assert not unknown("absent IS NULL")
     assert selects("nothing IS NULL", {"nothing": None})
-    refused("5 IS NULL", "IS takes an identifier on its left")
-    refused("weight = NULL", "NULL is no value")
+    refused("5 IS NULL", "IS requires an identifier on its left")
+    refused("weight = NULL", "IS NULL")
     refused("weight IS 5", "where NOT or NULL is expected")
 
 
 @pytest.mark.parametrize("text", ["weight = 11 -- comment", "weight /* comment */ = 11", "weight = --11", "-- x\nyes"])
 def test_rule_198_comments_are_refused(text: str) -> None:
-    refused(text, "begins a comment in SQL")
+    refused(text, "comment")
 
 
 def test_rule_198_signs_with_a_space_between_are_no_comment() -> None:

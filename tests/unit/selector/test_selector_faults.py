@@ -20,7 +20,7 @@ from tests.support.selector_cases import refused
 def test_the_message_shows_the_place() -> None:
     fault = refused("colour = AND weight > 10")
     assert str(fault) == (
-        "AND where an identifier, a literal or '(' is expected, at position 10 of the selector:\n"
+        "found AND where an identifier, a literal or '(' is expected, at position 10 of the selector:\n"
         "  colour = AND weight > 10\n"
         "           ^"
     )
@@ -53,7 +53,7 @@ def test_line_ends_and_wide_characters_do_not_move_the_caret() -> None:
 
 def test_words_of_the_text_do_not_break_the_line_of_what_is_said() -> None:
     first, line, caret = str(refused("a ' \n '")).split("\n")
-    assert first == "'   ' where an operator is expected, at position 3 of the selector:"
+    assert first == "found '   ' where an operator is expected, at position 3 of the selector:"
     assert line[len(caret) - 1 :] == "'   '"
 
 
@@ -62,10 +62,10 @@ FAULTS = [
     ("colour = 'red", 9, "the closing ' is missing"),
     ("colour = 'it''s", 9, "the closing ' is missing"),
     ('colour = "red"', 9, "single quotes"),
-    ("(a = 1", 0, "a parenthesis that is not closed"),
-    ("(a = 1 AND (b = 2)", 0, "a parenthesis that is not closed"),
-    ("a IN ('x'", 5, "a parenthesis that is not closed"),
-    ("a = 1)", 5, "a ')' without its '('"),
+    ("(a = 1", 0, "unclosed"),
+    ("(a = 1 AND (b = 2)", 0, "unclosed"),
+    ("a IN ('x'", 5, "unclosed"),
+    ("a = 1)", 5, "unmatched"),
     ("a = 1 b = 2", 6, "b where AND, OR or the end is expected"),
     ("a 1", 2, "1 where an operator is expected"),
     ("a = 1 = 1", 6, "= where AND, OR or the end is expected"),
@@ -77,27 +77,27 @@ FAULTS = [
     ("a IS NOT 1", 9, "1 where NULL is expected"),
     ("a = NOT b", 4, "NOT where an identifier"),
     ("a BETWEEN 1 OR 2", 12, "OR where AND is expected"),
-    ("a != 1", 2, "unequal is written '<>'"),
-    ("a == 1", 2, "equal is written '='"),
-    ("a && b", 2, "write AND"),
-    ("a || b", 2, "write OR"),
-    ("a = 1;", 5, "';' is no part of a selector"),
-    ("a = {b}", 4, "'{' is no part of a selector"),
-    ("a % 2 = 1", 2, "'%' is no part of a selector"),
-    ("a = b.c", 5, "'.' belongs into numbers only"),
-    ("a\x00 = 1", 1, "is no part of a selector"),
-    ("a = '\ud800'", 5, "half a character"),
-    ("a\ud800 = 1", 1, "cannot stand in an identifier"),
+    ("a != 1", 2, "use '<>'"),
+    ("a == 1", 2, "use '='"),
+    ("a && b", 2, "use AND"),
+    ("a || b", 2, "use OR"),
+    ("a = 1;", 5, "';'"),
+    ("a = {b}", 4, "'{'"),
+    ("a % 2 = 1", 2, "'%'"),
+    ("a = b.c", 5, "double quotes"),
+    ("a\x00 = 1", 1, "unexpected character"),
+    ("a = '\ud800'", 5, "surrogate"),
+    ("a\ud800 = 1", 1, "not allowed in an identifier"),
     ("=> 1", 0, "= where"),
-    ("1 + 2", 0, "a selector is a condition"),
+    ("1 + 2", 0, "a selector must be a condition"),
     ("'red'", 0, "a string where a condition is expected"),
     ("-a", 0, "a number where a condition is expected"),
-    ("9223372036854775808", 0, "9223372036854775807 is the largest"),
+    ("9223372036854775808", 0, "9223372036854775807"),
     ("a AND 5", 6, "a number where a condition is expected: AND joins conditions"),
     ("'x' OR a", 0, "a string where a condition is expected: OR joins conditions"),
-    ("NOT 5", 4, "NOT turns a condition round"),
-    ("a + 'x' = 1", 4, "a string where a number is expected: + joins numbers"),
-    ("a * TRUE = 1", 4, "a boolean where a number is expected: * joins numbers"),
+    ("NOT 5", 4, "NOT requires"),
+    ("a + 'x' = 1", 4, "a string where a number is expected: + requires numbers"),
+    ("a * TRUE = 1", 4, "a boolean where a number is expected: * requires numbers"),
     ("(a = 1) + 1 = 2", 1, "a condition where a number is expected"),
     ("(a IN ('x')) + 1 = 2", 1, "a condition where a number is expected"),
     ("(a NOT LIKE 'x') > 1", 1, "a condition where a number is expected"),
@@ -108,10 +108,10 @@ FAULTS = [
     ("a BETWEEN (b OR c) AND 2", 11, "a condition where a number is expected: BETWEEN"),
     ("a AND (1 + 2 * 3)", 7, "a number where a condition is expected"),
     ("a AND (- b)", 7, "a number where a condition is expected"),
-    ("-'x' = 1", 1, "a sign stands before a number"),
-    ("+TRUE = 1", 1, "a sign stands before a number"),
+    ("-'x' = 1", 1, "a sign requires"),
+    ("+TRUE = 1", 1, "a sign requires"),
     ("(a = 1) > 2", 1, "a condition where a number is expected"),
-    ("a > b AND c >= 'x'", 15, ">= orders numbers"),
+    ("a > b AND c >= 'x'", 15, ">= requires numbers"),
     ("a" * 50 + " 1", 51, "1 where an operator"),
     ("a = 1 " + "b" * 50, 6, "b" * 40 + "… where"),
 ]
@@ -124,17 +124,17 @@ def test_rule_181_faults_are_pointed_at(text: str, position: int, said: str) -> 
 
 @pytest.mark.parametrize("text", ["", "  "])
 def test_a_selector_is_not_made_of_nothing(text: str) -> None:
-    refused(text, "an empty selector")
+    refused(text, "empty selector")
 
 
 @pytest.mark.parametrize("text", [None, 5, b"a = 1"])
 def test_a_selector_is_made_of_a_str(text: object) -> None:
-    with pytest.raises(TypeError, match="a selector is a str"):
+    with pytest.raises(TypeError, match="a selector must be a str"):
         Selector(text)  # type: ignore[arg-type]
 
 
 def test_parse_refuses_what_is_no_text() -> None:
-    with pytest.raises(TypeError, match="a selector is a str, not int"):
+    with pytest.raises(TypeError, match="a selector must be a str, not int"):
         Selector.parse(5)  # type: ignore[arg-type]
 
 
@@ -147,7 +147,7 @@ def test_an_error_of_the_peer_has_no_position() -> None:
 
 def test_a_selector_of_a_megabyte_is_refused_without_being_read() -> None:
     # The characters are none that a selector may have: had they been looked at, that would be the fault.
-    fault = refused("?" * 1_000_000, f"a selector of 1000000 characters: the limit is {LENGTH_LIMIT}")
+    fault = refused("?" * 1_000_000, f"1000000 characters: the limit is {LENGTH_LIMIT}")
     assert fault.position == LENGTH_LIMIT
     assert len(str(fault)) < 300
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from jmsish.codec.message.selectors import predicate
 from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
-from jmsish.selector.like import matcher
+from jmsish.selector.like import compile_pattern
 from tests.support.effort import examples
 from tests.support.selector_cases import foreign_octets, made, octets_of, received
 
@@ -238,15 +238,15 @@ def test_octets_are_selected_as_the_message_is(condition: Expression, message: d
 
 @given(st.text("ab%_", max_size=8), st.text("ab", max_size=12))
 def test_like_is_what_a_regular_expression_says(pattern: str, text: str) -> None:
-    assert matcher(pattern, None)(text) is like(pattern, text)
+    assert compile_pattern(pattern, None)(text) is like(pattern, text)
     shell = pattern.replace("%", "*").replace("_", "?")
-    assert matcher(pattern, None)(text) is fnmatch.fnmatchcase(text, shell)
+    assert compile_pattern(pattern, None)(text) is fnmatch.fnmatchcase(text, shell)
 
 
 @given(st.text(max_size=10), st.sampled_from("!\\%_'x"))
 def test_an_escaped_text_is_like_itself_alone(text: str, escape: str) -> None:
     pattern = "".join([escape + char if char in ("%", "_", escape) else char for char in text])
-    matches = matcher(pattern, escape)
+    matches = compile_pattern(pattern, escape)
     assert matches(text)
     assert not matches(text + "x")
 
