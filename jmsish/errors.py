@@ -1,37 +1,6 @@
-"""The errors of jmsish: one tree, JMS names with Python's ending.
+"""Exceptions, named after their JMS counterparts.
 
-::
-
-    JMSError
-    ├── IllegalStateError                 a call that the state of the object forbids
-    │   ├── FreezeExpiredError            the freeze of an exchange ran out before its block ended
-    │   └── FreezeReentryError            the holder of a freeze waits for itself
-    ├── InvalidClientIDError              the client id is in use, or refused
-    ├── InvalidDestinationError           the destination does not exist, or may not be used so
-    ├── InvalidSelectorError              the text of a selector has a fault
-    ├── JMSSecurityError                  credentials refused, or an action not permitted
-    ├── OperationTimeoutError             no answer within the time allowed
-    │   └── FreezeTimeoutError            a freeze did not come about within the time allowed
-    ├── MessageFormatError                a value cannot be read, or written, as the type asked for
-    ├── MessageNotReadableError           a body is in write mode
-    ├── MessageNotWriteableError          a body, or the properties, of a received message are read-only
-    ├── MessageEOFError                   read past the end of a body
-    ├── SendRejectedError                 the broker refused a message
-    ├── ConcurrencyError                  two threads, or tasks, used one session at once
-    ├── ResourceAllocationError           the broker has not the resources for it
-    ├── TransactionInProgressError        the session is part of another transaction
-    ├── TransactionRolledBackError        a commit ended in a rollback
-    ├── TransactionInDoubtError           a commit whose answer was lost: nobody here knows how it ended
-    ├── ConnectionLostError               the connection failed, or could not be made
-    └── UnsupportedFeatureError           the peer, or this library, does not do it
-
-    ValueError
-    └── NumberFormatError                 a text that was read as a number is none
-    (wrong arguments raise ValueError or TypeError)
-
-What the peer said travels along: ``scope`` is the endpoint it spoke of (``"connection"``, ``"session"``, ``"link"``,
-``"delivery"`` or ``"transaction"``), ``condition`` the symbol (``"amqp:not-found"``), ``description`` its sentence,
-``info`` its map. All four are ``None`` on an error that arose here.
+Messaging failures derive from :class:`JMSError`. Invalid arguments raise ``ValueError`` or ``TypeError``.
 """
 
 from __future__ import annotations
@@ -68,9 +37,16 @@ __all__ = [
 
 
 class JMSError(Exception):
-    """The base of every error that jmsish raises for a fault of messaging.
+    """Base class of all messaging errors.
 
-    ``scope``, ``condition``, ``description`` and ``info`` hold what the peer said, or ``None``.
+    ``str(error)`` is the full explanation. The attributes hold what the broker reported; they are None if it
+    reported nothing.
+
+    Attributes:
+        scope: What failed: ``"connection"``, ``"session"``, ``"link"``, ``"delivery"`` or ``"transaction"``.
+        condition: The AMQP error condition, such as ``"amqp:not-found"``.
+        description: The broker's own description.
+        info: The broker's map of additional details.
     """
 
     def __init__(
@@ -88,9 +64,16 @@ class JMSError(Exception):
         self.description = description
         self.info = info
 
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        cls = type(self)
+        if cls.__module__.startswith("jmsish."):
+            # Internal subclasses may move, so pickle them as their public base class.
+            cls = next(base for base in cls.__mro__ if base.__module__ == __name__)
+        return cls, self.args, self.__dict__
+
 
 class IllegalStateError(JMSError):
-    """The state of the object forbids the call: closed, not transacted, already in use."""
+    """The call is not allowed in the object's current state, for example because it is closed or not transacted."""
 
 
 class InvalidClientIDError(JMSError):
@@ -98,13 +81,14 @@ class InvalidClientIDError(JMSError):
 
 
 class InvalidDestinationError(JMSError):
-    """The destination does not exist, is gone, or may not be used this way."""
+    """The destination does not exist, was deleted, or does not support the operation."""
 
 
 class InvalidSelectorError(JMSError):
-    """The text of a message selector has a fault; the message points at it.
+    """A message selector is invalid.
 
-    ``position`` is the offset of the fault in the text, or ``None`` when it was the peer that refused the selector.
+    Attributes:
+        position: The zero-based offset of the problem, or None if the broker rejected the selector.
     """
 
     def __init__(
@@ -122,11 +106,11 @@ class InvalidSelectorError(JMSError):
 
 
 class JMSSecurityError(JMSError):
-    """The credentials were refused, or the user may not do this."""
+    """Authentication failed, or the user lacks permission for the operation."""
 
 
 class MessageFormatError(JMSError):
-    """A value cannot be read, or written, as the type asked for."""
+    """A message is malformed, or a value cannot be read or written as the requested type."""
 
 
 class MessageNotReadableError(JMSError):
@@ -142,7 +126,7 @@ class MessageEOFError(JMSError):
 
 
 class _OutcomeError(JMSError):
-    """An error after which it may be unknown what became of a message: ``outcome_unknown`` says so."""
+    """Base class of errors that can leave the outcome of a send unknown."""
 
     def __init__(
         self,
@@ -159,43 +143,49 @@ class _OutcomeError(JMSError):
 
 
 class OperationTimeoutError(_OutcomeError):
-    """Something took longer than the time allowed for it.
+    """An operation did not finish within its timeout.
 
-    ``outcome_unknown`` is true when it was a send that had left, or had begun to: the broker may have the message.
+    Attributes:
+        outcome_unknown: True if a message was wholly or partly sent, so the broker may have it.
     """
 
 
 class SendRejectedError(_OutcomeError):
-    """The broker refused a message, or gave it back; the producer stays usable.
+    """The broker rejected or released a message. The producer remains usable.
 
-    ``outcome_unknown`` is true when the message may have been taken all the same.
+    Attributes:
+        outcome_unknown: True if the message may have been delivered nevertheless.
     """
 
 
 class ConcurrencyError(JMSError):
-    """Two threads, or tasks, used one session at the same time; raised in the one that came second, it names both."""
+    """Two threads or tasks used one session at the same time. It is raised in the second, and names both."""
 
 
 class ResourceAllocationError(JMSError):
-    """The broker has not the resources for what was asked."""
+    """The broker lacks the resources for the request, or a limit was reached."""
 
 
 class TransactionInProgressError(JMSError):
-    """The session is part of a transaction that is ended elsewhere."""
+    """The session belongs to a transaction that is controlled externally."""
 
 
 class TransactionRolledBackError(JMSError):
-    """A commit ended in a rollback: nothing of the transaction was done."""
+    """A commit failed and the transaction was rolled back."""
 
 
 class TransactionInDoubtError(JMSError):
-    """The answer to a commit was lost: the transaction may have been done or undone, whole in either case.
+    """The response to a commit was lost. The transaction was either fully committed or fully rolled back.
 
-    What helps to find out which: ``sent`` and ``received`` say how many messages it sent and took, ``last_sent_id`` and
-    ``last_received_id`` are the JMSMessageIDs of the last of either sort (``None`` where there is none). Since all was
-    done or nothing, one message decides: that which was sent last is at its destination, or was consumed there, if the
-    transaction was committed; that which was received last comes again, marked as redelivered, if it was not.
-    ``transaction_id`` is what the broker called it.
+    Checking one message is enough to tell which. After a commit, the last message sent has reached its destination.
+    After a rollback, the last message received is redelivered.
+
+    Attributes:
+        transaction_id: The broker's ID for the transaction.
+        sent: Number of messages sent in the transaction.
+        received: Number of messages received in the transaction.
+        last_sent_id: The JMSMessageID of the last message sent, or None.
+        last_received_id: The JMSMessageID of the last message received, or None.
     """
 
     def __init__(
@@ -221,14 +211,15 @@ class TransactionInDoubtError(JMSError):
 
 
 class ConnectionLostError(_OutcomeError):
-    """The connection failed, or could not be made.
+    """The connection failed or could not be established.
 
-    ``outcome_unknown`` is true when a send was on its way: the broker may have the message.
+    Attributes:
+        outcome_unknown: True if a send was in flight, so the broker may have the message.
     """
 
 
 class UnsupportedFeatureError(JMSError):
-    """The peer, or this library, does not offer what was asked."""
+    """The broker or this library does not support the requested feature."""
 
 
 class FreezeTimeoutError(OperationTimeoutError):
@@ -240,11 +231,11 @@ class FreezeExpiredError(IllegalStateError):
 
 
 class FreezeReentryError(IllegalStateError):
-    """The holder of a freeze did what would wait for the end of its own freeze."""
+    """The code that holds a freeze made a call that would wait for that freeze, and so deadlock."""
 
 
 class NumberFormatError(ValueError):
-    """A text that was read as a number is none."""
+    """A non-numeric string or a missing value was read as a number."""
 
 
 _BY_CONDITION: Mapping[str, type[JMSError]] = {
@@ -258,8 +249,8 @@ _BY_CONDITION: Mapping[str, type[JMSError]] = {
     "amqp:link:message-size-exceeded": SendRejectedError,
 }
 
-# What these conditions mean is said of a link or a delivery; when a whole connection ends with one, it is lost.
-_NOT_OF_A_CONNECTION = frozenset(
+# These conditions describe a link or delivery. If one closes a connection, it is reported as a lost connection.
+_LINK_CONDITIONS = frozenset(
     {"amqp:not-found", "amqp:resource-deleted", "amqp:not-implemented", "amqp:link:message-size-exceeded"}
 )
 
@@ -271,18 +262,25 @@ def error_for(
     info: Mapping[Any, Any] | None = None,
     default: type[JMSError] = JMSError,
 ) -> JMSError:
-    """The error that stands for a condition the peer named, carrying all it said.
+    """Create the exception for an AMQP error.
 
-    ``default`` is the class for conditions that have no class of their own; for ``scope="connection"`` it is
-    :class:`ConnectionLostError` unless another one is given.
+    Args:
+        condition: The error condition, which selects the class.
+        description: The peer's description.
+        scope: What failed; see :class:`JMSError`.
+        info: The peer's additional details.
+        default: The class for other conditions. For a connection, ``JMSError`` means ``ConnectionLostError``.
+
+    Returns:
+        The exception, which is not raised.
     """
     if scope == "connection" and default is JMSError:
         default = ConnectionLostError
-    found = default
-    if condition is not None and not (scope == "connection" and condition in _NOT_OF_A_CONNECTION):
-        found = _BY_CONDITION.get(condition, default)
+    cls = default
+    if condition is not None and not (scope == "connection" and condition in _LINK_CONDITIONS):
+        cls = _BY_CONDITION.get(condition, default)
     if condition == "amqp:invalid-field" and info and info.get("invalid-field") == "container-id":
-        found = InvalidClientIDError
-    said = description or "no description given"
-    message = f"{said} ({condition})" if condition else said
-    return found(message, scope=scope, condition=condition, description=description, info=info)
+        cls = InvalidClientIDError
+    text = description or "no description given"
+    message = f"{text} ({condition})" if condition else text
+    return cls(message, scope=scope, condition=condition, description=description, info=info)

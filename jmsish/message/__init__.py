@@ -1,14 +1,18 @@
-"""Messages: what JMS calls Message, TextMessage, BytesMessage, MapMessage, StreamMessage and ObjectMessage."""
+"""The JMS message classes, and functions that build a message from a Python value or from received data."""
 
 from __future__ import annotations
 
 from jmsish.message.base import Message, Properties
 from jmsish.message.bodies import ObjectMessage, TextMessage
 from jmsish.message.bytes import BytesMessage
-from jmsish.message.factory import body_to_message, message_from, read_in
-from jmsish.message.foreign import is_message, tell
+from jmsish.message.factory import body_to_message, decode_message, json_message, message_from
+from jmsish.message.foreign import copy_send_headers, is_message
 from jmsish.message.maps import MapMessage
 from jmsish.message.streams import StreamMessage
+
+# Names from 0.1.0.
+read_in = decode_message
+tell = copy_send_headers
 
 __all__ = [
     "BytesMessage",
@@ -19,7 +23,10 @@ __all__ = [
     "StreamMessage",
     "TextMessage",
     "body_to_message",
+    "copy_send_headers",
+    "decode_message",
     "is_message",
+    "json_message",
     "message_from",
     "read_in",
     "tell",

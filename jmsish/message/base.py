@@ -1,33 +1,32 @@
-"""The message: headers, properties, and what all bodies have in common.
+"""The Message base class and its mapping of properties.
 
-A message that came in is a view of its octets: each header is read from them when it is first asked for, and kept in
-a slot. A slot without a value is filled by ``__getattr__``, which Python calls for exactly that case; so making a
-message costs little, and reading a header twice costs no more than an attribute.
-
-The properties of a message: a mapping, and typed access by the conversion table.
+A received message decodes each header on first access. Its slot starts empty, so Python calls ``__getattr__``, which
+fills it. Creating a message is therefore cheap, and later reads are plain attribute lookups.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, overload
 
+from jmsish import _pickling
 from jmsish.destination import Destination, Prefixes
 from jmsish.errors import MessageFormatError, MessageNotWriteableError
-from jmsish.message import headers
-from jmsish.message.conversions import convert, kind_of, written
-from jmsish.message.fields import MessageSource
+from jmsish.message import headers, json_body
+from jmsish.message.content_types import check_content_header
+from jmsish.message.conversions import convert, jms_type_of, to_jms_type
+from jmsish.message.fields import GROUP_PROPERTIES, MessageSource
 from jmsish.message.ids import correlation_id_text, id_from_text
 from jmsish.message.names import check_name
-from jmsish.message.values import check_body_type, fresh, property_value
+from jmsish.message.values import check_body_type, copy_mutable, property_value
 from jmsish.modes import DeliveryMode
 from jmsish.types import Char, UInt
 
 __all__ = ["Message"]
 
 
-# Properties that stand in a field of the AMQP properties, or nowhere, by the slot they are kept in.
-_SLOTS: Mapping[str, tuple[str, str]] = {
+# Properties that are not sent as application properties, each with its slot and JMS type.
+_RESERVED_PROPERTIES: Mapping[str, tuple[str, str]] = {
     "JMSXGroupID": ("_group_id", "string"),
     "JMSXGroupSeq": ("_group_sequence", "int"),
     "JMSXUserID": ("_user_id", "string"),
@@ -40,15 +39,28 @@ _SLOTS: Mapping[str, tuple[str, str]] = {
 
 _ACK_TYPE = "JMS_AMQP_ACK_TYPE"
 
-# What says how a body is encoded is no more part of the properties than the body: whoever copies them leaves it.
-_NAMED = tuple(name for name in _SLOTS if name != "JMS_AMQP_TYPED_ENCODING")
+# JMS_AMQP_TYPED_ENCODING describes the body. It is not listed, so that copying properties does not carry it over.
+_LISTED_PROPERTIES = tuple(name for name in _RESERVED_PROPERTIES if name != "JMS_AMQP_TYPED_ENCODING")
+
+_READ_ONLY = "the properties of a received message are read-only; call clear_properties() first"
+
+# The pickle format: each key, and the slot that holds its value. Slots may be renamed; keys must not change.
+_PICKLED_SLOTS = {
+    key: f"_{key}"
+    for key in """
+        ack_type body content_encoding content_type correlation_id default_destination delivery_count delivery_mode
+        delivery_time destination expiration group_id group_sequence locked_body locked_properties message_id position
+        prefixes priority properties redelivered reply_to reply_to_group_id source timestamp ttl type user_id writing
+    """.split()
+} | {"part": "_item_offset", "validate_names": "validate_property_names"}
 
 
 class Properties(MutableMapping[str, Any]):
-    """The properties of one message as a mapping; changes go to the message.
+    """A live, mutable view of a message's properties. Get it from :attr:`Message.properties`.
 
-    Setting checks name and value as JMS has it; on a received message it raises ``MessageNotWriteableError`` until
-    ``clear_properties()``.
+    Values are booleans, numbers of up to 64 bits, strings or None. Assignment raises ``ValueError`` for an invalid
+    name, ``MessageFormatError`` for an unsupported value, and ``MessageNotWriteableError`` on a received message
+    until ``clear_properties()`` is called.
     """
 
     __slots__ = ("_message",)
@@ -57,39 +69,39 @@ class Properties(MutableMapping[str, Any]):
         self._message = message
 
     def __getitem__(self, name: str) -> Any:
-        if name in _SLOTS:
-            value = self._slot_value(name)
+        if name in _RESERVED_PROPERTIES:
+            value = self._get_reserved(name)
             if value is None:
                 raise KeyError(name)
             return value
         return self._message._properties[name]
 
-    def _slot_value(self, name: str) -> Any:
-        value = getattr(self._message, _SLOTS[name][0])
-        # A count of deliveries is none before the first.
+    def _get_reserved(self, name: str) -> Any:
+        value = getattr(self._message, _RESERVED_PROPERTIES[name][0])
+        if value is None and name in GROUP_PROPERTIES:
+            return self._message._properties.get(name)
+        # A message that was never delivered has no delivery count.
         return None if name == "JMSXDeliveryCount" and value == 0 else value
 
     def __setitem__(self, name: str, value: Any) -> None:
         message = self._message
-        check_name(name)
-        # How to acknowledge is asked of the one who received a message, so it may be set on a received one.
+        check_name(name, message.validate_property_names)
+        # The receiver chooses the acknowledgement type, so that property is always writable.
         if message._locked_properties and name != _ACK_TYPE:
-            raise MessageNotWriteableError(
-                "the properties of a received message are read-only; clear_properties() removes them"
-            )
+            raise MessageNotWriteableError(_READ_ONLY)
         message._plain = False
-        if name in _SLOTS:
-            setattr(message, _SLOTS[name][0], self._checked_slot(name, value))
+        if name in _RESERVED_PROPERTIES:
+            setattr(message, _RESERVED_PROPERTIES[name][0], self._check_reserved(name, value))
         else:
             message._properties[name] = property_value(value, name)
 
-    def _checked_slot(self, name: str, value: Any) -> Any:
+    def _check_reserved(self, name: str, value: Any) -> Any:
         if value is None and name != "JMSXDeliveryCount":
             return None
-        kind = _SLOTS[name][1]
-        if kind_of(value) is None:
-            raise MessageFormatError(f"property {name} cannot be {value!r}")
-        value = convert(value, kind, f"property {name}")
+        jms_type = _RESERVED_PROPERTIES[name][1]
+        if jms_type_of(value) is None:
+            raise MessageFormatError(f"property {name} cannot be {value!r}: expected type {jms_type}")
+        value = convert(value, jms_type, f"property {name}")
         if name == "JMS_AMQP_TTL" and not 0 <= value <= UInt.MAX:
             raise MessageFormatError(f"JMS_AMQP_TTL={value} is out of range (0 to {UInt.MAX})")
         if name == _ACK_TYPE and not 1 <= value <= 5:
@@ -101,129 +113,30 @@ class Properties(MutableMapping[str, Any]):
             raise KeyError(name)
         message = self._message
         if message._locked_properties:
-            raise MessageNotWriteableError(
-                "the properties of a received message are read-only; clear_properties() removes them"
-            )
-        if name in _SLOTS:
-            setattr(message, _SLOTS[name][0], 0 if name == "JMSXDeliveryCount" else None)
+            raise MessageNotWriteableError(_READ_ONLY)
+        if name in _RESERVED_PROPERTIES:
+            setattr(message, _RESERVED_PROPERTIES[name][0], 0 if name == "JMSXDeliveryCount" else None)
         else:
             del message._properties[name]
 
     def __iter__(self) -> Iterator[str]:
         for name in self._message._properties:
-            if name not in _SLOTS:
+            if name not in _RESERVED_PROPERTIES:
                 yield name
-        for name in _NAMED:
-            if self._slot_value(name) is not None:
+        for name in _LISTED_PROPERTIES:
+            if self._get_reserved(name) is not None:
                 yield name
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
 
     def __contains__(self, name: object) -> bool:
-        if name in _SLOTS:
-            return self._slot_value(cast(str, name)) is not None
+        if isinstance(name, str) and name in _RESERVED_PROPERTIES:
+            return self._get_reserved(name) is not None
         return name in self._message._properties
 
     def __repr__(self) -> str:
         return repr(dict(self))
-
-
-class TypedProperties:
-    """Access to properties by JMS type: a get converts by the table, a set fixes the type.
-
-    A property that is not there reads as ``None`` where it is read as a string or an object, as false where as a
-    boolean, and raises ``NumberFormatError`` (a ``ValueError``) where as a number. What the table forbids raises
-    ``MessageFormatError``.
-    """
-
-    __slots__ = ()
-
-    def _typed(self, name: str, target: str) -> Any:
-        if not name:
-            raise ValueError("the name of a property is empty")
-        value = Properties(cast("Message", self)).get(name)
-        return convert(str(value) if isinstance(value, Char) else value, target, f"property {name}")
-
-    def _write(self, name: str, value: Any, target: str) -> None:
-        Properties(cast("Message", self))[name] = written(value, target, f"property {name}")
-
-    def property_exists(self, name: str) -> bool:
-        """Whether there is a property of this name."""
-        return name in Properties(cast("Message", self))
-
-    def get_boolean_property(self, name: str) -> bool:
-        """The property as a boolean."""
-        return bool(self._typed(name, "boolean"))
-
-    def get_byte_property(self, name: str) -> int:
-        """The property as an 8-bit integer."""
-        return int(self._typed(name, "byte"))
-
-    def get_short_property(self, name: str) -> int:
-        """The property as a 16-bit integer."""
-        return int(self._typed(name, "short"))
-
-    def get_int_property(self, name: str) -> int:
-        """The property as a 32-bit integer."""
-        return int(self._typed(name, "int"))
-
-    def get_long_property(self, name: str) -> int:
-        """The property as a 64-bit integer."""
-        return int(self._typed(name, "long"))
-
-    def get_float_property(self, name: str) -> float:
-        """The property as a 32-bit floating point number."""
-        return float(self._typed(name, "float"))
-
-    def get_double_property(self, name: str) -> float:
-        """The property as a 64-bit floating point number."""
-        return float(self._typed(name, "double"))
-
-    def get_string_property(self, name: str) -> str | None:
-        """The property as a text."""
-        found: str | None = self._typed(name, "string")
-        return found
-
-    def get_object_property(self, name: str) -> Any:
-        """The property as it is, whatever its type."""
-        return Properties(cast("Message", self)).get(name)
-
-    def set_boolean_property(self, name: str, value: bool) -> None:
-        """Set a boolean."""
-        self._write(name, value, "boolean")
-
-    def set_byte_property(self, name: str, value: int) -> None:
-        """Set an 8-bit integer."""
-        self._write(name, value, "byte")
-
-    def set_short_property(self, name: str, value: int) -> None:
-        """Set a 16-bit integer."""
-        self._write(name, value, "short")
-
-    def set_int_property(self, name: str, value: int) -> None:
-        """Set a 32-bit integer."""
-        self._write(name, value, "int")
-
-    def set_long_property(self, name: str, value: int) -> None:
-        """Set a 64-bit integer."""
-        self._write(name, value, "long")
-
-    def set_float_property(self, name: str, value: float) -> None:
-        """Set a 32-bit floating point number."""
-        self._write(name, value, "float")
-
-    def set_double_property(self, name: str, value: float) -> None:
-        """Set a 64-bit floating point number."""
-        self._write(name, value, "double")
-
-    def set_string_property(self, name: str, value: str | None) -> None:
-        """Set a text."""
-        self._write(name, value, "string")
-
-    def set_object_property(self, name: str, value: Any) -> None:
-        """Set a value of any type that a property may have; ``MessageFormatError`` for any other."""
-        Properties(cast("Message", self))[name] = value
 
 
 _T = TypeVar("_T")
@@ -231,30 +144,36 @@ _Self = TypeVar("_Self", bound="Message")
 
 
 class _Unread:
-    """Stands for a body that has not been decoded yet."""
+    """Marks a body that has not been decoded yet. Pickles from 0.1.0 refer to ``UNREAD``."""
 
     __slots__ = ()
 
     def __repr__(self) -> str:
         return "<unread>"
 
-    def __reduce__(self) -> str:
-        return "UNREAD"
-
 
 UNREAD: Any = _Unread()
 
 
-class Message(TypedProperties):
-    """A message: headers, properties and, in its subclasses, a body. As such it has no body.
+class Message:
+    """A message with headers and properties but no body; also the base class of the other message types.
 
-    A received message is read-only: its properties until ``clear_properties()``, its body until ``clear_body()``.
-    Its headers may be set, as JMS has it; what the application changes is never seen by anybody else.
+    A received message's properties are read-only until ``clear_properties()``, and its body until ``clear_body()``.
+    Its headers can be set, which affects only this object. Messages can be copied and pickled, but an load_pickle
+    message cannot acknowledge the original.
+
+    The ``get_*_property`` methods apply the JMS conversions (JMS 3.5.4): a number can be read as a wider type, any
+    value as a string, and a string is parsed. Other conversions raise ``MessageFormatError``. A missing property
+    reads as None for a string and False for a boolean, and raises ``NumberFormatError`` for a number.
+
+    The ``set_*_property`` methods fix the AMQP type. They raise ``TypeError`` for a value of another type,
+    ``ValueError`` for one out of range, and the errors described under :class:`~jmsish.message.Properties`.
     """
 
     __slots__ = (
         "_ack_type",
         "_body",
+        "_content_encoding",
         "_content_type",
         "_correlation_id",
         "_default_destination",
@@ -281,16 +200,20 @@ class Message(TypedProperties):
         "_ttl",
         "_type",
         "_user_id",
+        "validate_property_names",
     )
 
     type_code: ClassVar[int] = 0
-    """The number of the type in the annotation ``x-opt-jms-msg-type``."""
+    """The value of the ``x-opt-jms-msg-type`` annotation for this class."""
+    validate_property_names: bool
+    """Whether new property names must be JMS identifiers. Messages that a session creates or receives follow the
+    connection option of the same name; others default to True."""
 
     _owner: Any
     _source: MessageSource | None
     _body: Any
     _plain: bool
-    """True while nothing was set that a sender would have to look at: what is sent is the body and its headers."""
+    """True while only the body has been set, which lets the encoder use a cached layout."""
 
     def __init__(self) -> None:
         self._source = None
@@ -299,19 +222,29 @@ class Message(TypedProperties):
         self._locked_properties = False
         self._locked_body = False
         self._plain = True
+        self._content_encoding = None
+        self.validate_property_names = True
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            read = headers.READERS.get(name)
-            if read is None:
-                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-            value = read(self)
+            if (entry := headers.LAZY_SLOTS.get(name)) is not None:
+                value, read = entry
+                if read is not None and self._source is not None:
+                    value = read(self._source)
+            elif name == "_properties":
+                value = {} if self._source is None else headers.read_properties(self._source)
+            elif name in ("_destination", "_reply_to"):
+                read = headers.read_destination if name == "_destination" else headers.read_reply_to
+                value = None if self._source is None else read(self._source, self._default_destination, self._prefixes)
+            else:
+                hint = f": did you mean 'jms_{name}'?" if hasattr(Message, f"jms_{name}") else ""
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
             setattr(self, name, value)
             return value
 
     def __bool__(self) -> bool:
-        """Always true: an empty body does not make a message nothing."""
+        """Return True, even if the body is empty."""
         return True
 
     def __repr__(self) -> str:
@@ -319,9 +252,9 @@ class Message(TypedProperties):
 
     @property
     def annotations(self) -> dict[str, Any]:
-        """The AMQP message annotations it came with (Part 3, 3.2.3), a copy; empty for a message made here.
+        """A copy of the received AMQP message annotations (AMQP 3.2.3); empty for a new message.
 
-        A broker writes here what it has to say about a message, as where a dead letter died.
+        Brokers use annotations for details such as the original queue of a dead-lettered message.
         """
         return {} if self._source is None else dict(self._source.prefix.annotations)
 
@@ -329,24 +262,88 @@ class Message(TypedProperties):
 
     @property
     def body(self) -> Any:
-        """The body as a natural Python value; ``None`` if there is none."""
+        """The body as a Python value, or None if there is no body."""
         return None
 
     @property
     def content_type(self) -> str | None:
-        """What the sender said that the body is, such as ``text/plain`` (Part 3, 3.2.4); ``None`` if nothing."""
+        """The MIME type of the body, such as ``application/json``, or None (AMQP 3.2.4).
+
+        It is read-only whenever the body is, and ``clear_body()`` resets it.
+        """
         return self._content_type
 
+    @content_type.setter
+    def content_type(self, value: str | None) -> None:
+        self._check_writable_body()
+        self._content_type = check_content_header(value, "content_type")
+        self._plain = False
+
+    @property
+    def content_encoding(self) -> str | None:
+        """The encoding that was applied to the body, such as ``gzip``, or None (AMQP 3.2.4).
+
+        Setting it does not compress the body. A compressed body is received unchanged, as a BytesMessage. Like
+        ``content_type``, it is read-only whenever the body is, and ``clear_body()`` resets it.
+        """
+        return self._content_encoding
+
+    @content_encoding.setter
+    def content_encoding(self, value: str | None) -> None:
+        self._check_writable_body()
+        self._content_encoding = check_content_header(value, "content_encoding")
+        self._plain = False
+
+    @overload
+    def json(self, type: None = None, *, max_bytes: int = ...) -> Any: ...
+    @overload
+    def json(self, type: type[_T], *, max_bytes: int = ...) -> _T: ...
+    @overload
+    def json(self, type: object, *, max_bytes: int = ...) -> Any: ...
+
+    def json(self, type: object = None, *, max_bytes: int = json_body.MAX_DECOMPRESSED_BYTES) -> Any:
+        """Parse a text or bytes body as JSON, whatever its content type.
+
+        Args:
+            type: The type to return: a dataclass, a pydantic model, ``list[Order]`` or any other type that pydantic
+                supports. Types other than ``dict`` and ``list`` require the ``pydantic`` extra.
+            max_bytes: The largest size to which a ``gzip`` or ``deflate`` body may expand; 16 MiB by default.
+
+        Returns:
+            An instance of ``type``, or plain JSON values if no type is given.
+
+        Raises:
+            MessageFormatError: The body is not JSON, does not match ``type``, or expands beyond ``max_bytes``.
+            ImportError: pydantic is required but not installed.
+        """
+        body = self.body
+        if isinstance(body, bytes):
+            body = json_body.bytes_to_text(body, self._content_type, self._content_encoding, max_bytes)
+        elif not isinstance(body, str):
+            raise MessageFormatError(f"this {self.__class__.__name__} has no text or bytes to parse as JSON; use .body")
+        return json_body.loads(body, type)
+
     def get_body(self, type: type[_T]) -> _T | None:
-        """The body as ``type``, or ``None`` if there is none; ``MessageFormatError`` if it is not of that type."""
+        """Return the body after checking its type.
+
+        Args:
+            type: The expected class, such as ``str``, ``bytes`` or ``dict``.
+
+        Returns:
+            The body, or None if there is none.
+
+        Raises:
+            MessageFormatError: The body is not an instance of ``type``.
+        """
         check_body_type(type)
         if not self.is_body_assignable_to(type):
-            raise MessageFormatError(f"the body of a {self.__class__.__name__} cannot be had as {type.__name__}")
-        found: _T | None = self.body if self._has_body() else None
-        return found
+            hint = "; use json() to parse JSON" if type in (dict, list) and isinstance(self.body, (str, bytes)) else ""
+            raise MessageFormatError(f"cannot read the body of this {self.__class__.__name__} as {type.__name__}{hint}")
+        value: _T | None = self.body if self._has_body() else None
+        return value
 
     def is_body_assignable_to(self, type: type[Any]) -> bool:
-        """Whether ``get_body(type)`` would give a value, or ``None``, and not raise."""
+        """Return whether ``get_body(type)`` would succeed."""
         check_body_type(type)
         return not self._has_body() or isinstance(self.body, type)
 
@@ -354,27 +351,41 @@ class Message(TypedProperties):
         return False
 
     def clear_body(self) -> None:
-        """Make the body empty and writable; headers and properties stay."""
+        """Empty the body and make it writable. Headers and properties are kept."""
         self._locked_body = False
-        self._body = self._content_type = None
+        self._body = self._content_type = self._content_encoding = None
 
     def _load(self) -> None:
-        """Read what is in the body that came in; ``MessageFormatError`` if it cannot be read.
+        """Decode a received body now, raising MessageFormatError if it is malformed.
 
-        Octets stay where they are: there is nothing in them that could be wrong.
+        Binary data cannot be malformed, so it is not copied until it is read.
         """
+
+    def _read_body(self) -> tuple[int, Any]:
+        """Return the section code and value of the received body."""
+        if self._source is None:
+            return 0, None
+        try:
+            return self._source.body()
+        except ValueError as error:
+            raise MessageFormatError(f"the body of the message cannot be read: {error}") from error
+
+    def _body_type_error(self, value: object) -> MessageFormatError:
+        return MessageFormatError(
+            f"the sender declared a {type(self).__name__}, but the body has type {type(value).__name__}"
+        )
 
     def _check_writable_body(self) -> None:
         if self._locked_body:
-            raise MessageNotWriteableError("the body of a received message is read-only; clear_body() empties it")
+            raise MessageNotWriteableError("the body of a received message is read-only; call clear_body() first")
 
     def _outgoing_body(self) -> tuple[int, Any]:
-        """The section the body is sent as, and its value; section 0 is no body at all."""
+        """Return the section code and value to send. Code 0 means no body."""
         return 0, None
 
     @property
     def _typed_encoding(self) -> bool | None:
-        """``JMS_AMQP_TYPED_ENCODING``: whether an object travels as a value of AMQP; ``None`` where there is none."""
+        """``JMS_AMQP_TYPED_ENCODING``: True for an ObjectMessage that holds an AMQP value, otherwise None."""
         return None
 
     @_typed_encoding.setter
@@ -384,29 +395,47 @@ class Message(TypedProperties):
 
     # -- copies --------------------------------------------------------------------------------------------------------
 
-    def __getstate__(self) -> tuple[dict[str, Any] | None, dict[str, Any]]:
-        """What there is to pickle: not who acknowledges it, which another process could not reach."""
-        state = self._state()
-        state["_owner"] = None
-        return getattr(self, "__dict__", None), state
+    def __reduce__(self) -> tuple[Any, ...]:
+        slots = self._slot_values()
+        del slots["_owner"], slots["_plain"]
+        if slots["_body"] is UNREAD:
+            del slots["_body"]
+        state = {key: slots.pop(slot) for key, slot in _PICKLED_SLOTS.items() if slot in slots}
+        state["subclass_attributes"] = slots | getattr(self, "__dict__", {})
+        return _pickling.reduce(self, state)
+
+    def __setstate__(self, state: dict[str, Any] | tuple[dict[str, Any] | None, dict[str, Any]]) -> None:
+        if isinstance(state, tuple):  # 0.1.0 stored (__dict__, slots), with an underscore before each key.
+            attributes, slots = state
+            state = {key: slots.pop(f"_{key}") for key in _PICKLED_SLOTS if f"_{key}" in slots}
+            del slots["_owner"], slots["_plain"]
+            state["subclass_attributes"] = slots | (attributes or {})
+            if not state["locked_body"]:
+                state["content_encoding"] = None
+        self._owner, self._plain, self._body = None, False, UNREAD
+        for key, slot in _PICKLED_SLOTS.items():
+            if key in state:
+                setattr(self, slot, state[key])
+        for name, value in state["subclass_attributes"].items():
+            setattr(self, name, value)
 
     def __copy__(self: _Self) -> _Self:
-        """A message of its own with the same headers, properties and body, as writable and as far read as this one."""
-        twin = self.__class__.__new__(self.__class__)
-        for name, value in self._state().items():
-            setattr(twin, name, fresh(value))
+        """Return an independent copy with the same content, read-only state and read position."""
+        clone = self.__class__.__new__(self.__class__)
+        for name, value in self._slot_values().items():
+            setattr(clone, name, copy_mutable(value))
         for name, value in getattr(self, "__dict__", {}).items():
-            setattr(twin, name, value)
-        return twin
+            setattr(clone, name, value)
+        return clone
 
     def __deepcopy__(self: _Self, memo: dict[int, Any]) -> _Self:
         return self.__copy__()
 
-    def _state(self) -> dict[str, Any]:
-        """The slots that have a value: a header that nobody has read yet is not read for this."""
+    def _slot_values(self) -> dict[str, Any]:
+        """Return the slots that are set, without decoding the lazy ones."""
         state = {}
-        for kind in type(self).__mro__:
-            for name in kind.__dict__.get("__slots__", ()):
+        for cls in type(self).__mro__:
+            for name in cls.__dict__.get("__slots__", ()):
                 try:
                     state[name] = object.__getattribute__(self, name)
                 except AttributeError:
@@ -416,9 +445,12 @@ class Message(TypedProperties):
     # -- acknowledgement -----------------------------------------------------------------------------------------------
 
     def acknowledge(self) -> Any:
-        """Acknowledge what the session has received (CLIENT), or this message (INDIVIDUAL); else nothing happens.
+        """Acknowledge this message (INDIVIDUAL mode) or all that its session has received (CLIENT mode).
 
-        Raises ``IllegalStateError`` when the session is closed.
+        The call has no effect in other modes. With ``jmsish.aio``, await the result.
+
+        Raises:
+            IllegalStateError: The session is closed.
         """
         if self._owner is not None:
             return self._owner.acknowledge(self)
@@ -428,75 +460,170 @@ class Message(TypedProperties):
 
     @property
     def properties(self) -> Properties:
-        """The properties, a mutable mapping of names to values, names beginning JMSX included."""
+        """A mutable mapping of the properties, including JMS-defined ones such as ``JMSXGroupID``."""
         return Properties(self)
 
+    @property
+    def application_properties(self) -> dict[str, Any]:
+        """A copy of the AMQP application properties, exactly as the sender named them.
+
+        In :attr:`properties`, reserved names such as ``JMSXUserID`` and ``JMSXDeliveryCount`` refer to AMQP fields.
+        Use this attribute to read an application property that has such a name.
+        """
+        return {name: copy_mutable(value) for name, value in self._properties.items()}
+
     def clear_properties(self) -> None:
-        """Remove all properties and make them writable; headers and body stay."""
+        """Remove all properties and make them writable. The headers and body are kept."""
         self._locked_properties = False
         self._plain = False
         self._properties = {}
         self._group_id = self._group_sequence = self._user_id = self._reply_to_group_id = self._ttl = None
 
+    def _get_property(self, name: str, target: str) -> Any:
+        if not name:
+            raise ValueError("a property name must not be empty")
+        value = Properties(self).get(name)
+        return convert(str(value) if isinstance(value, Char) else value, target, f"property {name}")
+
+    def _set_property(self, name: str, value: Any, target: str) -> None:
+        Properties(self)[name] = to_jms_type(value, target, f"property {name}")
+
+    def property_exists(self, name: str) -> bool:
+        """Return whether the message has a property called ``name``."""
+        return name in Properties(self)
+
+    def get_boolean_property(self, name: str) -> bool:
+        """Return the property ``name`` as a boolean."""
+        return bool(self._get_property(name, "boolean"))
+
+    def get_byte_property(self, name: str) -> int:
+        """Return the property ``name`` as an 8-bit integer."""
+        return int(self._get_property(name, "byte"))
+
+    def get_short_property(self, name: str) -> int:
+        """Return the property ``name`` as a 16-bit integer."""
+        return int(self._get_property(name, "short"))
+
+    def get_int_property(self, name: str) -> int:
+        """Return the property ``name`` as a 32-bit integer."""
+        return int(self._get_property(name, "int"))
+
+    def get_long_property(self, name: str) -> int:
+        """Return the property ``name`` as a 64-bit integer."""
+        return int(self._get_property(name, "long"))
+
+    def get_float_property(self, name: str) -> float:
+        """Return the property ``name`` as a 32-bit float."""
+        return float(self._get_property(name, "float"))
+
+    def get_double_property(self, name: str) -> float:
+        """Return the property ``name`` as a 64-bit float."""
+        return float(self._get_property(name, "double"))
+
+    def get_string_property(self, name: str) -> str | None:
+        """Return the property ``name`` as a string."""
+        value: str | None = self._get_property(name, "string")
+        return value
+
+    def get_object_property(self, name: str) -> Any:
+        """Return the property ``name`` without conversion, or None if it is absent."""
+        return Properties(self).get(name)
+
+    def set_boolean_property(self, name: str, value: bool) -> None:
+        """Set the property ``name`` to a boolean."""
+        self._set_property(name, value, "boolean")
+
+    def set_byte_property(self, name: str, value: int) -> None:
+        """Set the property ``name`` to an 8-bit integer."""
+        self._set_property(name, value, "byte")
+
+    def set_short_property(self, name: str, value: int) -> None:
+        """Set the property ``name`` to a 16-bit integer."""
+        self._set_property(name, value, "short")
+
+    def set_int_property(self, name: str, value: int) -> None:
+        """Set the property ``name`` to a 32-bit integer."""
+        self._set_property(name, value, "int")
+
+    def set_long_property(self, name: str, value: int) -> None:
+        """Set the property ``name`` to a 64-bit integer."""
+        self._set_property(name, value, "long")
+
+    def set_float_property(self, name: str, value: float) -> None:
+        """Set the property ``name`` to a 32-bit float."""
+        self._set_property(name, value, "float")
+
+    def set_double_property(self, name: str, value: float) -> None:
+        """Set the property ``name`` to a 64-bit float."""
+        self._set_property(name, value, "double")
+
+    def set_string_property(self, name: str, value: str | None) -> None:
+        """Set the property ``name`` to a string."""
+        self._set_property(name, value, "string")
+
+    def set_object_property(self, name: str, value: Any) -> None:
+        """Set a property of any supported type. This is the same as assigning to :attr:`properties`."""
+        Properties(self)[name] = value
+
     # -- headers -------------------------------------------------------------------------------------------------------
 
     @property
     def jms_message_id(self) -> str | None:
-        """The id, set by ``send``; it begins ``ID:``. ``None`` before, and where ids are disabled."""
+        """The message ID, which starts with ``ID:``. It is None before ``send``, or if the producer disables IDs."""
         return self._message_id
 
     @jms_message_id.setter
     def jms_message_id(self, value: str | None) -> None:
-        self._message_id = headers.text(value, "jms_message_id")
+        self._message_id = headers.check_string(value, "jms_message_id")
 
     @property
     def jms_correlation_id(self) -> str | None:
-        """The id of the message that this one answers, or any text of the application's."""
+        """The ID of the message that this one replies to, or any application-defined string."""
         value = self._correlation_id
         return value if value is None else correlation_id_text(value)
 
     @jms_correlation_id.setter
     def jms_correlation_id(self, value: str | None) -> None:
         self._plain = False
-        self._correlation_id = id_from_text(headers.text(value, "jms_correlation_id"))
+        self._correlation_id = id_from_text(headers.check_string(value, "jms_correlation_id"))
 
     @property
     def jms_correlation_id_bytes(self) -> bytes | None:
-        """The correlation id as octets; ``MessageFormatError`` if it is not of that form."""
+        """The correlation ID as bytes. Reading it raises ``MessageFormatError`` if the ID is not binary."""
         value = self._correlation_id
         if value is not None and not isinstance(value, bytes):
-            raise MessageFormatError("the correlation id is not binary; jms_correlation_id has its text")
+            raise MessageFormatError("the correlation ID is not binary; use jms_correlation_id")
         return value
 
     @jms_correlation_id_bytes.setter
     def jms_correlation_id_bytes(self, value: bytes | None) -> None:
         if value is not None and not isinstance(value, (bytes, bytearray, memoryview)):
-            raise TypeError(f"jms_correlation_id_bytes takes bytes, not {value!r}")
+            raise TypeError(f"jms_correlation_id_bytes must be bytes or None, not {value!r}")
         self._plain = False
         self._correlation_id = None if value is None else bytes(value)
 
     @property
     def jms_reply_to(self) -> Destination | None:
-        """Where an answer is wanted."""
+        """The destination for replies, or None."""
         return self._reply_to
 
     @jms_reply_to.setter
     def jms_reply_to(self, value: Destination | None) -> None:
         self._plain = False
-        self._reply_to = headers.destination(value, "jms_reply_to")
+        self._reply_to = headers.check_destination(value, "jms_reply_to")
 
     @property
     def jms_destination(self) -> Destination | None:
-        """Where the message was sent, set by ``send``."""
+        """The destination that the message was sent to. Set by ``send``."""
         return self._destination
 
     @jms_destination.setter
     def jms_destination(self, value: Destination | None) -> None:
-        self._destination = headers.destination(value, "jms_destination")
+        self._destination = headers.check_destination(value, "jms_destination")
 
     @property
     def jms_delivery_mode(self) -> DeliveryMode:
-        """Whether the message survives a restart of the broker, set by ``send``."""
+        """Whether the message is persistent. Set by ``send``."""
         return self._delivery_mode
 
     @jms_delivery_mode.setter
@@ -511,18 +638,18 @@ class Message(TypedProperties):
     @jms_redelivered.setter
     def jms_redelivered(self, value: bool) -> None:
         if not isinstance(value, bool):
-            raise TypeError(f"jms_redelivered takes True or False, not {value!r}")
+            raise TypeError(f"jms_redelivered must be True or False, not {value!r}")
         self._redelivered = value
 
     @property
     def jms_type(self) -> str | None:
-        """The type, a text of the application's; it is the subject of the AMQP message."""
+        """An application-defined message type, sent as the AMQP subject."""
         return self._type
 
     @jms_type.setter
     def jms_type(self, value: str | None) -> None:
         self._plain = False
-        self._type = headers.text(value, "jms_type")
+        self._type = headers.check_string(value, "jms_type")
 
     @property
     def jms_expiration(self) -> int:
@@ -531,17 +658,17 @@ class Message(TypedProperties):
 
     @jms_expiration.setter
     def jms_expiration(self, value: int) -> None:
-        self._expiration = headers.milliseconds(value, "jms_expiration")
+        self._expiration = headers.check_milliseconds(value, "jms_expiration")
 
     @property
     def jms_priority(self) -> int:
-        """The priority, 0 to 9, set by ``send``."""
+        """The priority, from 0 (lowest) to 9. Set by ``send``."""
         return self._priority
 
     @jms_priority.setter
     def jms_priority(self, value: int) -> None:
         if isinstance(value, bool) or not isinstance(value, int):
-            raise TypeError(f"jms_priority is a whole number, not {value!r}")
+            raise TypeError(f"jms_priority must be an integer, not {value!r}")
         if not 0 <= value <= 9:
             raise ValueError(f"jms_priority={value} is out of range (0 to 9)")
         self._priority = int(value)
@@ -553,25 +680,26 @@ class Message(TypedProperties):
 
     @jms_timestamp.setter
     def jms_timestamp(self, value: int) -> None:
-        self._timestamp = headers.milliseconds(value, "jms_timestamp")
+        self._timestamp = headers.check_milliseconds(value, "jms_timestamp")
 
     @property
     def jms_delivery_time(self) -> int:
-        """The earliest moment of delivery, in milliseconds since the epoch, set by ``send``."""
+        """The earliest delivery time, in milliseconds since the epoch. Set by ``send``."""
         return self._delivery_time
 
     @jms_delivery_time.setter
     def jms_delivery_time(self, value: int) -> None:
-        self._delivery_time = headers.milliseconds(value, "jms_delivery_time")
+        self._delivery_time = headers.check_milliseconds(value, "jms_delivery_time")
 
     @property
     def delivery_count(self) -> int:
-        """How often the message was delivered, this time included: 1 the first time, 0 if it was not received."""
+        """The number of deliveries, including this one; 0 for a message that was not received."""
         return self._delivery_count
 
-    # Slots are read as attributes of these types; TYPE_CHECKING cannot see them being filled.
+    # Types of the remaining slots.
     if TYPE_CHECKING:
         _ack_type: int | None
+        _content_encoding: str | None
         _content_type: str | None
         _correlation_id: Any
         _default_destination: Destination | None

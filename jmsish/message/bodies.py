@@ -1,4 +1,4 @@
-"""Messages whose body is one value: a text, or whatever AMQP has a type for."""
+"""TextMessage and ObjectMessage, whose bodies are a single value."""
 
 from __future__ import annotations
 
@@ -7,32 +7,20 @@ from typing import Any
 
 from jmsish.errors import MessageFormatError
 from jmsish.message.base import UNREAD, Message
-from jmsish.message.content_types import charset_of
+from jmsish.message.content_types import charset_of, decode_text
 from jmsish.message.fields import AMQP_VALUE, DATA, JAVA_OBJECT, PICKLED
-from jmsish.message.pickling import pickled, unpickled
-from jmsish.message.values import copy_value, fresh
+from jmsish.message.pickling import dump_pickle, load_pickle
+from jmsish.message.values import copy_mutable, copy_value
 
-__all__ = ["ObjectMessage", "TextMessage", "read_body"]
-
-
-def read_body(message: Message) -> tuple[int, Any]:
-    """Section and value of the body that came in; ``MessageFormatError`` if its octets are none."""
-    source = message._source
-    if source is None:
-        return 0, None
-    try:
-        return source.body()
-    except ValueError as fault:
-        raise MessageFormatError(f"the body of the message cannot be read: {fault}") from fault
-
-
-def mismatch(message: Message, value: Any) -> MessageFormatError:
-    """The error for a body that is not what the message says it is."""
-    return MessageFormatError(f"a {type(message).__name__} whose body is a value of type {type(value).__name__}")
+__all__ = ["ObjectMessage", "TextMessage"]
 
 
 class TextMessage(Message):
-    """A message whose body is a text, or ``None``."""
+    """A message whose body is a string.
+
+    Args:
+        text: The body, or None for a null body.
+    """
 
     __slots__ = ()
     type_code = 5
@@ -43,23 +31,23 @@ class TextMessage(Message):
 
     @property
     def text(self) -> str | None:
-        """The text."""
+        """The body. Setting it on a received message raises ``MessageNotWriteableError``."""
         value = self._body
         if value is UNREAD:
             value = self._body = self._read_text()
-        found: str | None = value
-        return found
+        text: str | None = value
+        return text
 
     @text.setter
     def text(self, value: str | None) -> None:
         self._check_writable_body()
         if value is not None and not isinstance(value, str):
-            raise TypeError(f"the body of a TextMessage is a str or None, not {value!r}")
+            raise TypeError(f"the body of a TextMessage must be a str or None, not {value!r}")
         self._body = value
 
     @property
     def body(self) -> str | None:
-        """The text."""
+        """An alias of :attr:`text`."""
         return self.text
 
     @body.setter
@@ -67,16 +55,16 @@ class TextMessage(Message):
         self.text = value
 
     def _read_text(self) -> str | None:
-        section, value = read_body(self)
+        section, value = self._read_body()
         if value is None or (section == AMQP_VALUE and isinstance(value, str)):
             return value
         if section != DATA:
-            raise mismatch(self, value)
-        charset = charset_of(self._content_type) or "utf-8"
+            raise self._body_type_error(value)
+        charset = charset_of(self._content_type, self._content_encoding) or "utf-8"
         try:
-            return str(value, charset)
-        except ValueError as fault:
-            raise MessageFormatError(f"the text of the message is not {charset}: {fault}") from fault
+            return decode_text(value, charset)
+        except ValueError as error:
+            raise MessageFormatError(f"the text of the message is not {charset}: {error}") from error
 
     def _load(self) -> None:
         text = None if self._source is None else self._source.text
@@ -86,21 +74,33 @@ class TextMessage(Message):
         return self.text is not None
 
     def _outgoing_body(self) -> tuple[int, Any]:
-        return AMQP_VALUE, self.text
+        text = self.text
+        if self._plain or text is None or self._content_type is None:
+            return AMQP_VALUE, text
+        # A content type describes a data section (AMQP 3.2.4), but Qpid JMS reads such text only as UTF-8.
+        if charset_of(self._content_type, self._content_encoding) == "utf-8":
+            return DATA, text.encode()
+        return AMQP_VALUE, text
 
     def __repr__(self) -> str:
         if self._body is UNREAD:
             return super().__repr__()
         text = self._body
-        shown = repr(text if text is None or len(text) <= 40 else text[:40] + "…")
-        return f"<TextMessage {self._message_id or 'not sent'} {shown}>"
+        preview = repr(text if text is None or len(text) <= 40 else text[:40] + "…")
+        return f"<TextMessage {self._message_id or 'not sent'} {preview}>"
 
 
 class ObjectMessage(Message):
-    """A message whose body is any value that AMQP has a type for: what it holds is read by clients of every language.
+    """A message whose body is any AMQP value, including nested lists and maps. Any AMQP client can read it.
 
-    A value that is set is copied, and every ``body`` is a copy: changing it changes no message. A body that some
-    language serialised, a Java object or a pickle, stays the octets it came as; ``content_type`` says what they are.
+    The value is copied when it is set and when it is read. A serialised Java object or a pickle is returned as
+    bytes, identified by ``content_type``.
+
+    Args:
+        value: The body. A ``datetime`` becomes a ``Timestamp`` and a tuple becomes a list.
+
+    Raises:
+        MessageFormatError: The value has no AMQP type, or is nested more than 64 levels deep.
     """
 
     __slots__ = ()
@@ -112,21 +112,22 @@ class ObjectMessage(Message):
 
     @property
     def object(self) -> Any:
-        """The value."""
+        """A copy of the body. Setting it on a received message raises ``MessageNotWriteableError``."""
         value = self._body
         if value is UNREAD:
-            value = self._body = read_body(self)[1]
-        return fresh(value)
+            value = self._body = self._read_body()[1]
+        return copy_mutable(value)
 
     @object.setter
     def object(self, value: Any) -> None:
         self._check_writable_body()
         self._body = copy_value(value)
-        self._content_type = None
+        if self._is_serialized:
+            self._content_type = None
 
     @property
     def body(self) -> Any:
-        """The value."""
+        """An alias of :attr:`object`."""
         return self.object
 
     @body.setter
@@ -134,26 +135,41 @@ class ObjectMessage(Message):
         self.object = value
 
     def pickle(self, value: Any) -> None:
-        """Make the body a pickle of a Python object, which only Python can read, and only by :meth:`unpickle`.
+        """Set the body to a pickle. Only Python receivers can read it, with :meth:`unpickle`.
 
-        ``MessageFormatError`` if it cannot be pickled.
+        Args:
+            value: The object to pickle.
+
+        Raises:
+            MessageFormatError: The object cannot be pickled.
+            MessageNotWriteableError: The body is read-only.
         """
         self._check_writable_body()
-        self._body = pickled(value)
+        self._body = dump_pickle(value)
         self._content_type = PICKLED
         self._plain = False
 
     def unpickle(self, *, allow: Iterable[type]) -> Any:
-        """The Python object whose pickle the body is, if all objects in it are of classes in ``allow``.
+        """Load the pickle in the body, allowing only the given classes.
 
-        Reading a pickle builds whatever objects its sender chose, so it is never done without being asked, and
-        ``allow`` says what may be built; numbers, texts, octets, lists, tuples, maps and sets always may.
-        ``MessageFormatError`` if anything else is in it, or the body is no pickle; ``TypeError`` for a wrong ``allow``.
+        The sender can put any state into an instance of an allowed class. Allow only plain data classes, and only
+        from senders that you trust that far.
+
+        Args:
+            allow: The classes that the pickle may contain. Numbers, strings, bytes, lists, tuples, dicts and sets
+                are always allowed.
+
+        Returns:
+            The unpickled object.
+
+        Raises:
+            MessageFormatError: The body is not a pickle, or refers to a class or function that is not allowed.
+            TypeError: ``allow`` is not a collection of classes.
         """
-        octets = self.object
-        if self._content_type != PICKLED or not isinstance(octets, bytes):
-            raise MessageFormatError(f"the body is no pickle: its content type is {self._content_type!r}")
-        return unpickled(octets, allow)
+        data = self.object
+        if self._content_type != PICKLED or not isinstance(data, bytes):
+            raise MessageFormatError(f"the body is not a pickle: its content type is {self._content_type!r}")
+        return load_pickle(data, allow)
 
     @property
     def _is_serialized(self) -> bool:
@@ -167,17 +183,18 @@ class ObjectMessage(Message):
     def _typed_encoding(self, value: bool | None) -> None:
         if value is False:
             raise MessageFormatError(
-                "JMS_AMQP_TYPED_ENCODING=False asks for a serialised Java object, which Python does not make; "
-                "an ObjectMessage holds a value of AMQP, which Java reads"
+                "JMS_AMQP_TYPED_ENCODING=False requires a serialised Java object, which Python cannot create; "
+                "leave it unset to send an AMQP value, which Java clients can read"
             )
 
     def _load(self) -> None:
         source = self._source
         if self._body is UNREAD and source is not None and source.body_section() != DATA:
-            self._body = read_body(self)[1]
+            self._body = self._read_body()[1]
 
     def _has_body(self) -> bool:
         return self.object is not None
 
     def _outgoing_body(self) -> tuple[int, Any]:
-        return DATA if self._is_serialized else AMQP_VALUE, self.object
+        value = self.object
+        return DATA if self._is_serialized and isinstance(value, bytes) else AMQP_VALUE, value

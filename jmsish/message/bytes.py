@@ -1,4 +1,4 @@
-"""The message whose body is octets."""
+"""BytesMessage and its Java-compatible binary readers and writers."""
 
 from __future__ import annotations
 
@@ -8,18 +8,29 @@ from typing import Any, ClassVar, TypeVar, overload
 
 from jmsish.errors import MessageEOFError, MessageFormatError
 from jmsish.message.base import UNREAD
-from jmsish.message.bodies import mismatch, read_body
-from jmsish.message.conversions import kind_of, written
+from jmsish.message.conversions import jms_type_of, to_jms_type
 from jmsish.message.fields import AMQP_VALUE, DATA
-from jmsish.message.sequential import Sequential, room
+from jmsish.message.sequential import SequentialMessage, parse_read_target
 
 __all__ = ["BytesMessage"]
 
 _T = TypeVar("_T")
 
 
-class BytesMessage(Sequential):
-    """A message whose body is octets; numbers are written and read in network order, the highest octet first."""
+class BytesMessage(SequentialMessage):
+    """A message whose body is bytes.
+
+    Use :attr:`data` for the whole body. The ``read_*`` and ``write_*`` methods use the big-endian formats of Java's
+    ``DataInput`` and ``DataOutput``. A new message is in write mode; a received message, or one that was
+    ``reset()``, is in read mode.
+
+    Reads raise ``MessageNotReadableError`` in write mode and ``MessageEOFError`` if too few bytes remain. Writes
+    raise ``MessageNotWriteableError`` in read mode, ``TypeError`` for a value of the wrong type and ``ValueError``
+    for one out of range.
+
+    Args:
+        data: The initial body.
+    """
 
     __slots__ = ()
     type_code: ClassVar[int] = 3
@@ -30,19 +41,19 @@ class BytesMessage(Sequential):
 
     @property
     def data(self) -> bytes:
-        """All the octets, in either mode; setting them needs write mode."""
+        """The whole body. It can be read in either mode and set in write mode."""
         return bytes(self._octets())
 
     @data.setter
     def data(self, value: bytes) -> None:
         self._check_writing()
         if not isinstance(value, (bytes, bytearray, memoryview)):
-            raise TypeError(f"the body of a BytesMessage is bytes, not {value!r}")
+            raise TypeError(f"the body of a BytesMessage must be bytes, not {value!r}")
         self._body = bytes(value)
 
     @property
     def body(self) -> bytes:
-        """All the octets."""
+        """An alias of :attr:`data`."""
         return self.data
 
     @body.setter
@@ -51,44 +62,49 @@ class BytesMessage(Sequential):
 
     @property
     def body_length(self) -> int:
-        """How many octets there are; not to be asked in write mode."""
+        """The size of the body in bytes. Raises ``MessageNotReadableError`` in write mode."""
         self._check_readable()
         return len(self._octets())
 
     def open(self) -> Any:
-        """The octets as a file open for reading in binary mode, at the beginning.
+        """Open the body as a binary file.
 
-        Of a received message this is how a large body is read while it arrives (see the option `stream_threshold`):
-        then it can be opened once, and read until the session goes on. With `jmsish.aio` its `read` and `close` are
-        awaited. Raises ``IllegalStateError`` when such a body was opened before.
+        A received body larger than the ``stream_threshold`` option is read as it arrives. It can be opened only
+        once, and read only until the message is settled or the session delivers another.
+
+        Returns:
+            A readable file. With ``jmsish.aio``, await its ``read`` and ``close`` methods.
+
+        Raises:
+            IllegalStateError: A streamed body has already been opened.
         """
         if self._owner is not None:
             return self._owner.open(self)
         return BytesIO(self._octets())
 
     def clear_body(self) -> None:
-        """Make the body empty, in write mode; headers and properties stay."""
+        """Empty the body and switch to write mode. Headers and properties are kept."""
         super().clear_body()
         self._body = b""
 
     def get_body(self, type: type[_T]) -> _T | None:
-        """The octets as ``type``, or ``None`` if there are none; then reading begins at the beginning again."""
+        """Return the body as :meth:`Message.get_body` does (None if it is empty), and ``reset()`` the message."""
         self.reset()
-        found = super().get_body(type)
+        body = super().get_body(type)
         self.reset()
-        return found
+        return body
 
     def _octets(self) -> bytes | bytearray:
         value = self._body
         if value is UNREAD:
-            section, value = read_body(self)
+            section, value = self._read_body()
             if value is None:
                 value = b""
             elif section not in (DATA, AMQP_VALUE) or type(value) is not bytes:
-                raise mismatch(self, value)
+                raise self._body_type_error(value)
             self._body = value
-        octets: bytes | bytearray = value
-        return octets
+        data: bytes | bytearray = value
+        return data
 
     def _load(self) -> None:
         source = self._source
@@ -105,57 +121,57 @@ class BytesMessage(Sequential):
 
     def _take(self, size: int) -> bytes:
         self._check_readable()
-        octets, start = self._octets(), self._position
-        if start + size > len(octets):
-            raise MessageEOFError(f"{size} octets wanted, {len(octets) - start} left")
+        data, start = self._octets(), self._position
+        if start + size > len(data):
+            raise MessageEOFError(f"cannot read {size} bytes: only {len(data) - start} left")
         self._position = start + size
-        return bytes(octets[start : start + size])
+        return bytes(data[start : start + size])
 
     def _unpack(self, layout: str) -> Any:
         return struct.unpack(layout, self._take(struct.calcsize(layout)))[0]
 
     def read_boolean(self) -> bool:
-        """An octet; true unless it is 0."""
+        """Read one byte and return whether it is nonzero."""
         return self._take(1) != b"\x00"
 
     def read_byte(self) -> int:
-        """A signed 8-bit integer."""
+        """Read a signed 8-bit integer."""
         return int(self._unpack(">b"))
 
     def read_unsigned_byte(self) -> int:
-        """An unsigned 8-bit integer."""
+        """Read an unsigned 8-bit integer."""
         return int(self._unpack(">B"))
 
     def read_short(self) -> int:
-        """A signed 16-bit integer."""
+        """Read a signed 16-bit integer."""
         return int(self._unpack(">h"))
 
     def read_unsigned_short(self) -> int:
-        """An unsigned 16-bit integer."""
+        """Read an unsigned 16-bit integer."""
         return int(self._unpack(">H"))
 
     def read_char(self) -> str:
-        """A character of 16 bits."""
+        """Read one UTF-16 code unit."""
         return chr(self._unpack(">H"))
 
     def read_int(self) -> int:
-        """A signed 32-bit integer."""
+        """Read a signed 32-bit integer."""
         return int(self._unpack(">i"))
 
     def read_long(self) -> int:
-        """A signed 64-bit integer."""
+        """Read a signed 64-bit integer."""
         return int(self._unpack(">q"))
 
     def read_float(self) -> float:
-        """A 32-bit floating point number."""
+        """Read a 32-bit float."""
         return float(self._unpack(">f"))
 
     def read_double(self) -> float:
-        """A 64-bit floating point number."""
+        """Read a 64-bit float."""
         return float(self._unpack(">d"))
 
     def read_utf(self) -> str:
-        """A text in Java's modified UTF-8, its length in front."""
+        """Read a string in Java's length-prefixed modified UTF-8. Raise ``MessageFormatError`` if it is malformed."""
         self._check_readable()
         before = self._position
         try:
@@ -170,99 +186,107 @@ class BytesMessage(Sequential):
     def read_bytes(self, into: bytearray | memoryview) -> int: ...
 
     def read_bytes(self, into: int | bytearray | memoryview | None = None) -> bytes | int:
-        """At most ``into`` octets, or all that are left; ``b""`` at the end.
+        """Read bytes from the current position.
 
-        Given a buffer it fills it as far as the octets go and returns how many it put there, -1 at the end (jms rule
-        173).
+        Args:
+            into: The maximum number of bytes, a buffer to fill, or None for all remaining bytes.
+
+        Returns:
+            The bytes, which are empty at the end of the body. For a buffer, the number of bytes stored, or -1 at the
+                end.
         """
         self._check_readable()
-        size, view = room(into)
-        left = len(self._octets()) - self._position
-        piece = self._take(left if size is None else min(size, left))
+        size, view = parse_read_target(into)
+        remaining = len(self._octets()) - self._position
+        chunk = self._take(remaining if size is None else min(size, remaining))
         if view is None:
-            return piece
-        view[: len(piece)] = piece
-        return len(piece) if left else -1
+            return chunk
+        view[: len(chunk)] = chunk
+        return len(chunk) if remaining else -1
 
     # -- writing -------------------------------------------------------------------------------------------------------
 
-    def _add(self, octets: bytes) -> None:
+    def _append(self, data: bytes) -> None:
         self._check_writing()
         if not isinstance(self._body, bytearray):
             self._body = bytearray(self._body)
-        self._body += octets
+        self._body += data
 
     def write_boolean(self, value: bool) -> None:
-        """Add an octet, 1 for true and 0 for false."""
-        self._add(b"\x01" if written(value, "boolean", "write_boolean") else b"\x00")
+        """Append one byte: 1 for True, 0 for False."""
+        self._append(b"\x01" if to_jms_type(value, "boolean", "write_boolean") else b"\x00")
 
     def write_byte(self, value: int) -> None:
-        """Add an 8-bit integer."""
-        self._add(struct.pack(">b", written(value, "byte", "write_byte")))
+        """Append an 8-bit integer."""
+        self._append(struct.pack(">b", to_jms_type(value, "byte", "write_byte")))
 
     def write_short(self, value: int) -> None:
-        """Add a 16-bit integer."""
-        self._add(struct.pack(">h", written(value, "short", "write_short")))
+        """Append a 16-bit integer."""
+        self._append(struct.pack(">h", to_jms_type(value, "short", "write_short")))
 
     def write_char(self, value: str) -> None:
-        """Add a character of 16 bits; one beyond them raises ``ValueError``."""
-        self._add(struct.pack(">H", ord(written(value, "char", "write_char"))))
+        """Append a character from U+0000 to U+FFFF as two bytes."""
+        self._append(struct.pack(">H", ord(to_jms_type(value, "char", "write_char"))))
 
     def write_int(self, value: int) -> None:
-        """Add a 32-bit integer."""
-        self._add(struct.pack(">i", written(value, "int", "write_int")))
+        """Append a 32-bit integer."""
+        self._append(struct.pack(">i", to_jms_type(value, "int", "write_int")))
 
     def write_long(self, value: int) -> None:
-        """Add a 64-bit integer."""
-        self._add(struct.pack(">q", written(value, "long", "write_long")))
+        """Append a 64-bit integer."""
+        self._append(struct.pack(">q", to_jms_type(value, "long", "write_long")))
 
     def write_float(self, value: float) -> None:
-        """Add a 32-bit floating point number."""
-        self._add(struct.pack(">f", written(value, "float", "write_float")))
+        """Append a 32-bit float."""
+        self._append(struct.pack(">f", to_jms_type(value, "float", "write_float")))
 
     def write_double(self, value: float) -> None:
-        """Add a 64-bit floating point number."""
-        self._add(struct.pack(">d", written(value, "double", "write_double")))
+        """Append a 64-bit float."""
+        self._append(struct.pack(">d", to_jms_type(value, "double", "write_double")))
 
     def write_utf(self, value: str) -> None:
-        """Add a text in Java's modified UTF-8, its length in front; at most 65535 octets."""
+        """Append a string in Java's length-prefixed modified UTF-8. The encoded limit is 65535 bytes."""
         if not isinstance(value, str):
-            raise TypeError(f"write_utf takes a str, not {value!r}")
-        octets = _to_modified_utf8(value)
-        if len(octets) > 0xFFFF:
-            raise ValueError(f"a text of {len(octets)} octets; write_utf takes 65535 at most")
-        self._add(struct.pack(">H", len(octets)) + octets)
+            raise TypeError(f"write_utf requires a str, not {value!r}")
+        data = _to_modified_utf8(value)
+        if len(data) > 0xFFFF:
+            raise ValueError(f"the string encodes to {len(data)} bytes: the limit for write_utf is 65535")
+        self._append(struct.pack(">H", len(data)) + data)
 
     def write_bytes(self, value: bytes) -> None:
-        """Add octets."""
+        """Append bytes."""
         if not isinstance(value, (bytes, bytearray, memoryview)):
-            raise TypeError(f"write_bytes takes bytes, not {value!r}")
-        self._add(bytes(value))
+            raise TypeError(f"write_bytes requires bytes, not {value!r}")
+        self._append(bytes(value))
 
     def write_object(self, value: Any) -> None:
-        """Add a value in the form of its type: boolean, number, text (as ``write_utf``) or octets."""
+        """Append a boolean, number, string or bytes with its ``write_*`` method, or raise ``MessageFormatError``."""
         if value is None:
-            raise TypeError("write_object takes a value, not None")
-        form = _FORMS.get(kind_of(bytes(value) if isinstance(value, bytearray) else value) or "")
-        if form is None:
-            raise MessageFormatError(f"a value of type {type(value).__name__} has no form in a BytesMessage")
-        getattr(self, f"write_{form}")(value)
+            raise TypeError("write_object requires a value, not None")
+        suffix = _WRITER_SUFFIXES.get(jms_type_of(bytes(value) if isinstance(value, bytearray) else value) or "")
+        if suffix is None:
+            raise MessageFormatError(
+                f"cannot write type {type(value).__name__} to a BytesMessage: expected a bool, number, str or bytes"
+            )
+        getattr(self, f"write_{suffix}")(value)
 
 
-_FORMS = {kind: kind for kind in ("boolean", "byte", "short", "int", "long", "float", "double", "char", "bytes")}
-_FORMS["string"] = "utf"
+_WRITER_SUFFIXES = {
+    jms_type: jms_type for jms_type in ("boolean", "byte", "short", "int", "long", "float", "double", "char", "bytes")
+}
+_WRITER_SUFFIXES["string"] = "utf"
 
 
 def _to_modified_utf8(text: str) -> bytes:
-    """Java's: NUL as two octets, characters beyond 16 bits as two surrogates of three octets each."""
-    wide = text.encode("utf-16-be", "surrogatepass")
-    units = struct.unpack(f">{len(wide) // 2}H", wide)
+    """Encode as Java does: NUL takes two bytes, and each half of a surrogate pair takes three."""
+    utf16 = text.encode("utf-16-be", "surrogatepass")
+    units = struct.unpack(f">{len(utf16) // 2}H", utf16)
     return b"".join(b"\xc0\x80" if unit == 0 else chr(unit).encode("utf-8", "surrogatepass") for unit in units)
 
 
-def _from_modified_utf8(octets: bytes) -> str:
+def _from_modified_utf8(data: bytes) -> str:
     try:
-        units = octets.replace(b"\xc0\x80", b"\x00").decode("utf-8", "surrogatepass")
+        units = data.replace(b"\xc0\x80", b"\x00").decode("utf-8", "surrogatepass")
         return units.encode("utf-16-be", "surrogatepass").decode("utf-16-be", "surrogatepass")
-    except UnicodeDecodeError as fault:
-        raise MessageFormatError(f"a text that is not in modified UTF-8: {fault}") from fault
+    except UnicodeDecodeError as error:
+        raise MessageFormatError(f"the string is not valid modified UTF-8: {error}") from error

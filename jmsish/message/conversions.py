@@ -1,4 +1,4 @@
-"""The conversion tables of JMS: what a value that was written as one type may be read as.
+"""JMS type conversions for properties, map entries and stream values.
 
 ::
 
@@ -14,8 +14,8 @@
     string       string, and by parsing boolean, byte, short, int, long, float, double
     bytes        bytes                               (bodies only)
 
-Types of AMQP that JMS lacks are read as the nearest that holds them all: ubyte as short, ushort as int, uint as long,
-ulong as long where it fits, timestamp as long, symbol and uuid as string.
+AMQP types that JMS lacks map to the nearest JMS type: ubyte to short, ushort to int, uint and timestamp to long, ulong
+to long if it fits, and symbol and uuid to string. A decimal can be read as a double, or exactly as a string.
 """
 
 from __future__ import annotations
@@ -31,6 +31,9 @@ from jmsish.errors import MessageFormatError, NumberFormatError
 from jmsish.types import (
     Byte,
     Char,
+    Decimal32,
+    Decimal64,
+    Decimal128,
     Double,
     Float,
     Int,
@@ -51,7 +54,7 @@ _RANGES = {
     "long": (Long.MIN, Long.MAX),
 }
 
-_READABLE: Mapping[str, frozenset[str]] = {
+_READABLE_AS: Mapping[str, frozenset[str]] = {
     "boolean": frozenset({"boolean", "string"}),
     "byte": frozenset({"byte", "short", "int", "long", "string"}),
     "short": frozenset({"short", "int", "long", "string"}),
@@ -60,11 +63,12 @@ _READABLE: Mapping[str, frozenset[str]] = {
     "long": frozenset({"long", "string"}),
     "float": frozenset({"float", "double", "string"}),
     "double": frozenset({"double", "string"}),
+    "decimal": frozenset({"double", "string"}),
     "string": frozenset({"boolean", "byte", "short", "int", "long", "float", "double", "string"}),
     "bytes": frozenset({"bytes"}),
 }
 
-_KINDS: Mapping[type, str] = {
+_JMS_TYPES: Mapping[type, str] = {
     bool: "boolean",
     Byte: "byte",
     Short: "short",
@@ -82,41 +86,44 @@ _KINDS: Mapping[type, str] = {
     UUID: "string",
     Char: "char",
     bytes: "bytes",
+    Decimal32: "decimal",
+    Decimal64: "decimal",
+    Decimal128: "decimal",
 }
 
 
-def kind_of(value: Any) -> str | None:
-    """The JMS type of a value, by its class; ``None`` for one that JMS has no type for."""
-    kind = _KINDS.get(type(value))
-    if kind is None and isinstance(value, int):
+def jms_type_of(value: Any) -> str | None:
+    """Return the value's row in the conversion table, or None if it has none."""
+    jms_type = _JMS_TYPES.get(type(value))
+    if jms_type is None and isinstance(value, int):
         if Int.MIN <= value <= Int.MAX and not isinstance(value, ULong):
             return "int"
         return "long" if Long.MIN <= value <= Long.MAX else "string" if isinstance(value, ULong) else None
-    return kind
+    return jms_type
 
 
-def _whole(text: str, target: str) -> int:
+def _parse_integer(text: str, target: str) -> int:
     low, high = _RANGES[target]
     if re.fullmatch(r"[+-]?[0-9]+", text) is None:
-        raise NumberFormatError(f"{text!r} is no {target}")
+        raise NumberFormatError(f"{text!r} is not a valid {target}")
     value = int(text)
     if not low <= value <= high:
-        raise NumberFormatError(f"{text!r} is out of range for a {target}")
+        raise NumberFormatError(f"{text!r} is out of range for type {target} ({low} to {high})")
     return value
 
 
-def _floating(text: str, target: str) -> float:
+def _parse_float(text: str, target: str) -> float:
     try:
         if "_" in text:
             raise ValueError
         value = float(text)
         return float(Float(value)) if target == "float" else value
     except ValueError:
-        raise NumberFormatError(f"{text!r} is no {target}") from None
+        raise NumberFormatError(f"{text!r} is not a valid {target}") from None
 
 
-def _shortest(value: float) -> str:
-    """The shortest text that gives the same 32-bit number back."""
+def _format_float32(value: float) -> str:
+    """Return the shortest string that parses back to the same 32-bit float."""
     for digits in range(6, 10):
         text = repr(float(f"{value:.{digits}g}"))
         if struct.pack(">f", float(text)) == struct.pack(">f", value):
@@ -125,40 +132,44 @@ def _shortest(value: float) -> str:
 
 
 def text_of(value: Any) -> str:
-    """A value as text, the way JMS converts it."""
+    """Convert a value to a string as JMS does."""
+    if isinstance(value, Decimal32):
+        return str(value.to_decimal())
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float) and not isfinite(value):
         return "NaN" if isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    return _shortest(value) if isinstance(value, Float) else str(value)
+    return _format_float32(value) if isinstance(value, Float) else str(value)
 
 
-_PARSE: Mapping[str, Callable[[str], Any]] = {
+_PARSERS: Mapping[str, Callable[[str], Any]] = {
     "boolean": lambda text: text.lower() == "true",
-    "byte": lambda text: _whole(text, "byte"),
-    "short": lambda text: _whole(text, "short"),
-    "int": lambda text: _whole(text, "int"),
-    "long": lambda text: _whole(text, "long"),
-    "float": lambda text: _floating(text, "float"),
-    "double": lambda text: _floating(text, "double"),
+    "byte": lambda text: _parse_integer(text, "byte"),
+    "short": lambda text: _parse_integer(text, "short"),
+    "int": lambda text: _parse_integer(text, "int"),
+    "long": lambda text: _parse_integer(text, "long"),
+    "float": lambda text: _parse_float(text, "float"),
+    "double": lambda text: _parse_float(text, "double"),
 }
 
 
-def convert(value: Any, target: str, what: str) -> Any:
-    """``value`` read as ``target``, one of the JMS types; ``what`` names it in errors.
+def convert(value: Any, target: str, label: str) -> Any:
+    """Read a stored value as the JMS type ``target``. ``label`` names the value in errors.
 
-    ``MessageFormatError`` where the table has no entry; ``NumberFormatError`` for a text, or ``None``, that is no
-    number; ``TypeError`` for ``None`` as a char. ``None`` is false as a boolean, and itself as string and bytes.
+    Raises:
+        MessageFormatError: The table does not allow the conversion.
+        NumberFormatError: None or a non-numeric string is read as a number.
+        TypeError: None is read as a char.
     """
     if value is None:
-        return _convert_none(target, what)
-    kind = kind_of(value)
-    if kind is None or target not in _READABLE[kind]:
-        raise MessageFormatError(f"{what} is a {kind or type(value).__name__} and cannot be read as {target}")
+        return _convert_none(target, label)
+    jms_type = jms_type_of(value)
+    if jms_type is None or target not in _READABLE_AS[jms_type]:
+        raise MessageFormatError(f"{label} has type {jms_type or type(value).__name__} and cannot be read as {target}")
     if target == "string":
         return text_of(value)
-    if kind == "string":
-        return _PARSE[target](str(value))
+    if jms_type == "string":
+        return _PARSERS[target](str(value))
     if target == "boolean":
         return bool(value)
     if target in ("float", "double"):
@@ -166,28 +177,26 @@ def convert(value: Any, target: str, what: str) -> Any:
     return value if target in ("char", "bytes") else int(value)
 
 
-def _convert_none(target: str, what: str) -> Any:
+def _convert_none(target: str, label: str) -> Any:
     if target == "boolean":
         return False
     if target in ("string", "bytes"):
         return None
-    if target == "char":
-        raise TypeError(f"{what} is not there, or None: not a char")
-    raise NumberFormatError(f"{what} is not there, or None: no {target}")
+    error_class = TypeError if target == "char" else NumberFormatError
+    raise error_class(f"{label} is missing or None and cannot be read as {target}")
 
 
 def _java_char(value: str) -> Char:
-    """Java has characters of 16 bits; those beyond are two of them, and so a text."""
     char = Char(value)
     if char > "\uffff":
         raise ValueError(f"{value!r} does not fit the 16 bits of a Java character; write it as a string")
     return char
 
 
-_WRITE: Mapping[str, tuple[type, Callable[[Any], Any]]] = {
+_WRAPPERS: Mapping[str, tuple[type, Callable[[Any], Any]]] = {
     "byte": (int, Byte),
     "short": (int, Short),
-    # What fits 32 bits is an int by itself.
+    # A plain int in this range is already encoded as an AMQP int.
     "int": (int, lambda value: int(Int(value))),
     "long": (int, Long),
     "float": (float, Float),
@@ -198,21 +207,18 @@ _WRITE: Mapping[str, tuple[type, Callable[[Any], Any]]] = {
 }
 
 
-def written(value: Any, target: str, what: str) -> Any:
-    """``value`` as it is kept when the application writes it as ``target``.
-
-    ``TypeError`` for another kind of value, ``ValueError`` for one out of range.
-    """
+def to_jms_type(value: Any, target: str, label: str) -> Any:
+    """Validate a setter's argument and wrap it as the JMS type ``target``. Raise TypeError or ValueError."""
     if target == "boolean":
         if not isinstance(value, bool):
-            raise TypeError(f"{what} as boolean takes True or False, not {value!r}")
+            raise TypeError(f"{label} requires True or False, not {value!r}")
         return value
     if value is None and target in ("string", "bytes"):
         return None
     if target == "bytes" and isinstance(value, (bytearray, memoryview)):
         return bytes(value)
-    expected, build = _WRITE[target]
+    expected, wrap = _WRAPPERS[target]
     fits = isinstance(value, (int, float) if expected is float else expected)
     if not fits or isinstance(value, bool):
-        raise TypeError(f"{what} as {target} takes a {expected.__name__}, not {value!r}")
-    return build(value)
+        raise TypeError(f"{label} requires {expected.__name__} for JMS type {target}, not {value!r}")
+    return wrap(value)

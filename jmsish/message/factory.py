@@ -1,4 +1,4 @@
-"""Which kind of message came in, and which kind a body makes."""
+"""Choose and build the message class for received data or for a Python value."""
 
 from __future__ import annotations
 
@@ -7,27 +7,29 @@ from typing import Any
 
 from jmsish.destination import Destination, Prefixes
 from jmsish.errors import MessageFormatError
+from jmsish.message import json_body
 from jmsish.message.base import UNREAD, Message
 from jmsish.message.bodies import ObjectMessage, TextMessage
 from jmsish.message.bytes import BytesMessage
-from jmsish.message.content_types import charset_of
+from jmsish.message.content_types import charset_of, decode_text, is_compressed
 from jmsish.message.fields import (
     AMQP_SEQUENCE,
     AMQP_VALUE,
+    CONTENT_ENCODING,
     CONTENT_TYPE,
     DATA,
     JAVA_OBJECT,
     OCTET_STREAM,
     MessageSource,
 )
-from jmsish.message.foreign import adopt, is_message
-from jmsish.message.headers import READERS, meaning
+from jmsish.message.foreign import copy_from_foreign, is_message
+from jmsish.message.headers import jms_annotations, read_properties, to_string
 from jmsish.message.maps import MapMessage
 from jmsish.message.streams import StreamMessage
 
-__all__ = ["body_to_message", "message_from", "read_in"]
+__all__ = ["body_to_message", "decode_message", "json_message", "message_from"]
 
-# By the number in the annotation.
+# Indexed by the x-opt-jms-msg-type annotation.
 _CLASSES: tuple[type[Message], ...] = (
     Message,
     ObjectMessage,
@@ -46,18 +48,25 @@ def message_from(
     prefixes: Prefixes = _NO_PREFIXES,
     arrival: int = 0,
 ) -> Message:
-    """The message that came in as these octets.
+    """Wrap received data in a read-only message that decodes its parts on demand.
 
-    ``default_destination`` is that of the consumer, for what the message does not say; ``prefixes`` are those that the
-    broker wants before the names of queues and topics; ``arrival``, milliseconds since the epoch, is what a time to
-    live without an absolute expiry time counts from. ``MessageFormatError`` if the octets are no message.
+    Args:
+        source: The encoded message.
+        default_destination: The consumer's destination, used if the message has no address or destination type.
+        prefixes: The broker's address prefixes, which are removed from destination names.
+        arrival: The arrival time in milliseconds since the epoch, from which a time to live is counted.
+
+    Raises:
+        MessageFormatError: The message type cannot be determined.
     """
     try:
-        code = meaning(source.prefix).type_code
-        kind = _class_by_body(source) if code is None else _CLASSES[code]
-    except ValueError as fault:
-        raise MessageFormatError(f"the message cannot be read: {fault}") from fault
-    message: Any = kind.__new__(kind)
+        code = jms_annotations(source).type_code
+        cls = _infer_class(source) if code is None else _CLASSES[code]
+        if source.text is None and cls is TextMessage and _has_compressed_body(source):
+            cls = BytesMessage
+    except ValueError as error:
+        raise MessageFormatError(f"the message cannot be read: {error}") from error
+    message = cls.__new__(cls)
     message._source = source
     message._owner = None
     message._body = UNREAD
@@ -65,73 +74,95 @@ def message_from(
     message._plain = False
     message._default_destination = default_destination
     message._prefixes = prefixes
-    if arrival and source.prefix.header.ttl:
-        _compute_expiration(message, arrival)
-    found: Message = message
-    return found
+    # Without an absolute expiry time, the time to live counts from arrival (AMQP 3.2.1).
+    if arrival and source.prefix.header.ttl and not message._expiration:
+        message._expiration = arrival + source.prefix.header.ttl
+    return message
 
 
-def read_in(
+def decode_message(
     source: MessageSource,
     default_destination: Destination | None = None,
     prefixes: Prefixes = _NO_PREFIXES,
     arrival: int = 0,
 ) -> Message:
-    """The same, for an application that shall not find out later that the message cannot be read.
+    """Build a message as :func:`message_from` does, but decode its properties and body immediately.
 
-    ``source`` has been checked; properties and body are decoded now, and kept. ``MessageFormatError`` if one of them
-    cannot be, or the body is not what the message says it is. Only a body of octets is left where it is: nothing can
-    be wrong in it.
+    This detects a malformed message before the application gets it. ``source`` must already have been checked.
+
+    Raises:
+        MessageFormatError: A section is malformed, or the body does not match the declared message type.
     """
     message = message_from(source, default_destination, prefixes, arrival)
     if source.has_application_properties:
-        message._properties = READERS["_properties"](message)
+        message._properties = read_properties(source)
     message._load()
     return message
 
 
-def _compute_expiration(message: Message, arrival: int) -> None:
-    """3.2.1: "a message expiration time will be computed based on the time of arrival", if the sender gave none."""
-    if not message._expiration:
-        message._expiration = arrival + message._source.prefix.header.ttl  # type: ignore[union-attr]
+def _has_compressed_body(source: MessageSource) -> bool:
+    return source.body_section() == DATA and is_compressed(to_string(source.property(CONTENT_ENCODING)))
 
 
-def _class_by_body(source: MessageSource) -> type[Message]:
-    """For a message that does not say what it is: by the section its body is, and its content type."""
+def _infer_class(source: MessageSource) -> type[Message]:
+    """Infer the class of a message without a JMS type annotation from its body and content type."""
     section = source.body_section()
     if section == AMQP_VALUE:
         value = source.body()[1]
-        # Symbols and decimals are strings and bytes in Python, but not in AMQP.
+        # Compare exact types: Symbol and Decimal32 subclass str and bytes, but are distinct AMQP types.
         if value is None or type(value) is str:
             return TextMessage
         return BytesMessage if type(value) is bytes else ObjectMessage
     if section == AMQP_SEQUENCE:
         return ObjectMessage
-    found = source.property(CONTENT_TYPE)
-    content_type = str(found) if isinstance(found, str) else None
+    content_type = to_string(source.property(CONTENT_TYPE))
     if content_type == JAVA_OBJECT:
         return ObjectMessage
-    charset = charset_of(content_type)
-    if charset is not None:
+    charset = content_type and charset_of(content_type, to_string(source.property(CONTENT_ENCODING)))
+    if charset:
         return TextMessage if section != DATA or _is_text(source.body()[1], charset) else BytesMessage
     if section == DATA or content_type in (None, OCTET_STREAM):
         return BytesMessage
     return Message
 
 
-def _is_text(octets: bytes, charset: str) -> bool:
-    """A sender that says nothing of JMS and errs in the character set still gets through, as octets."""
+def _is_text(data: bytes, charset: str) -> bool:
+    """Check the declared character set, so that a mislabelled body can still be delivered as bytes."""
     try:
-        str(octets, charset)
+        decode_text(data, charset)
     except ValueError:
         return False
     return True
 
 
-def body_to_message(body: Any) -> Message:
-    """The message that fits a body: text, octets, mapping, list or tuple, or ``None``; else ``MessageFormatError``.
+def json_message(value: object) -> TextMessage:
+    """Create a TextMessage with a JSON body and the content type ``application/json``.
 
-    A message of another implementation gives one of ours with the same body, properties and headers (jms rule 179).
+    Args:
+        value: JSON values, dataclasses and pydantic models, nested in any way. Dates and times become ISO 8601
+            strings, ``Decimal`` and ``UUID`` become strings, sets become arrays, and enums become their values.
+
+    Raises:
+        MessageFormatError: The value contains another type, NaN, infinity or a circular reference.
+    """
+    message = TextMessage(json_body.dumps(value))
+    message.content_type = "application/json"
+    return message
+
+
+def body_to_message(body: Any, validate_property_names: bool = True) -> Message:
+    """Create the message that ``send`` uses for a Python value.
+
+    Args:
+        body: A string, bytes, a flat mapping, a flat list or tuple, None, or a message.
+        validate_property_names: Whether the property names of another library's message must be JMS identifiers.
+
+    Returns:
+        A TextMessage, BytesMessage, MapMessage, StreamMessage or Message, respectively. A jmsish message is returned
+        as it is; another library's message is copied.
+
+    Raises:
+        MessageFormatError: The value, or an item in it, has an unsupported type.
     """
     if isinstance(body, str):
         return TextMessage(body)
@@ -140,17 +171,21 @@ def body_to_message(body: Any) -> Message:
     if isinstance(body, (bytes, bytearray, memoryview)):
         return BytesMessage(bytes(body))
     if is_message(body):
-        return body if isinstance(body, Message) else adopt(_of_body(body.body), body)
+        if isinstance(body, Message):
+            return body
+        message = _wrap_foreign_body(body.body)
+        message.validate_property_names = validate_property_names
+        return copy_from_foreign(message, body)
     if isinstance(body, Mapping):
         return MapMessage(body)
     if isinstance(body, (list, tuple)):
         return StreamMessage(body)
     raise MessageFormatError(
-        f"a body of type {type(body).__name__}: str, bytes, dict, list, tuple and None make a message by themselves; "
-        "an ObjectMessage takes any other value that AMQP has a type for"
+        f"cannot send a body of type {type(body).__name__}: expected str, bytes, dict, list, tuple or None; "
+        "send other values as JSON or in an ObjectMessage"
     )
 
 
-def _of_body(body: Any) -> Message:
-    known = (str, bytes, bytearray, memoryview, Mapping, list, tuple, type(None))
-    return body_to_message(body) if isinstance(body, known) else ObjectMessage(body)
+def _wrap_foreign_body(body: Any) -> Message:
+    body_types = (str, bytes, bytearray, memoryview, Mapping, list, tuple, type(None))
+    return body_to_message(body) if isinstance(body, body_types) else ObjectMessage(body)

@@ -1,15 +1,15 @@
-"""What a message is made of, by the numbers AMQP gives its parts, and what a message asks of its source."""
+"""Constants of the AMQP message format and its JMS mapping, and the interface to an encoded message."""
 
 from __future__ import annotations
 
 from typing import Any, Protocol
 
-# Sections that hold a body (Part 3, 3.2).
+# Sections that hold a body (AMQP 3.2).
 DATA = 0x75
 AMQP_SEQUENCE = 0x76
 AMQP_VALUE = 0x77
 
-# Fields of the properties section, by position (Part 3, 3.2.4).
+# Fields of the properties section, by position (AMQP 3.2.4).
 MESSAGE_ID = 0
 USER_ID = 1
 TO = 2
@@ -36,7 +36,11 @@ LEGACY_REPLY_TO_KIND = "x-opt-reply-type"
 JMS_ANNOTATIONS = frozenset(
     {MESSAGE_TYPE, DESTINATION_KIND, REPLY_TO_KIND, DELIVERY_TIME, LEGACY_DESTINATION_KIND, LEGACY_REPLY_TO_KIND}
 )
-"""Those that say what the headers of a message say, and are written anew from them when it is sent on."""
+"""Annotations that mirror JMS headers. Forwarding a message regenerates them instead of copying them."""
+
+GROUP_PROPERTIES = frozenset({"JMSXGroupID", "JMSXGroupSeq", "JMS_AMQP_REPLY_TO_GROUP_ID"})
+"""Reserved names that fall back to an application property if their AMQP field is unset, because non-JMS clients
+set them that way. JMSXUserID must not: brokers authenticate only the field."""
 
 OCTET_STREAM = "application/octet-stream"
 JAVA_OBJECT = "application/x-java-serialized-object"
@@ -44,19 +48,18 @@ PICKLED = "application/x-python-serialize"
 
 
 class MessageSource(Protocol):
-    """The octets a received message is read from, part by part, each when it is asked for.
+    """An encoded message whose sections are decoded on demand.
 
-    Whatever a method gives is the caller's own; octets that are no message raise ``ValueError``.
+    The caller owns the returned values. Methods raise ``ValueError`` for malformed data.
     """
 
     prefix: Any
-    """What stands before the bare message: ``header`` (with ``durable``, ``priority``, ``ttl`` and ``delivery_count``),
-    ``annotations``, and ``meaning``, ``None`` at first: what the reader made of them, for the next such message."""
+    """The decoded ``header`` and ``annotations``, shared between messages, and a ``jms_annotations`` cache."""
 
     text: str | None
-    """The body, where it is one short text that has been decoded already."""
+    """The body, if it is a short string that has already been decoded."""
     has_application_properties: bool
-    """Whether there are any, in a message that has been checked."""
+    """Valid only after the message has been checked."""
 
     def property(self, index: int) -> Any: ...
     def application_properties(self) -> dict[str, Any]: ...

@@ -1,7 +1,6 @@
-"""Messages of other implementations: any session sends them too (jms rule 179), as the message here that says the same.
+"""Support for sending another library's messages, as JMS 3.12 requires.
 
-Such a message is any object that has what all JMS messages have in Python's dress: ``body``, ``properties`` and headers
-named ``jms_…``. Python has no common base class for them, so they are known by these.
+Python has no common message base class, so they are recognised by their ``body`` and ``jms_*`` attributes.
 """
 
 from __future__ import annotations
@@ -10,9 +9,7 @@ from typing import Any
 
 from jmsish.message.base import Message
 
-__all__ = ["adopt", "is_message", "tell"]
-
-_OF_THE_APPLICATION = ("jms_correlation_id", "jms_reply_to", "jms_type")
+_SET_BY_APPLICATION = ("jms_correlation_id", "jms_reply_to", "jms_type")
 _SET_BY_SEND = (
     "jms_message_id", "jms_destination", "jms_delivery_mode", "jms_priority", "jms_timestamp", "jms_expiration",
     "jms_delivery_time",
@@ -20,13 +17,13 @@ _SET_BY_SEND = (
 
 
 def is_message(value: Any) -> bool:
-    """Whether the value is a message, of this implementation or of another."""
+    """Return whether ``value`` is a jmsish message, or has the attributes ``body`` and ``jms_correlation_id``."""
     return isinstance(value, Message) or (hasattr(value, "jms_correlation_id") and hasattr(value, "body"))
 
 
-def adopt(message: Message, other: Any) -> Message:
-    """Give ``message``, which has the body of ``other``, its properties and the headers that belong to applications."""
-    for name in _OF_THE_APPLICATION:
+def copy_from_foreign(message: Message, other: Any) -> Message:
+    """Copy a foreign message's properties and application-set headers to ``message``, and return it."""
+    for name in _SET_BY_APPLICATION:
         value = getattr(other, name, None)
         if value is not None:
             setattr(message, name, value)
@@ -35,8 +32,13 @@ def adopt(message: Message, other: Any) -> Message:
     return message
 
 
-def tell(other: Any, message: Message) -> None:
-    """Tell a message of another implementation the headers it was sent with, as far as it takes them (jms rule 84)."""
+def copy_send_headers(other: Any, message: Message) -> None:
+    """Copy the headers that ``send`` assigned back to another library's message.
+
+    Args:
+        other: The foreign message. Headers that it rejects are skipped.
+        message: The jmsish copy that was sent.
+    """
     for name in _SET_BY_SEND:
         try:
             setattr(other, name, getattr(message, name))

@@ -1,34 +1,35 @@
-"""How each header of a message is read from what came in, and checked when the application sets it."""
+"""Decode JMS headers from a received message, and validate the values that an application sets."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from jmsish.destination import Destination, destination_of_kind, name_on_wire
+from jmsish._pickling import Discarded
+from jmsish.destination import Destination, Prefixes, Queue, Topic, destination_of_kind, name_on_wire
 from jmsish.errors import MessageFormatError
 from jmsish.message import fields
-from jmsish.message.ids import message_id_text
+from jmsish.message.fields import MessageSource
+from jmsish.message.ids import message_id_text, normalize_id
 from jmsish.modes import DeliveryMode
-from jmsish.types import Long, Timestamp
+from jmsish.types import Long
 
-if TYPE_CHECKING:
-    from jmsish.message.base import Message
+Meaning = Discarded  # Pickles from 0.1.0 refer to this name.
 
 _UINT_SIZE = 1 << 32
 _INT_MAX = (1 << 31) - 1
 
 
-class Meaning(NamedTuple):
-    """What the message annotations of the JMS mapping say; ``None`` where one is missing."""
+class JMSAnnotations(NamedTuple):
+    """The message annotations defined by the JMS mapping. Absent ones are None."""
 
     type_code: int | None
-    destination_kind: int | None
-    reply_to_kind: int | None
+    destination_type: int | None
+    reply_to_type: int | None
     delivery_time: Any
 
 
-_LEGACY_KINDS: Mapping[frozenset[str], int] = {
+_LEGACY_TYPES: Mapping[frozenset[str], int] = {
     frozenset({"queue"}): 0,
     frozenset({"topic"}): 1,
     frozenset({"queue", "temporary"}): 2,
@@ -36,219 +37,164 @@ _LEGACY_KINDS: Mapping[frozenset[str], int] = {
 }
 
 
-def _kind(annotations: Mapping[str, Any], key: str, legacy_key: str) -> int | None:
-    """The kind of a destination by its annotation, or by the string that older clients write."""
-    kind = annotations.get(key)
-    if isinstance(kind, int) and not isinstance(kind, bool) and 0 <= kind <= 3:
-        return int(kind)
+def _destination_type(annotations: Mapping[str, Any], key: str, legacy_key: str) -> int | None:
+    """Return a destination type code from its annotation, or from the string form that older clients send."""
+    type_code = annotations.get(key)
+    if isinstance(type_code, int) and not isinstance(type_code, bool) and 0 <= type_code <= 3:
+        return int(type_code)
     legacy = annotations.get(legacy_key)
     if isinstance(legacy, str):
-        return _LEGACY_KINDS.get(frozenset(word.strip() for word in legacy.split(",")))
+        return _LEGACY_TYPES.get(frozenset(word.strip() for word in legacy.split(",")))
     return None
 
 
-def meaning_of(annotations: Mapping[str, Any]) -> Meaning:
-    """What the annotations say; ``MessageFormatError`` for a message type that there is not."""
+def _parse_annotations(annotations: Mapping[str, Any]) -> JMSAnnotations:
     code = annotations.get(fields.MESSAGE_TYPE)
     if code is not None and (isinstance(code, bool) or not isinstance(code, int) or not 0 <= code <= 5):
-        raise MessageFormatError(f"{fields.MESSAGE_TYPE} is {code!r}: the types of messages are 0 to 5")
-    return Meaning(
+        raise MessageFormatError(f"{fields.MESSAGE_TYPE} is {code!r}: expected 0 to 5")
+    return JMSAnnotations(
         None if code is None else int(code),
-        _kind(annotations, fields.DESTINATION_KIND, fields.LEGACY_DESTINATION_KIND),
-        _kind(annotations, fields.REPLY_TO_KIND, fields.LEGACY_REPLY_TO_KIND),
+        _destination_type(annotations, fields.DESTINATION_KIND, fields.LEGACY_DESTINATION_KIND),
+        _destination_type(annotations, fields.REPLY_TO_KIND, fields.LEGACY_REPLY_TO_KIND),
         annotations.get(fields.DELIVERY_TIME),
     )
 
 
-def meaning(prefix: Any) -> Meaning:
-    """The same of what stands before a message, made once for all messages that share it."""
-    found: Meaning | None = prefix.meaning
-    if found is None:
-        found = prefix.meaning = meaning_of(prefix.annotations)
-    return found
+def jms_annotations(source: MessageSource) -> JMSAnnotations:
+    """Return the JMS annotations, parsing them once for all messages that share a prefix."""
+    parsed: JMSAnnotations | None = source.prefix.jms_annotations
+    if parsed is None:
+        parsed = source.prefix.jms_annotations = _parse_annotations(source.prefix.annotations)
+    return parsed
 
 
-# ---------------------------------------------------------------- what the application sets
-
-
-def text(value: Any, name: str) -> str | None:
-    """A header that is a text or nothing."""
+def check_string(value: object, name: str) -> str | None:
     if value is not None and not isinstance(value, str):
-        raise TypeError(f"{name} is a str or None, not {value!r}")
+        raise TypeError(f"{name} must be a str or None, not {value!r}")
     return value
 
 
-def milliseconds(value: Any, name: str) -> int:
-    """A header that is a moment."""
+def check_milliseconds(value: object, name: str) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise TypeError(f"{name} is a whole number of milliseconds, not {value!r}")
+        raise TypeError(f"{name} must be an integer number of milliseconds, not {value!r}")
     return int(Long(value))
 
 
-def destination(value: Any, name: str) -> Destination | None:
-    """A header that is a destination or nothing."""
+def check_destination(value: object, name: str) -> Destination | None:
     if value is not None and not isinstance(value, Destination):
-        raise TypeError(f"{name} is a destination or None, not {value!r}")
+        raise TypeError(f"{name} must be a Queue, a Topic or None, not {value!r}")
     return value
 
 
-# ---------------------------------------------------------------- what came in
+# Conversions from AMQP field values. A value of an unexpected type counts as absent.
 
 
-def field(message: Message, index: int) -> Any:
-    """A field of the AMQP properties; ``MessageFormatError`` if the octets are none."""
-    source = message._source
-    if source is None:
-        return None
-    try:
-        return source.property(index)
-    except ValueError as fault:
-        raise MessageFormatError(f"the properties of the message cannot be read: {fault}") from fault
-
-
-def text_field(message: Message, index: int) -> str | None:
-    """A field that is a text, or a symbol; anything else counts as absent."""
-    value = field(message, index)
+def to_string(value: object) -> str | None:
     return str(value) if isinstance(value, str) else None
 
 
-def _moment_field(message: Message, index: int) -> int:
-    value = field(message, index)
+def to_timestamp(value: object) -> int:
     return int(value) if isinstance(value, int) else 0
 
 
-def _address(message: Message, index: int, kind: int | None) -> Destination | None:
-    """The destination of an address on the wire: without prefix, of the kind annotated, else of the consumer's kind."""
-    name = text_field(message, index)
-    if not name:
-        return None
-    default = message._default_destination
-    if kind is None:
-        kind = 0 if default is None else default.kind_byte
-    name = name_on_wire(name, kind, message._prefixes)
-    if default is not None and default.name == name and default.kind_byte == kind:
-        return default
-    return destination_of_kind(kind, name)
-
-
-def _read_message_id(message: Message) -> str | None:
-    return message_id_text(field(message, fields.MESSAGE_ID))
-
-
-def _read_correlation_id(message: Message) -> Any:
-    return field(message, fields.CORRELATION_ID)
-
-
-def _read_destination(message: Message) -> Destination | None:
-    source = message._source
-    if source is None:
-        return None
-    # A missing address is that of the consumer the message came by.
-    found = _address(message, fields.TO, meaning(source.prefix).destination_kind)
-    return message._default_destination if found is None else found
-
-
-def _read_reply_to(message: Message) -> Destination | None:
-    source = message._source
-    return None if source is None else _address(message, fields.REPLY_TO, meaning(source.prefix).reply_to_kind)
-
-
-def _read_delivery_mode(message: Message) -> DeliveryMode:
-    source = message._source
-    if source is None or source.prefix.header.durable:
-        return DeliveryMode.PERSISTENT
-    return DeliveryMode.NON_PERSISTENT
-
-
-def _read_priority(message: Message) -> int:
-    source = message._source
-    return 4 if source is None else min(source.prefix.header.priority, 9)
-
-
-def _read_delivery_count(message: Message) -> int:
-    """3.2.1: "the number of unsuccessful previous attempts to deliver this message", which this one adds to."""
-    source = message._source
-    return 0 if source is None else min(source.prefix.header.delivery_count + 1, _INT_MAX)
-
-
-def _read_redelivered(message: Message) -> bool:
-    source = message._source
-    return source is not None and source.prefix.header.delivery_count > 0
-
-
-def _read_type(message: Message) -> str | None:
-    return text_field(message, fields.SUBJECT)
-
-
-def _read_expiration(message: Message) -> int:
-    return _moment_field(message, fields.ABSOLUTE_EXPIRY_TIME)
-
-
-def _read_timestamp(message: Message) -> int:
-    return _moment_field(message, fields.CREATION_TIME)
-
-
-def _read_delivery_time(message: Message) -> int:
-    """The time of delivery asked for; a message sent without a delay could be delivered when it was sent."""
-    source = message._source
-    value = None if source is None else meaning(source.prefix).delivery_time
-    if value is None:
-        return message._timestamp
-    if not isinstance(value, (Long, Timestamp)):
-        raise MessageFormatError(f"{fields.DELIVERY_TIME} is {value!r}: neither a long nor a timestamp")
-    return int(value)
-
-
-def _read_group_sequence(message: Message) -> int | None:
-    """AMQP counts in unsigned 32 bits, JMS in signed ones: the same 32 bits."""
-    value = field(message, fields.GROUP_SEQUENCE)
+def to_group_sequence(value: object) -> int | None:
+    """Reinterpret AMQP's unsigned 32-bit sequence number as JMS's signed int."""
     if not isinstance(value, int):
         return None
     return int(value) - _UINT_SIZE if value > _INT_MAX else int(value)
 
 
-def _read_user_id(message: Message) -> str | None:
-    value = field(message, fields.USER_ID)
-    if not isinstance(value, bytes):
+def to_user_id(value: object) -> str | None:
+    """Decode a binary user ID. Invalid UTF-8 is replaced, so that the message stays readable."""
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else None
+
+
+def _field_reader(index: int, convert: Callable[[object], Any]) -> Callable[[MessageSource], Any]:
+    def read(source: MessageSource) -> Any:
+        try:
+            return convert(source.property(index))
+        except ValueError as error:
+            raise MessageFormatError(f"the properties of the message cannot be read: {error}") from error
+
+    return read
+
+
+_read_to = _field_reader(fields.TO, to_string)
+_read_reply_to = _field_reader(fields.REPLY_TO, to_string)
+_read_timestamp = _field_reader(fields.CREATION_TIME, to_timestamp)
+
+
+def _resolve(
+    address: str | None, type_code: int | None, default: Destination | None, prefixes: Prefixes
+) -> Destination | None:
+    """Convert an address to a destination. The type comes from the annotation, the prefix, or else the consumer."""
+    if not address:
         return None
-    # What is no UTF-8 in it is shown, not refused: the user id is for people to read.
-    return value.decode("utf-8", "replace")
+    if type_code is None:
+        is_queue, is_topic = (bool(prefix) and address.startswith(prefix) for prefix in prefixes[:2])
+        if is_queue != is_topic:
+            type_code = Topic.kind_byte if is_topic else Queue.kind_byte
+        if default is not None and (type_code is None or default.name == address):
+            type_code = default.kind_byte
+        type_code = type_code or Queue.kind_byte
+    name = name_on_wire(address, type_code, prefixes)
+    if default is not None and default.name == name and default.kind_byte == type_code:
+        return default
+    return destination_of_kind(type_code, name)
 
 
-def _read_properties(message: Message) -> dict[str, Any]:
-    if message._source is None:
-        return {}
+def read_destination(source: MessageSource, default: Destination | None, prefixes: Prefixes) -> Destination | None:
+    """Return the destination in the ``to`` field, or the consumer's destination if the field is absent."""
+    return _resolve(_read_to(source), jms_annotations(source).destination_type, default, prefixes) or default
+
+
+def read_reply_to(source: MessageSource, default: Destination | None, prefixes: Prefixes) -> Destination | None:
+    return _resolve(_read_reply_to(source), jms_annotations(source).reply_to_type, default, prefixes)
+
+
+def _read_delivery_mode(source: MessageSource) -> DeliveryMode:
+    return DeliveryMode.PERSISTENT if source.prefix.header.durable else DeliveryMode.NON_PERSISTENT
+
+
+def _read_delivery_time(source: MessageSource) -> int:
+    value = jms_annotations(source).delivery_time
+    if value is None:
+        return int(_read_timestamp(source))
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise MessageFormatError(f"{fields.DELIVERY_TIME} is {value!r}: expected an integer or a timestamp")
+    return int(value)
+
+
+def read_properties(source: MessageSource) -> dict[str, Any]:
     try:
-        return message._source.application_properties()
-    except ValueError as fault:
-        raise MessageFormatError(f"the application properties cannot be read: {fault}") from fault
+        return source.application_properties()
+    except ValueError as error:
+        raise MessageFormatError(f"the application properties cannot be read: {error}") from error
 
 
-READERS: Mapping[str, Callable[[Message], Any]] = {
-    "_ack_type": lambda message: None,
-    "_content_type": lambda message: text_field(message, fields.CONTENT_TYPE),
-    "_correlation_id": _read_correlation_id,
-    "_default_destination": lambda message: None,
-    "_delivery_count": _read_delivery_count,
-    "_delivery_mode": _read_delivery_mode,
-    "_delivery_time": _read_delivery_time,
-    "_destination": _read_destination,
-    "_expiration": _read_expiration,
-    "_group_id": lambda message: text_field(message, fields.GROUP_ID),
-    "_group_sequence": _read_group_sequence,
-    "_message_id": _read_message_id,
-    "_part": lambda message: -1,
-    "_position": lambda message: 0,
-    "_prefixes": lambda message: ("", ""),
-    "_priority": _read_priority,
-    "_properties": _read_properties,
-    "_redelivered": _read_redelivered,
-    "_reply_to": _read_reply_to,
-    "_reply_to_group_id": lambda message: text_field(message, fields.REPLY_TO_GROUP_ID),
-    "_timestamp": _read_timestamp,
-    "_ttl": lambda message: None,
-    "_type": _read_type,
-    "_user_id": _read_user_id,
-    "_writing": lambda message: False,
+LAZY_SLOTS: Mapping[str, tuple[Any, Callable[[MessageSource], Any] | None]] = {
+    "_ack_type": (None, None),
+    "_content_encoding": (None, _field_reader(fields.CONTENT_ENCODING, to_string)),
+    "_content_type": (None, _field_reader(fields.CONTENT_TYPE, to_string)),
+    "_correlation_id": (None, _field_reader(fields.CORRELATION_ID, normalize_id)),
+    # AMQP counts previous failed deliveries; JMS includes this one.
+    "_delivery_count": (0, lambda source: min(source.prefix.header.delivery_count + 1, _INT_MAX)),
+    "_delivery_mode": (DeliveryMode.PERSISTENT, _read_delivery_mode),
+    "_delivery_time": (0, _read_delivery_time),
+    "_expiration": (0, _field_reader(fields.ABSOLUTE_EXPIRY_TIME, to_timestamp)),
+    "_group_id": (None, _field_reader(fields.GROUP_ID, to_string)),
+    "_group_sequence": (None, _field_reader(fields.GROUP_SEQUENCE, to_group_sequence)),
+    "_item_offset": (-1, None),
+    "_message_id": (None, _field_reader(fields.MESSAGE_ID, message_id_text)),
+    "_position": (0, None),
+    "_priority": (4, lambda source: min(source.prefix.header.priority, 9)),
+    "_redelivered": (False, lambda source: source.prefix.header.delivery_count > 0),
+    "_reply_to_group_id": (None, _field_reader(fields.REPLY_TO_GROUP_ID, to_string)),
+    "_timestamp": (0, _read_timestamp),
+    "_ttl": (None, None),
+    "_type": (None, _field_reader(fields.SUBJECT, to_string)),
+    "_user_id": (None, _field_reader(fields.USER_ID, to_user_id)),
+    "_writing": (False, None),
+    "validate_property_names": (True, None),
 }
-"""By slot, how its value is found the first time it is asked for."""
+"""For each lazily filled Message slot: its default, and the function, if any, that reads it from a received message."""

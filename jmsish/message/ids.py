@@ -1,8 +1,8 @@
-"""Message ids and correlation ids: what JMS writes as text, AMQP has as string, uuid, ulong or binary.
+"""Convert message and correlation IDs between their AMQP types and JMS strings.
 
-No form is lost on the way there and back. The text of an id that is no plain ``ID:`` string says what it was:
-``ID:AMQP_UUID:…``, ``ID:AMQP_ULONG:…``, ``ID:AMQP_BINARY:…`` (hexadecimal), ``ID:AMQP_NO_PREFIX:…`` (a string that does
-not begin ``ID:``), ``ID:AMQP_STRING:…`` (a string that looks like one of these).
+A prefix records the AMQP type, so the conversion is reversible: ``ID:AMQP_UUID:``, ``ID:AMQP_ULONG:``,
+``ID:AMQP_BINARY:`` (hexadecimal), ``ID:AMQP_NO_PREFIX:`` (a string that does not start with ``ID:``) and
+``ID:AMQP_STRING:`` (a string that starts with one of these prefixes).
 """
 
 from __future__ import annotations
@@ -14,56 +14,70 @@ from uuid import UUID
 from jmsish.errors import MessageFormatError
 from jmsish.types import ULong
 
-_ENCODED = re.compile(r"ID:AMQP_(UUID|ULONG|BINARY|NO_PREFIX|STRING):", re.ASCII)
+_TYPE_PREFIX = re.compile(r"ID:AMQP_(UUID|ULONG|BINARY|NO_PREFIX|STRING):", re.ASCII)
 _UUID_TEXT = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}")
 _HEX_TEXT = re.compile(r"(?:[0-9a-fA-F]{2})*")
 _DECIMAL_TEXT = re.compile(r"[0-9]{1,20}")
 
 
-def _encoded(value: Any) -> str:
+def normalize_id(value: object) -> str | UUID | ULong | bytes | None:
+    """Convert a received ID to a type that AMQP 3.2.4 allows, so that a reply or forwarded copy is valid.
+
+    Any non-negative integer becomes a ulong. Other nonstandard values become strings.
+    """
+    if value is None or isinstance(value, UUID):
+        return value
+    if isinstance(value, bytes):
+        return bytes(value)
+    if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
+        return ULong(value)
+    return str(value)
+
+
+def _with_type_prefix(value: UUID | ULong | bytes) -> str:
     if isinstance(value, UUID):
         return f"ID:AMQP_UUID:{value}"
     if isinstance(value, bytes):
         return f"ID:AMQP_BINARY:{value.hex().upper()}"
-    if isinstance(value, int) and not isinstance(value, bool):
-        return f"ID:AMQP_ULONG:{value}"
-    raise MessageFormatError(f"an id of type {type(value).__name__}: AMQP knows string, uuid, ulong and binary")
+    return f"ID:AMQP_ULONG:{value}"
 
 
-def message_id_text(value: Any) -> str | None:
-    """The JMS text of a message id as it stands in the message."""
+def message_id_text(amqp_id: object) -> str | None:
+    """Return the JMSMessageID for an AMQP message ID."""
+    value = amqp_id if isinstance(amqp_id, str) else normalize_id(amqp_id)
     if value is None:
         return None
     if not isinstance(value, str):
-        return _encoded(value)
+        return _with_type_prefix(value)
     if not value.startswith("ID:"):
         return f"ID:AMQP_NO_PREFIX:{value}"
-    return f"ID:AMQP_STRING:{value}" if _ENCODED.match(value) else str(value)
+    return f"ID:AMQP_STRING:{value}" if _TYPE_PREFIX.match(value) else str(value)
 
 
-def correlation_id_text(value: Any) -> str | None:
-    """The JMS text of a correlation id as it stands in the message; the application's own strings are themselves."""
+def correlation_id_text(amqp_id: object) -> str | None:
+    """Return the JMSCorrelationID for an AMQP correlation ID. Application-defined strings get no prefix."""
+    value = amqp_id if isinstance(amqp_id, str) else normalize_id(amqp_id)
     if value is None:
         return None
     if not isinstance(value, str):
-        return _encoded(value)
-    return f"ID:AMQP_STRING:{value}" if _ENCODED.match(value) else str(value)
+        return _with_type_prefix(value)
+    return f"ID:AMQP_STRING:{value}" if _TYPE_PREFIX.match(value) else str(value)
 
 
 def id_from_text(text: str | None) -> Any:
-    """The id that a JMS text means: the inverse of both; ``MessageFormatError`` if its encoded part is none."""
+    """Return the AMQP ID for a JMS string. Raise MessageFormatError if the value does not match its type prefix."""
     if text is None:
         return None
-    found = _ENCODED.match(text)
-    if found is None:
+    match = _TYPE_PREFIX.match(text)
+    if match is None:
         return str.__str__(text)
-    form, rest = found[1], text[found.end() :]
-    if form in ("NO_PREFIX", "STRING"):
+    id_type, rest = match[1], text[match.end() :]
+    if id_type in ("NO_PREFIX", "STRING"):
         return rest
-    if form == "UUID" and _UUID_TEXT.fullmatch(rest):
+    if id_type == "UUID" and _UUID_TEXT.fullmatch(rest):
         return UUID(rest)
-    if form == "BINARY" and _HEX_TEXT.fullmatch(rest):
+    if id_type == "BINARY" and _HEX_TEXT.fullmatch(rest):
         return bytes.fromhex(rest)
-    if form == "ULONG" and _DECIMAL_TEXT.fullmatch(rest) and int(rest) <= ULong.MAX:
+    if id_type == "ULONG" and _DECIMAL_TEXT.fullmatch(rest) and int(rest) <= ULong.MAX:
         return ULong(int(rest))
-    raise MessageFormatError(f"{text!r} does not hold the {form.lower()} it announces")
+    raise MessageFormatError(f"invalid ID {text!r}: the part after the prefix is not a valid {id_type.lower()}")

@@ -1,4 +1,4 @@
-"""The message whose body maps names to values."""
+"""MapMessage and its typed accessors."""
 
 from __future__ import annotations
 
@@ -7,25 +7,31 @@ from typing import Any, cast
 
 from jmsish.errors import MessageFormatError
 from jmsish.message.base import UNREAD, Message
-from jmsish.message.bodies import mismatch, read_body
-from jmsish.message.conversions import convert, written
+from jmsish.message.conversions import convert, to_jms_type
 from jmsish.message.fields import AMQP_VALUE
-from jmsish.message.values import fresh, item_value
+from jmsish.message.values import copy_mutable, item_value
 
 __all__ = ["MapMessage"]
 
 
 class MapMessage(MutableMapping[str, Any], Message):
-    """A message whose body maps names to values; the message itself is that mapping.
+    """A message whose body maps names to values. The message itself is a mutable mapping.
 
-    Values are booleans, numbers, texts, characters and ``bytes``; an ObjectMessage carries lists and maps of them. A
-    ``get_…`` converts by JMS's table, a ``set_…`` fixes the type; a name that is not there reads as ``None``.
+    The ``get_*`` and ``set_*`` methods convert values, treat missing names and raise errors like the property
+    methods of :class:`Message`. Changing a received body raises ``MessageNotWriteableError`` until ``clear_body()``.
+
+    Args:
+        mapping: The initial entries. Keys are non-empty strings; values are booleans, numbers, strings, bytes or
+            None. For nested data, use JSON or an ObjectMessage.
+
+    Raises:
+        MessageFormatError: A value has an unsupported type.
     """
 
     __slots__ = ()
     type_code = 2
 
-    # A message is equal to itself only, whatever a mapping would say.
+    # Messages compare by identity and are always true, unlike other mappings.
     __eq__ = object.__eq__
     __hash__ = object.__hash__
     __bool__ = Message.__bool__
@@ -37,32 +43,32 @@ class MapMessage(MutableMapping[str, Any], Message):
 
     @property
     def body(self) -> dict[str, Any]:
-        """The map, as a copy."""
-        return cast("dict[str, Any]", fresh(self._entries()))
+        """A copy of the entries."""
+        return cast("dict[str, Any]", copy_mutable(self._entries()))
 
     @body.setter
     def body(self, value: Mapping[str, Any]) -> None:
         self._check_writable_body()
         if not isinstance(value, Mapping):
-            raise TypeError(f"the body of a MapMessage is a mapping, not {value!r}")
+            raise TypeError(f"the body of a MapMessage must be a mapping, not {value!r}")
         self._body = {_check_key(name): item_value(item, "item", name) for name, item in value.items()}
 
     def _entries(self) -> dict[str, Any]:
         entries: Any = self._body
         if entries is UNREAD:
-            section, entries = read_body(self)
+            section, entries = self._read_body()
             if entries is None:
                 entries = {}
             elif section != AMQP_VALUE or not isinstance(entries, dict):
-                raise mismatch(self, entries)
+                raise self._body_type_error(entries)
             elif not all(isinstance(name, str) for name in entries):
-                raise MessageFormatError("a MapMessage with a name that is no text")
+                raise MessageFormatError("the MapMessage has a key that is not a string")
             self._body = entries
-        found: dict[str, Any] = entries
-        return found
+        result: dict[str, Any] = entries
+        return result
 
     def clear_body(self) -> None:
-        """Make the map empty and writable; headers and properties stay."""
+        """Remove all entries and make the body writable. Headers and properties are kept."""
         super().clear_body()
         self._body = {}
 
@@ -76,7 +82,7 @@ class MapMessage(MutableMapping[str, Any], Message):
         return AMQP_VALUE, self._entries()
 
     def __getitem__(self, name: str) -> Any:
-        return fresh(self._entries()[name])
+        return copy_mutable(self._entries()[name])
 
     def __setitem__(self, name: str, value: Any) -> None:
         self._check_writable_body()
@@ -93,111 +99,111 @@ class MapMessage(MutableMapping[str, Any], Message):
         return len(self._entries())
 
     def item_exists(self, name: str) -> bool:
-        """Whether there is an item of this name."""
+        """Return whether the body has an entry called ``name``."""
         return name in self._entries()
 
-    def _item(self, name: str, target: str) -> Any:
+    def _get_as(self, name: str, target: str) -> Any:
         return convert(self._entries().get(name), target, f"item {name}")
 
-    def _put(self, name: str, value: Any, target: str) -> None:
-        self[name] = written(value, target, f"item {name}")
+    def _set_as(self, name: str, value: Any, target: str) -> None:
+        self[name] = to_jms_type(value, target, f"item {name}")
 
     # -- typed access --------------------------------------------------------------------------------------------------
 
     def get_boolean(self, name: str) -> bool:
-        """The item as a boolean."""
-        return bool(self._item(name, "boolean"))
+        """Return the entry ``name`` as a boolean."""
+        return bool(self._get_as(name, "boolean"))
 
     def get_byte(self, name: str) -> int:
-        """The item as an 8-bit integer."""
-        return int(self._item(name, "byte"))
+        """Return the entry ``name`` as an 8-bit integer."""
+        return int(self._get_as(name, "byte"))
 
     def get_short(self, name: str) -> int:
-        """The item as a 16-bit integer."""
-        return int(self._item(name, "short"))
+        """Return the entry ``name`` as a 16-bit integer."""
+        return int(self._get_as(name, "short"))
 
     def get_char(self, name: str) -> str:
-        """The item as a character."""
-        return str(self._item(name, "char"))
+        """Return the entry ``name`` as a character."""
+        return str(self._get_as(name, "char"))
 
     def get_int(self, name: str) -> int:
-        """The item as a 32-bit integer."""
-        return int(self._item(name, "int"))
+        """Return the entry ``name`` as a 32-bit integer."""
+        return int(self._get_as(name, "int"))
 
     def get_long(self, name: str) -> int:
-        """The item as a 64-bit integer."""
-        return int(self._item(name, "long"))
+        """Return the entry ``name`` as a 64-bit integer."""
+        return int(self._get_as(name, "long"))
 
     def get_float(self, name: str) -> float:
-        """The item as a 32-bit floating point number."""
-        return float(self._item(name, "float"))
+        """Return the entry ``name`` as a 32-bit float."""
+        return float(self._get_as(name, "float"))
 
     def get_double(self, name: str) -> float:
-        """The item as a 64-bit floating point number."""
-        return float(self._item(name, "double"))
+        """Return the entry ``name`` as a 64-bit float."""
+        return float(self._get_as(name, "double"))
 
     def get_string(self, name: str) -> str | None:
-        """The item as a text."""
-        found: str | None = self._item(name, "string")
-        return found
+        """Return the entry ``name`` as a string."""
+        result: str | None = self._get_as(name, "string")
+        return result
 
     def get_bytes(self, name: str) -> bytes | None:
-        """The item as octets."""
-        found: bytes | None = self._item(name, "bytes")
-        return found
+        """Return the entry ``name`` as bytes."""
+        result: bytes | None = self._get_as(name, "bytes")
+        return result
 
     def get_object(self, name: str) -> Any:
-        """The item as it is, whatever its type."""
-        return fresh(self._entries().get(name))
+        """Return the entry ``name`` without conversion, or None if it is absent."""
+        return copy_mutable(self._entries().get(name))
 
     def set_boolean(self, name: str, value: bool) -> None:
-        """Set a boolean."""
-        self._put(name, value, "boolean")
+        """Set the entry ``name`` to a boolean."""
+        self._set_as(name, value, "boolean")
 
     def set_byte(self, name: str, value: int) -> None:
-        """Set an 8-bit integer."""
-        self._put(name, value, "byte")
+        """Set the entry ``name`` to an 8-bit integer."""
+        self._set_as(name, value, "byte")
 
     def set_short(self, name: str, value: int) -> None:
-        """Set a 16-bit integer."""
-        self._put(name, value, "short")
+        """Set the entry ``name`` to a 16-bit integer."""
+        self._set_as(name, value, "short")
 
     def set_char(self, name: str, value: str) -> None:
-        """Set a character."""
-        self._put(name, value, "char")
+        """Set the entry ``name`` to a character."""
+        self._set_as(name, value, "char")
 
     def set_int(self, name: str, value: int) -> None:
-        """Set a 32-bit integer."""
-        self._put(name, value, "int")
+        """Set the entry ``name`` to a 32-bit integer."""
+        self._set_as(name, value, "int")
 
     def set_long(self, name: str, value: int) -> None:
-        """Set a 64-bit integer."""
-        self._put(name, value, "long")
+        """Set the entry ``name`` to a 64-bit integer."""
+        self._set_as(name, value, "long")
 
     def set_float(self, name: str, value: float) -> None:
-        """Set a 32-bit floating point number."""
-        self._put(name, value, "float")
+        """Set the entry ``name`` to a 32-bit float."""
+        self._set_as(name, value, "float")
 
     def set_double(self, name: str, value: float) -> None:
-        """Set a 64-bit floating point number."""
-        self._put(name, value, "double")
+        """Set the entry ``name`` to a 64-bit float."""
+        self._set_as(name, value, "double")
 
     def set_string(self, name: str, value: str | None) -> None:
-        """Set a text."""
-        self._put(name, value, "string")
+        """Set the entry ``name`` to a string."""
+        self._set_as(name, value, "string")
 
     def set_bytes(self, name: str, value: bytes | None) -> None:
-        """Set octets."""
-        self._put(name, value, "bytes")
+        """Set the entry ``name`` to bytes."""
+        self._set_as(name, value, "bytes")
 
     def set_object(self, name: str, value: Any) -> None:
-        """Set a value of any type that a body may hold; ``MessageFormatError`` for any other."""
+        """Set an entry of any supported type. This is the same as ``message[name] = value``."""
         self[name] = value
 
 
 def _check_key(name: Any) -> str:
     if not isinstance(name, str):
-        raise TypeError(f"the name of an item is a str, not {name!r}")
+        raise TypeError(f"a MapMessage key must be a str, not {name!r}")
     if not name:
-        raise ValueError("the name of an item is empty")
+        raise ValueError("a MapMessage key must not be empty")
     return name

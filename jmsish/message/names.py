@@ -1,19 +1,14 @@
-"""Names of properties: the identifiers of the selector language, which are those of Java."""
+"""Validation of property names, which JMS requires to be selector identifiers (JMS 3.5.1 and 3.8.1.1)."""
 
 from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Any
 from unicodedata import category
-
 
 KEYWORDS = frozenset({"NULL", "TRUE", "FALSE", "NOT", "AND", "OR", "BETWEEN", "LIKE", "IN", "IS", "ESCAPE"})
 
-_PLAIN = re.compile(r"[A-Za-z_$][A-Za-z0-9_$]*", re.ASCII).fullmatch
-
-# Java's isJavaIdentifierStart and isJavaIdentifierPart by general category: letters, numbers that are letters, signs of
-# currency, and what joins words; then also digits, marks, and what is not seen.
+# The Unicode categories of Java's isJavaIdentifierStart and isJavaIdentifierPart.
 IDENTIFIER_START = frozenset({"Lu", "Ll", "Lt", "Lm", "Lo", "Nl", "Sc", "Pc"})
 IDENTIFIER_PART = IDENTIFIER_START | {"Nd", "Mn", "Mc", "Cf"}
 
@@ -21,45 +16,33 @@ _HEADERS = frozenset(
     {"JMSCorrelationID", "JMSDeliveryMode", "JMSDeliveryTime", "JMSDestination", "JMSExpiration", "JMSMessageID"}
     | {"JMSPriority", "JMSRedelivered", "JMSReplyTo", "JMSTimestamp", "JMSType"}
 )
-
-
-def is_identifier(name: str) -> bool:
-    """Whether the name is an identifier as Java has it (jms rule 186)."""
-    if _PLAIN(name) is not None:
-        return True
-    return (
-        name != ""
-        and category(name[0]) in IDENTIFIER_START
-        and all(category(char) in IDENTIFIER_PART for char in name[1:])
-    )
+_HINT = (
+    "to allow it, connect with jms.validatePropertyNames=false "
+    "(for a message not created by a session, set message.validate_property_names = False)"
+)
 
 
 @lru_cache(maxsize=1024)
-def _fault_of(name: str) -> str | None:
+def _find_problem(name: str, strict: bool) -> str | None:
     if not name:
-        return "the name of a property is empty"
-    if not is_identifier(name):
-        return f"{name!r} is no name of a property: letters, digits, '_' and '$', not beginning with a digit"
-    if name.upper() in KEYWORDS:
-        return f"{name!r} is a word of the selector language, not a name of a property"
+        return "it is empty"
     if name in _HEADERS:
         attribute = "jms_" + re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name[3:]).lower()
-        return f"{name!r} is a header, not a property: it is the attribute {attribute} of the message"
+        return f"it is a header; set the attribute {attribute} instead"
+    categories = [category(char) for char in name]
+    if "Cs" in categories:
+        return "it contains an unpaired surrogate"
+    if strict and not (categories[0] in IDENTIFIER_START and IDENTIFIER_PART.issuperset(categories)):
+        return f"JMS allows only letters, digits, '_' and '$', with no leading digit; {_HINT}"
+    if strict and name.upper() in KEYWORDS:
+        return f"it is a selector keyword; {_HINT}"
     return None
 
 
-def check_name(name: Any) -> str:
-    """A name that a property may be given (jms rule 156): an identifier that is no word of the selector language.
-
-    ``TypeError`` for what is no text, ``ValueError`` for an empty name, one that is no identifier, a reserved word in
-    any case, and the name of a header.
-    """
-    if type(name) is not str:
-        if not isinstance(name, str):
-            raise TypeError(f"the name of a property is a str, not {name!r}")
-        name = str.__str__(name)
-    fault = _fault_of(name)
-    if fault is not None:
-        raise ValueError(fault)
-    checked: str = name
-    return checked
+def check_name(name: object, strict: bool = True) -> None:
+    """Raise TypeError or ValueError for an invalid property name. ``strict`` enforces the JMS identifier rules."""
+    if not isinstance(name, str):
+        raise TypeError(f"a property name must be a str, not {name!r}")
+    problem = _find_problem(name, strict)
+    if problem is not None:
+        raise ValueError(f"invalid property name {name!r}: {problem}")

@@ -1,9 +1,7 @@
-"""Python objects as octets, and back for those who name the classes that may come.
+"""Pickled ObjectMessage bodies, loaded against an allowlist of classes.
 
-To read a pickle is to run what its sender wrote in it, so nothing here reads one by itself. Whoever does names the
-classes whose objects it may hold; a pickle that asks for anything else, a function above all, is refused before it is
-run. Even so a sender can put any state into an object of a class that is allowed: allow classes of plain data, and read
-pickles only of senders that are trusted to that degree.
+Unpickling can run arbitrary code, so it never happens implicitly. A reference to any function, or to a class outside
+the allowlist, is rejected before it is used.
 """
 
 from __future__ import annotations
@@ -13,63 +11,67 @@ from collections.abc import Iterable
 from enum import EnumMeta
 from typing import Any
 
+from jmsish import _pickling
 from jmsish.errors import MessageFormatError
 
-__all__ = ["pickled", "unpickled"]
-
 _PROTOCOL = 4
-"""Read by every Python that there is since 3.4."""
+"""Readable by Python 3.4 and later."""
 
 
-def pickled(value: Any) -> bytes:
-    """The value as octets; ``MessageFormatError`` if it cannot be pickled."""
-    import pickle  # for the few who ask for it: not a part of every start
+def dump_pickle(value: Any) -> bytes:
+    """Pickle a value, or raise MessageFormatError."""
+    import pickle  # Imported lazily to keep `import jmsish` fast.
 
     try:
         return pickle.dumps(value, _PROTOCOL)
-    except Exception as fault:  # an object's own __reduce__ may raise anything
-        raise MessageFormatError(f"a value of type {type(value).__name__} cannot be pickled: {fault}") from fault
+    except Exception as error:  # an object's own __reduce__ may raise anything
+        raise MessageFormatError(f"a value of type {type(value).__name__} cannot be pickled: {error}") from error
 
 
-def unpickled(octets: bytes, allow: Iterable[type]) -> Any:
-    """The value of a pickle that holds nothing but plain values and objects of the classes in ``allow``.
+def load_pickle(data: bytes, allow: Iterable[type]) -> Any:
+    """Load a pickle that contains only built-in values and instances of the classes in ``allow``."""
+    import pickle
 
-    ``TypeError`` for an ``allow`` that is no collection of classes; ``MessageFormatError`` for a pickle that asks for
-    anything else, or is none.
-    """
-    import pickle  # as above
+    allowed = _index_classes(allow)
 
-    allowed = _by_name(allow)
+    def enum_member(cls: Any, name: Any) -> Any:
+        """Replace ``getattr``, which Python 3.11.0 to 3.11.3 uses to pickle enum members, with a safe version."""
+        if not (isinstance(cls, EnumMeta) and cls in allowed.values()):
+            raise pickle.UnpicklingError("it refers to builtins.getattr, which is not among the classes allowed")
+        return cls[name]
 
-    def member(kind: Any, name: Any) -> Any:
-        """How some versions of Python (3.11.0 to 3.11.3) write a member of an enumeration, and nothing else."""
-        if not (isinstance(kind, EnumMeta) and kind in allowed.values()):
-            raise pickle.UnpicklingError("it asks for builtins.getattr, which is not among the classes allowed")
-        return kind[name]
+    def create_if_allowed(cls: Any) -> object:
+        """Apply the allowlist to jmsish's own classes, which are pickled by name."""
+        instance = _pickling.create(cls)
+        if type(instance) not in allowed.values():
+            raise pickle.UnpicklingError(f"it refers to {cls}, which is not among the classes allowed")
+        return instance
 
     class Unpickler(pickle.Unpickler):
-        """Knows the classes that are allowed, and imports none."""
+        """Resolves names from the allowlist and never imports a module that the pickle names."""
 
         def find_class(self, module: str, name: str) -> Any:
             if (module, name) == ("builtins", "getattr"):
-                return member
-            found = allowed.get((module, name))
-            if found is None:
-                raise pickle.UnpicklingError(f"it asks for {module}.{name}, which is not among the classes allowed")
-            return found
+                return enum_member
+            if (module, name) == (_pickling.__name__, "create"):
+                return create_if_allowed
+            cls = allowed.get((module, name))
+            if cls is None:
+                raise pickle.UnpicklingError(f"it refers to {module}.{name}, which is not among the classes allowed")
+            return cls
 
     try:
-        return Unpickler(io.BytesIO(octets)).load()
-    except Exception as fault:  # an allowed class may raise anything at what the sender gives it
-        raise MessageFormatError(f"the pickle cannot be read: {fault}") from fault
+        return Unpickler(io.BytesIO(data)).load()
+    except Exception as error:  # An allowed class can raise anything when given the sender's data.
+        raise MessageFormatError(f"the pickle cannot be read: {error}") from error
 
 
-def _by_name(allow: Iterable[type]) -> dict[tuple[str, str], type]:
+def _index_classes(allow: Iterable[type]) -> dict[tuple[str, str], type]:
     if isinstance(allow, type) or not isinstance(allow, Iterable):
-        raise TypeError(f"allow is a collection of classes, not {allow!r}")
+        raise TypeError(f"allow must be a collection of classes, not {allow!r}")
     allowed = {}
-    for kind in allow:
-        if not isinstance(kind, type):
-            raise TypeError(f"allow takes classes, not {kind!r}")
-        allowed[kind.__module__, kind.__qualname__] = kind
+    for cls in allow:
+        if not isinstance(cls, type):
+            raise TypeError(f"allow must contain only classes, not {cls!r}")
+        allowed[cls.__module__, cls.__qualname__] = cls
     return allowed

@@ -1,4 +1,4 @@
-"""The message whose body is a sequence of values."""
+"""StreamMessage and its typed readers and writers."""
 
 from __future__ import annotations
 
@@ -7,25 +7,35 @@ from typing import Any, ClassVar, overload
 
 from jmsish.errors import MessageEOFError, MessageFormatError
 from jmsish.message.base import UNREAD
-from jmsish.message.bodies import mismatch, read_body
-from jmsish.message.conversions import convert, written
+from jmsish.message.conversions import convert, to_jms_type
 from jmsish.message.fields import AMQP_SEQUENCE, AMQP_VALUE
-from jmsish.message.sequential import Sequential, room
-from jmsish.message.values import check_body_type, fresh, item_value
+from jmsish.message.sequential import SequentialMessage, parse_read_target
+from jmsish.message.values import check_body_type, copy_mutable, item_value
 
 __all__ = ["StreamMessage"]
 
 
-class StreamMessage(Sequential):
-    """A message whose body is a sequence of values, each read as it was written or by JMS's conversion table.
+class StreamMessage(SequentialMessage):
+    """A message whose body is a sequence of typed values.
 
-    Values are booleans, numbers, texts, characters and ``bytes``; an ObjectMessage carries lists and maps of them. A
-    read that fails leaves the position where it was.
+    A new message is in write mode; a received message, or one that was ``reset()``, is in read mode.
+
+    The ``read_*`` methods apply the JMS conversions (see :class:`Message`). They raise ``MessageEOFError`` after the
+    last value and ``MessageNotReadableError`` in write mode; a failed read does not advance. The ``write_*`` methods
+    raise ``MessageNotWriteableError`` in read mode, ``TypeError`` for a value of the wrong type and ``ValueError``
+    for one out of range.
+
+    Args:
+        items: The initial values: booleans, numbers, strings, bytes or None. For nested data, use JSON or an
+            ObjectMessage.
+
+    Raises:
+        MessageFormatError: A value has an unsupported type.
     """
 
-    __slots__ = ("_part",)
-    _part: int
-    """How much of the octets at the position has been read, negative while none of them has been asked for in parts."""
+    __slots__ = ("_item_offset",)
+    _item_offset: int
+    """Bytes already read from the current value, or -1 if no partial read is in progress."""
     type_code: ClassVar[int] = 4
 
     def __init__(self, items: Iterable[Any] = ()) -> None:
@@ -34,26 +44,26 @@ class StreamMessage(Sequential):
 
     @property
     def body(self) -> list[Any]:
-        """All the values, in either mode, as a copy; setting them needs write mode."""
-        return [fresh(item) for item in self._items()]
+        """A copy of all values. It can be read in either mode and set in write mode."""
+        return [copy_mutable(item) for item in self._items()]
 
     @body.setter
     def body(self, value: Iterable[Any]) -> None:
         self._check_writing()
         if isinstance(value, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(value, Iterable):
-            raise TypeError(f"the body of a StreamMessage is a sequence of values, not {value!r}")
+            raise TypeError(f"the body of a StreamMessage must be a sequence of values, not {value!r}")
         self._body = [item_value(item, "value", index) for index, item in enumerate(value)]
 
     def reset(self) -> None:
-        """Go to read mode, at the beginning."""
+        """Switch to read mode and move to the first value."""
         super().reset()
-        self._part = -1
+        self._item_offset = -1
 
     def clear_body(self) -> None:
-        """Make the body empty, in write mode; headers and properties stay."""
+        """Empty the body and switch to write mode. Headers and properties are kept."""
         super().clear_body()
         self._body = []
-        self._part = -1
+        self._item_offset = -1
 
     def _load(self) -> None:
         self._items()
@@ -61,17 +71,17 @@ class StreamMessage(Sequential):
     def _items(self) -> list[Any]:
         value = self._body
         if value is UNREAD:
-            section, value = read_body(self)
+            section, value = self._read_body()
             if value is None:
                 value = []
             elif section not in (AMQP_SEQUENCE, AMQP_VALUE) or not isinstance(value, list):
-                raise mismatch(self, value)
+                raise self._body_type_error(value)
             self._body = value
         items: list[Any] = value
         return items
 
     def is_body_assignable_to(self, type: type[Any]) -> bool:
-        """Never: a stream is read value by value."""
+        """Return False: JMS does not allow ``get_body`` on a StreamMessage. Use :attr:`body` instead."""
         check_body_type(type)
         return False
 
@@ -80,69 +90,69 @@ class StreamMessage(Sequential):
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
-    def _here(self) -> Any:
+    def _current(self) -> Any:
         self._check_readable()
         items = self._items()
         if self._position >= len(items):
             raise MessageEOFError(f"all {len(items)} values have been read")
         return items[self._position]
 
-    def _next(self) -> Any:
-        value = self._here()
-        if self._part >= 0:
+    def _peek(self) -> Any:
+        value = self._current()
+        if self._item_offset >= 0:
             raise MessageFormatError(
-                f"{self._part} of the {len(value)} octets of value {self._position} have been read: read_bytes goes on "
-                "until it gives less than it was asked for"
+                f"value {self._position} is partly read ({self._item_offset} of {len(value)} bytes): "
+                "call read_bytes until it returns fewer bytes than requested"
             )
         return value
 
-    def _typed_next(self, target: str) -> Any:
-        value = convert(self._next(), target, f"value {self._position}")
+    def _read_as(self, target: str) -> Any:
+        value = convert(self._peek(), target, f"value {self._position}")
         self._position += 1
         return value
 
     def read_object(self) -> Any:
-        """The next value as it is, whatever its type."""
-        value = fresh(self._next())
+        """Read the next value without conversion."""
+        value = copy_mutable(self._peek())
         self._position += 1
         return value
 
     def read_boolean(self) -> bool:
-        """The next value as a boolean."""
-        return bool(self._typed_next("boolean"))
+        """Read the next value as a boolean."""
+        return bool(self._read_as("boolean"))
 
     def read_byte(self) -> int:
-        """The next value as an 8-bit integer."""
-        return int(self._typed_next("byte"))
+        """Read the next value as an 8-bit integer."""
+        return int(self._read_as("byte"))
 
     def read_short(self) -> int:
-        """The next value as a 16-bit integer."""
-        return int(self._typed_next("short"))
+        """Read the next value as a 16-bit integer."""
+        return int(self._read_as("short"))
 
     def read_char(self) -> str:
-        """The next value as a character."""
-        return str(self._typed_next("char"))
+        """Read the next value as a character."""
+        return str(self._read_as("char"))
 
     def read_int(self) -> int:
-        """The next value as a 32-bit integer."""
-        return int(self._typed_next("int"))
+        """Read the next value as a 32-bit integer."""
+        return int(self._read_as("int"))
 
     def read_long(self) -> int:
-        """The next value as a 64-bit integer."""
-        return int(self._typed_next("long"))
+        """Read the next value as a 64-bit integer."""
+        return int(self._read_as("long"))
 
     def read_float(self) -> float:
-        """The next value as a 32-bit floating point number."""
-        return float(self._typed_next("float"))
+        """Read the next value as a 32-bit float."""
+        return float(self._read_as("float"))
 
     def read_double(self) -> float:
-        """The next value as a 64-bit floating point number."""
-        return float(self._typed_next("double"))
+        """Read the next value as a 64-bit float."""
+        return float(self._read_as("double"))
 
     def read_string(self) -> str | None:
-        """The next value as a text."""
-        found: str | None = self._typed_next("string")
-        return found
+        """Read the next value as a string."""
+        value: str | None = self._read_as("string")
+        return value
 
     @overload
     def read_bytes(self, into: int | None = None) -> bytes | None: ...
@@ -150,85 +160,91 @@ class StreamMessage(Sequential):
     def read_bytes(self, into: bytearray | memoryview) -> int: ...
 
     def read_bytes(self, into: int | bytearray | memoryview | None = None) -> bytes | int | None:
-        """The next value as octets, or part of it: at most ``into`` octets, or as many as the buffer ``into`` takes.
+        """Read all or part of the next value, which must be bytes.
 
-        Given a buffer it fills it and returns how many octets it put there, -1 for ``None``. Whoever reads in parts
-        goes on until less comes than was asked for; a part that ends just there is followed by ``None``, or -1. Until
-        then no other value can be read: ``MessageFormatError`` (jms rule 174).
+        After a partial read, keep calling until fewer bytes are returned than requested. Until then, the other read
+        methods raise ``MessageFormatError``.
+
+        Args:
+            into: The maximum number of bytes, a buffer to fill, or None for the whole value.
+
+        Returns:
+            The bytes, or None if the value is null or the previous call consumed it exactly. For a buffer, the
+                number of bytes stored, or -1 in place of None.
         """
-        size, view = room(into)
-        if size is None and self._part < 0:
-            whole: bytes | None = self._typed_next("bytes")
+        size, view = parse_read_target(into)
+        if size is None and self._item_offset < 0:
+            whole: bytes | None = self._read_as("bytes")
             return whole
-        piece = self._piece(size)
+        chunk = self._read_chunk(size)
         if view is None:
-            return piece
-        if piece is None:
+            return chunk
+        if chunk is None:
             return -1
-        view[: len(piece)] = piece
-        return len(piece)
+        view[: len(chunk)] = chunk
+        return len(chunk)
 
-    def _piece(self, size: int | None) -> bytes | None:
-        octets: bytes | None = convert(self._here(), "bytes", f"value {self._position}")
-        start = max(self._part, 0)
-        if octets is None or 0 < len(octets) == start:
-            piece = None
+    def _read_chunk(self, size: int | None) -> bytes | None:
+        data: bytes | None = convert(self._current(), "bytes", f"value {self._position}")
+        start = max(self._item_offset, 0)
+        if data is None or 0 < len(data) == start:
+            chunk = None
         else:
-            piece = octets[start:] if size is None else octets[start : start + size]
-        if piece is None or size is None or len(piece) < size:
+            chunk = data[start:] if size is None else data[start : start + size]
+        if chunk is None or size is None or len(chunk) < size:
             self._position += 1
-            self._part = -1
+            self._item_offset = -1
         else:
-            self._part = start + size
-        return piece
+            self._item_offset = start + size
+        return chunk
 
     # -- writing -------------------------------------------------------------------------------------------------------
 
     def write_object(self, value: Any) -> None:
-        """Add a value of any type that a stream may hold; ``MessageFormatError`` for any other (jms rule 175)."""
+        """Append a value of any supported type, or raise ``MessageFormatError``."""
         self._check_writing()
         items = self._items()
         items.append(item_value(value, "value", len(items)))
 
     def _append(self, value: Any, target: str) -> None:
-        self.write_object(written(value, target, f"write_{target}"))
+        self.write_object(to_jms_type(value, target, f"write_{target}"))
 
     def write_boolean(self, value: bool) -> None:
-        """Add a boolean."""
+        """Append a boolean."""
         self._append(value, "boolean")
 
     def write_byte(self, value: int) -> None:
-        """Add an 8-bit integer."""
+        """Append an 8-bit integer."""
         self._append(value, "byte")
 
     def write_short(self, value: int) -> None:
-        """Add a 16-bit integer."""
+        """Append a 16-bit integer."""
         self._append(value, "short")
 
     def write_char(self, value: str) -> None:
-        """Add a character."""
+        """Append a character."""
         self._append(value, "char")
 
     def write_int(self, value: int) -> None:
-        """Add a 32-bit integer."""
+        """Append a 32-bit integer."""
         self._append(value, "int")
 
     def write_long(self, value: int) -> None:
-        """Add a 64-bit integer."""
+        """Append a 64-bit integer."""
         self._append(value, "long")
 
     def write_float(self, value: float) -> None:
-        """Add a 32-bit floating point number."""
+        """Append a 32-bit float."""
         self._append(value, "float")
 
     def write_double(self, value: float) -> None:
-        """Add a 64-bit floating point number."""
+        """Append a 64-bit float."""
         self._append(value, "double")
 
     def write_string(self, value: str | None) -> None:
-        """Add a text."""
+        """Append a string."""
         self._append(value, "string")
 
     def write_bytes(self, value: bytes | None) -> None:
-        """Add octets."""
+        """Append bytes."""
         self._append(value, "bytes")

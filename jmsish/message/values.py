@@ -1,7 +1,6 @@
-"""Values inside messages: which there may be, and copies of them, so that no two messages share a list or a map.
+"""Validate and copy the values stored in messages, so that no two messages share a mutable container.
 
-JMS and AMQP differ in what there may be. An ObjectMessage carries whatever AMQP has a type for; a property, an item of
-a MapMessage and a value of a StreamMessage are single values of JMS's types.
+An ObjectMessage accepts any AMQP value. Properties, map entries and stream values accept only JMS scalar types.
 """
 
 from __future__ import annotations
@@ -34,20 +33,20 @@ from jmsish.types import (
     UShort,
 )
 
-_OF_PROPERTIES = frozenset({type(None), bool, float, str, Byte, Short, Int, Long, Float, Double})
-_OF_BODIES = _OF_PROPERTIES | {Char, bytes}
-_SCALARS = _OF_BODIES | {UUID, UByte, UShort, UInt, ULong, Timestamp, Symbol, Decimal32, Decimal64, Decimal128, Array}
+_PROPERTY_TYPES = frozenset({type(None), bool, float, str, Byte, Short, Int, Long, Float, Double})
+_ITEM_TYPES = _PROPERTY_TYPES | {Char, bytes}
+_SCALARS = _ITEM_TYPES | {UUID, UByte, UShort, UInt, ULong, Timestamp, Symbol, Decimal32, Decimal64, Decimal128, Array}
 
-# Heirs of plain types that JMS has no type for: they may come in a message, but a JMS program could not have sent them.
-_NO_HEIRS = (Char, Symbol, Timestamp, UByte, UShort, UInt, ULong, Decimal32)
+# Subclasses of built-in types that must not be silently converted to their base type.
+_DISTINCT_AMQP_TYPES = (Char, Symbol, Timestamp, UByte, UShort, UInt, ULong, Decimal32)
 
 _DEPTH_LIMIT = 64
 
 
-def _plain(value: Any) -> Any:
-    """An heir of a plain type, such as a member of an enumeration, as what it is at bottom; else ``NotImplemented``."""
+def _to_builtin(value: Any) -> Any:
+    """Convert a subclass instance, such as an enum member, to its built-in type, or return NotImplemented."""
     if isinstance(value, str):
-        # Not str(): a member of an enumeration answers it with its own name.
+        # str() would return an enum member's name instead of its value.
         return str.__str__(value)
     if isinstance(value, int):
         return int(value)
@@ -56,72 +55,58 @@ def _plain(value: Any) -> Any:
     return bytes(value) if isinstance(value, (bytes, bytearray, memoryview)) else NotImplemented
 
 
-def check_body_type(kind: Any) -> type[Any]:
-    """What a body may be asked for as: a class.  Raises ``TypeError`` for anything else, ``list[int]`` for one."""
-    if not isinstance(kind, type) or hasattr(kind, "__origin__"):
-        raise TypeError(f"the type of a body is a class such as str, bytes or dict, not {kind!r}")
-    return kind
+def check_body_type(cls: Any) -> type[Any]:
+    """Raise TypeError unless the argument is a class. Generic aliases such as ``list[int]`` are rejected."""
+    if not isinstance(cls, type) or hasattr(cls, "__origin__"):
+        raise TypeError(f"the body type must be a class such as str, bytes or dict, not {cls!r}")
+    return cls
 
 
-# ---------------------------------------------------------------- single values, as JMS has them
-
-
-def _single(value: Any, what: str, where: object, known: frozenset[type], hint: str) -> Any:
-    kind = type(value)
-    if kind in known:
+def _check_scalar(value: Any, label: str, key: object, allowed: frozenset[type], hint: str) -> Any:
+    cls = type(value)
+    if cls in allowed:
         return value
-    plain = value if kind is int else NotImplemented if isinstance(value, _NO_HEIRS) else _plain(value)
-    if type(plain) is int:
-        if not Long.MIN <= plain <= Long.MAX:
-            raise MessageFormatError(f"{what} {where} cannot be {plain}, which does not fit 64 bits")
-    elif type(plain) not in known:
-        raise MessageFormatError(f"{what} {where} cannot be {reprlib.repr(value)}, of type {kind.__name__}: {hint}")
-    return plain
+    builtin = value if cls is int else NotImplemented if isinstance(value, _DISTINCT_AMQP_TYPES) else _to_builtin(value)
+    if type(builtin) is int:
+        if not Long.MIN <= builtin <= Long.MAX:
+            raise MessageFormatError(f"{label} {key} cannot be {builtin}, which does not fit 64 bits")
+    elif type(builtin) not in allowed:
+        raise MessageFormatError(f"{label} {key} cannot be {reprlib.repr(value)}, of type {cls.__name__}: {hint}")
+    return builtin
 
 
 def property_value(value: Any, name: str) -> Any:
-    """A value that a property may be given: boolean, a number of at most 64 bits, a text, or ``None`` (jms rule 155).
-
-    ``MessageFormatError``, with the name of the property, for any other.
-    """
-    hint = "a property is a boolean, a number of at most 64 bits or a text"
-    return _single(value, "property", name, _OF_PROPERTIES, hint)
+    """Return the value to store for a property, or raise MessageFormatError (JMS 3.5.2)."""
+    hint = "expected a bool, int, float, str or None"
+    return _check_scalar(value, "property", name, _PROPERTY_TYPES, hint)
 
 
-def item_value(value: Any, what: str, where: object) -> Any:
-    """A value that a map or a stream may be given: as a property, or a character, or octets (jms rules 169 and 175).
-
-    ``MessageFormatError``, with ``what`` and ``where`` it is, for any other, lists and maps among them.
-    """
-    return _single(
-        value, what, where, _OF_BODIES,
-        "the values of maps and streams are booleans, numbers of at most 64 bits, texts, characters and octets; "
-        "an ObjectMessage carries lists, maps and every other type of AMQP",
-    )  # fmt: skip
-
-
-# ---------------------------------------------------------------- any value of AMQP
+def item_value(value: Any, label: str, key: object) -> Any:
+    """Return the value to store in a map or stream, or raise MessageFormatError naming ``label`` and ``key``."""
+    hint = "expected a bool, int, float, str, bytes or None; send nested data as JSON or in an ObjectMessage"
+    return _check_scalar(value, label, key, _ITEM_TYPES, hint)
 
 
 def copy_value(value: Any) -> Any:
-    """The value as a body keeps it: lists and maps copied, other buffers as ``bytes``, a ``datetime`` as timestamp.
+    """Validate and deep-copy an ObjectMessage body. Buffers become bytes, and datetimes become timestamps.
 
-    ``MessageFormatError`` for what cannot travel in a body, with the place where it is.
+    Raises:
+        MessageFormatError: Part of the value has no AMQP type. The error gives its path.
     """
     try:
         return _copy(value, 0)
-    except MessageFormatError as fault:
-        place = _place_of_fault(value, 0)
-        if not place:
+    except MessageFormatError as error:
+        path = _find_invalid_path(value, 0)
+        if not path:
             raise
-        raise MessageFormatError(f"at {place}: {fault}") from None
+        raise MessageFormatError(f"at {path}: {error}") from None
 
 
 def _copy(value: Any, depth: int) -> Any:
-    kind = type(value)
-    if kind in _SCALARS:
+    cls = type(value)
+    if cls in _SCALARS:
         return value
-    if kind is int:
+    if cls is int:
         if not Long.MIN <= value <= Long.MAX:
             raise MessageFormatError(f"{value} does not fit 64 bits")
         return value
@@ -129,7 +114,7 @@ def _copy(value: Any, depth: int) -> Any:
         raise MessageFormatError(f"the value is nested deeper than {_DEPTH_LIMIT} levels, or contains itself")
     if isinstance(value, Mapping):
         if any(isinstance(key, tuple) for key in value):
-            raise MessageFormatError("a map key that is a list or a map")
+            raise MessageFormatError("a map key cannot be a tuple")
         return {_copy(key, depth + 1): _copy(item, depth + 1) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
         return [_copy(item, depth + 1) for item in value]
@@ -137,14 +122,14 @@ def _copy(value: Any, depth: int) -> Any:
         return Timestamp.from_datetime(value)
     if isinstance(value, Described):
         return Described(_copy(value.descriptor, depth + 1), _copy(value.value, depth + 1))
-    plain = _plain(value)
-    if plain is NotImplemented:
-        raise MessageFormatError(f"a value of type {kind.__name__} cannot travel in a message")
-    return _copy(plain, depth)
+    builtin = _to_builtin(value)
+    if builtin is NotImplemented:
+        raise MessageFormatError(f"a value of type {cls.__name__} has no AMQP encoding; convert it or send JSON")
+    return _copy(builtin, depth)
 
 
-def _place_of_fault(value: Any, depth: int) -> str:
-    """Where in a value that cannot be copied the first part is that cannot: ``['orders'][2]``; empty for itself."""
+def _find_invalid_path(value: Any, depth: int) -> str:
+    """Return the path of the first invalid item, such as ``['orders'][2]``; empty if it is the value itself."""
     items: Any = ()
     if depth < _DEPTH_LIMIT and isinstance(value, (list, tuple)):
         items = enumerate(value)
@@ -154,18 +139,18 @@ def _place_of_fault(value: Any, depth: int) -> str:
         try:
             _copy(item, depth + 1)
         except MessageFormatError:
-            inner = _place_of_fault(item, depth + 1)
+            inner = _find_invalid_path(item, depth + 1)
             return f"[{key!r}]{inner}" if len(inner) < 200 else f"[{key!r}]…"
     return ""
 
 
-def fresh(value: Any) -> Any:
-    """A copy of a value that a body keeps, for the application to have; what cannot be changed is the value itself."""
-    kind = type(value)
-    if kind is dict:
-        return {key: fresh(item) for key, item in value.items()}
-    if kind is list:
-        return [fresh(item) for item in value]
-    if kind is Described:
-        return Described(value.descriptor, fresh(value.value))
-    return bytearray(value) if kind is bytearray else value
+def copy_mutable(value: Any) -> Any:
+    """Copy the mutable parts of a stored value before returning it to the application."""
+    cls = type(value)
+    if cls is dict:
+        return {key: copy_mutable(item) for key, item in value.items()}
+    if cls is list:
+        return [copy_mutable(item) for item in value]
+    if cls is Described:
+        return Described(value.descriptor, copy_mutable(value.value))
+    return bytearray(value) if cls is bytearray else value

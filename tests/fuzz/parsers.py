@@ -26,7 +26,7 @@ from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketFailure
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import InvalidSelectorError, JMSError
-from jmsish.message.factory import read_in
+from jmsish.message import read_in
 from jmsish.options import parse_url
 from jmsish.options.validators import Proxy
 from jmsish.sasl.mechanisms import Credentials

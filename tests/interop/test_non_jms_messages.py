@@ -14,7 +14,6 @@ import pytest
 import jmsish
 from jmsish import EmbeddedBroker
 from jmsish.message import fields
-from jmsish.message.headers import field as amqp_field
 from tests.interop import fetch
 from tests.interop.message_cases import describe
 from tests.interop.support import PEERS, TIMEOUT
@@ -125,7 +124,7 @@ def test_message_id_matches_qpid_jms(results: Results, name: str) -> None:
     amqp_id, text = IDS[name]
     python = results.python[f"id-{name}"]
     assert python.jms_message_id == results.java[f"id-{name}"]["came"]["message_id"] == text
-    assert amqp_field(python, fields.MESSAGE_ID) == amqp_id
+    assert python._source.property(fields.MESSAGE_ID) == amqp_id
 
 
 @pytest.mark.parametrize("name", IDS)
@@ -133,5 +132,5 @@ def test_reply_correlation_id_keeps_the_amqp_type(results: Results, name: str) -
     amqp_id, text = IDS[name]
     reply = results.replies[f"id-{name}"]
     assert reply.jms_correlation_id in (text, amqp_id)
-    received = amqp_field(reply, fields.CORRELATION_ID)
+    received = reply._source.property(fields.CORRELATION_ID)
     assert received == amqp_id and isinstance(received, type(amqp_id))

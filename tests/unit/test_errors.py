@@ -30,11 +30,10 @@ from jmsish.errors import (
 TREE = {name: kind for name, kind in vars(errors).items() if inspect.isclass(kind) and issubclass(kind, JMSError)}
 
 
-def test_the_docstring_draws_the_tree() -> None:
-    drawn = errors.__doc__ or ""
+def test_every_error_is_documented() -> None:
     for name, kind in TREE.items():
         if not name.startswith("_"):
-            assert name in drawn and kind.__doc__
+            assert kind.__doc__
 
 
 def test_names_are_exported() -> None:

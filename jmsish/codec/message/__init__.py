@@ -1,4 +1,4 @@
-"""Messages and their octets: the one door to the modules that take them apart and put them together."""
+"""Encode, decode and inspect AMQP message sections (AMQP 1.0, section 3.2)."""
 
 from __future__ import annotations
 

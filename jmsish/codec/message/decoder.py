@@ -1,10 +1,11 @@
-"""A message that came in: its sections, each decoded when somebody asks for it."""
+"""Validate received messages and decode their sections on demand."""
 
 from __future__ import annotations
 
 from struct import error as struct_error
 from typing import Any
 
+from jmsish import _pickling
 from jmsish.codec.decoder import DecodeError, decode
 from jmsish.codec.message.prefix_cache import LEARNING, SAVED_AT_MOST, Likeness, likeness_of
 from jmsish.codec.message.sections import (
@@ -22,154 +23,179 @@ from jmsish.codec.message.sections import (
     property_at,
     section_at,
     skip,
+    sort_sections,
     split_header,
 )
 from jmsish.message.fields import AMQP_VALUE, DATA, PROPERTY_COUNT
 
 
 class Prefix:
-    """What stands before the bare message; the messages of one producer mostly have the same, octet for octet."""
+    """The decoded header and message annotations, shared by messages in which they are byte-for-byte equal."""
 
-    __slots__ = ("annotations", "has_header", "header", "meaning")
+    __slots__ = ("annotations", "has_header", "header", "jms_annotations")
 
     def __init__(self, header: Header | None, annotations: dict[str, Any]) -> None:
         self.has_header = header is not None
         self.header = NO_HEADER if header is None else header
         self.annotations = annotations
-        """The message annotations. Shared between messages: to be read only."""
-        self.meaning: Any = None
-        """What the reader of these annotations made of them, kept for the next message that has the same."""
+        """Shared between messages: do not modify."""
+        self.jms_annotations: Any = None
+        """Cache for the message layer's interpretation of the annotations."""
 
 
-_PREFIXES: dict[bytes, Prefix] = {}
-_PREFIXES_LIMIT = 512
+_PREFIX_CACHE: dict[bytes, Prefix] = {}
+_PREFIX_CACHE_SIZE = 512
 _PREFIX_SIZE_LIMIT = 512
+_BODY_DESCRIPTORS = (b"\x00Su", b"\x00Sv", b"\x00Sw")
 
 
-def _decode_prefix(octets: bytes) -> Prefix:
-    check_sections(octets)
-    header, rest = split_header(octets)
-    prefix = Prefix(header, message_annotations_at(octets, rest)[0])
-    if len(octets) <= _PREFIX_SIZE_LIMIT:
-        if len(_PREFIXES) >= _PREFIXES_LIMIT:
-            _PREFIXES.clear()
-        _PREFIXES[octets] = prefix
+def _decode_prefix(data: bytes) -> Prefix:
+    check_sections(data)
+    header, rest = split_header(data)
+    prefix = Prefix(header, message_annotations_at(data, rest)[0])
+    if len(data) <= _PREFIX_SIZE_LIMIT:
+        if len(_PREFIX_CACHE) >= _PREFIX_CACHE_SIZE:
+            _PREFIX_CACHE.clear()
+        _PREFIX_CACHE[data] = prefix
     return prefix
 
 
 class ReceivedMessage:
-    """The octets of a message and lazy views of its sections; octets that are no message raise ``DecodeError``.
+    """An encoded message with lazy access to its sections. Malformed data raises ``DecodeError``.
 
-    Values are decoded afresh at each call, so a caller may keep and change what it gets.
+    Each call decodes again, so the caller may modify the result.
     """
 
-    __slots__ = ("_body_at", "bare", "has_application_properties", "payload", "prefix", "text")
+    __slots__ = ("_body_offset", "bare", "has_application_properties", "payload", "prefix", "text")
 
     prefix: Prefix
     text: str | None
 
-    def __init__(self, payload: bytes, known: tuple[int, Prefix] | None = None) -> None:
-        """``known`` is where the bare message begins and what stands before it, where that is known already."""
+    def __init__(self, payload: bytes, parsed_prefix: tuple[int, Prefix] | None = None) -> None:
+        """``parsed_prefix`` is the offset of the bare message and its prefix, if the caller already has them."""
         self.payload = payload
-        if known is None:
+        if parsed_prefix is None:
             bare = self.bare = bare_offset(payload)
-            octets = payload[:bare]
-            self.prefix = _PREFIXES.get(octets) or _decode_prefix(octets)
+            data = payload[:bare]
+            self.prefix = _PREFIX_CACHE.get(data) or _decode_prefix(data)
         else:
-            self.bare, self.prefix = known
-        self._body_at = -1
+            self.bare, self.prefix = parsed_prefix
+        self._body_offset = -1
         self.has_application_properties = False
         self.text = None
 
-    def check(self) -> int | None:
-        """The expiry time, ``None`` if there is none; ``DecodeError`` if the sections are not what Part 3, 3.2 says.
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        return _pickling.reduce(self, {"payload": self.payload})
 
-        What is inside the application properties and the body is decoded, and so checked, when it is read; but a short
-        text, which most bodies are, is decoded here and kept as ``text``.
+    def __setstate__(self, state: dict[str, Any] | tuple[None, dict[str, Any]]) -> None:
+        if isinstance(state, tuple):  # 0.1.0 stored (None, slots).
+            state = state[1]
+        ReceivedMessage.__init__(self, state["payload"])
+
+    def check(self) -> int | None:
+        """Validate the section structure (AMQP 3.2) and return the absolute expiry time, if any.
+
+        The contents of the application properties and body are validated when they are read. The exception is a
+        short string body, the most common case, which is decoded here into ``text``.
         """
         expiry, pos = check_properties(self.payload, self.bare)
-        self.check_behind(pos)
+        self.check_remainder(pos)
         return expiry
 
-    def check_behind(self, pos: int) -> None:
-        """The same for what follows the properties, from ``pos`` on."""
+    def check_remainder(self, pos: int) -> None:
+        """Validate the sections after the properties, starting at ``pos``."""
         payload, size = self.payload, len(self.payload)
-        # A short text that ends the message: it has nothing behind it to be out of order.
+        # Fast path: a short string that ends the message.
         if pos + 4 < size and payload[pos : pos + 4] == b"\x00Sw\xa1" and pos + 5 + payload[pos + 4] == size:
-            self._body_at = pos
+            self._body_offset = pos
             try:
                 self.text = str(payload[pos + 5 :], "utf-8")
-            except UnicodeDecodeError as fault:
-                raise DecodeError("text that is not utf-8", pos + 5 + fault.start) from None
+            except UnicodeDecodeError as error:
+                raise DecodeError("the body text is not utf-8", pos + 5 + error.start) from None
         else:
             check_sections(payload, pos, PROPERTIES)
-            self._body_at = offset_behind(payload, APPLICATION_PROPERTIES, pos)
-            self.has_application_properties = self._body_at > pos
+            end = offset_behind(payload, APPLICATION_PROPERTIES, pos)
+            self.has_application_properties = end > pos
+            # Leave anything but a compact body descriptor to body_offset().
+            self._body_offset = end if payload.startswith(_BODY_DESCRIPTORS, end) else -1
 
     def header(self) -> Header:
-        """The header, with the defaults of the standard for what is not in it."""
+        """Return the header, with AMQP defaults for missing fields."""
         return self.prefix.header
 
     def delivery_annotations(self) -> dict[Any, Any]:
-        """The delivery annotations, empty if there are none."""
         pos = 0
         while pos < self.bare:
-            code, value = section_at(self.payload, pos)
+            code, value_pos = section_at(self.payload, pos)
             if code == DELIVERY_ANNOTATIONS:
-                found: dict[Any, Any] = decode(self.payload, value)[0]
-                return found
-            pos = skip(self.payload, value)
+                return decode(self.payload, value_pos)[0] or {}
+            pos = skip(self.payload, value_pos)
         return {}
 
     def message_annotations(self) -> dict[str, Any]:
-        """The message annotations, empty if there are none."""
         _, rest = split_header(self.payload[: self.bare])
         return message_annotations_at(self.payload[: self.bare], rest)[0]
 
     def property(self, index: int) -> Any:
-        """One field of the properties section, by position; ``None`` if absent."""
+        """Return one field of the properties section, or None if it is absent."""
         return property_at(self.payload, self.bare, index)
 
     def properties(self) -> list[Any]:
-        """The thirteen fields of the properties section, ``None`` for each that is absent."""
+        """Return all 13 fields of the properties section, with None for absent ones."""
         if self.bare >= len(self.payload):
             return [None] * PROPERTY_COUNT
-        code, value = section_at(self.payload, self.bare)
-        fields = decode(self.payload, value)[0] if code == PROPERTIES else []
+        code, value_pos = section_at(self.payload, self.bare)
+        fields = decode(self.payload, value_pos)[0] if code == PROPERTIES else []
+        if fields is None:
+            fields = []
         if not isinstance(fields, list) or len(fields) > PROPERTY_COUNT:
-            raise DecodeError("properties that are no list of thirteen fields", self.bare)
+            raise DecodeError("the properties section is not a list of at most 13 fields", self.bare)
         return fields + [None] * (PROPERTY_COUNT - len(fields))
 
     def application_properties(self) -> dict[str, Any]:
-        """The application properties, empty if there are none."""
-        octets = self.application_property_octets()
-        if not octets:
+        data = self.application_property_octets()
+        if not data:
             return {}
-        properties, _ = decode(octets, section_at(octets, 0)[1])
+        properties, _ = decode(data, section_at(data, 0)[1])
         if not isinstance(properties, dict) or not all(isinstance(name, str) for name in properties):
-            raise DecodeError("application properties that are no map of names", self.bare)
+            raise DecodeError("the application properties are not a map with string keys", self.bare)
         return properties
 
     def application_property_octets(self) -> bytes:
-        """The application properties as they came, section and all; empty if there are none."""
+        """Return the encoded application-properties section, or empty bytes if it is absent or null."""
         payload, pos, end = self.payload, self.bare, self.body_offset()
         while pos < end:
-            code, value = section_at(payload, pos)
-            behind = skip(payload, value)
-            if code == APPLICATION_PROPERTIES:
-                return payload[pos:behind]
-            pos = behind
+            code, value_pos = section_at(payload, pos)
+            section_end = skip(payload, value_pos)
+            if code == APPLICATION_PROPERTIES and payload[value_pos] != 0x40:
+                return payload[pos:section_end]
+            pos = section_end
         return b""
 
     def body_offset(self) -> int:
-        """Where the body begins: behind properties and application properties."""
-        if self._body_at >= 0:
-            return self._body_at
-        self._body_at = offset_behind(self.payload, APPLICATION_PROPERTIES, self.bare)
-        return self._body_at
+        """Return the offset of the body, or the end of the payload if there is no body."""
+        if self._body_offset < 0:
+            payload = self.payload
+            pos = offset_behind(payload, APPLICATION_PROPERTIES, self.bare)
+            if pos < len(payload):
+                code, value_pos = section_at(payload, pos)
+                if code == FOOTER:  # Some clients, such as rhea, write the footer before the body.
+                    pos = self._section_end(value_pos)
+            self._body_offset = pos
+        return self._body_offset
+
+    def _section_end(self, value_pos: int) -> int:
+        size = len(self.payload)
+        try:
+            end = skip(self.payload, value_pos)
+        except (IndexError, struct_error):
+            end = size + 1
+        if end > size:
+            raise DecodeError("the message ends inside a section", size)
+        return end
 
     def body_section(self) -> int:
-        """Which section the body is (``DATA``, ``AMQP_SEQUENCE``, ``AMQP_VALUE``); 0 if there is no body."""
+        """Return ``DATA``, ``AMQP_SEQUENCE`` or ``AMQP_VALUE``, or 0 if there is no body."""
         pos = self.body_offset()
         if pos == len(self.payload):
             return 0
@@ -177,99 +203,104 @@ class ReceivedMessage:
         return 0 if code == FOOTER else code
 
     def body_octets(self) -> bytes:
-        """The sections of the body as they came, without the footer."""
-        payload, start = self.payload, self.body_offset()
-        pos, size = start, len(self.payload)
-        try:
-            while pos < size:
-                code, value = section_at(payload, pos)
-                if code == FOOTER:
-                    break
-                pos = skip(payload, value)
-        except (IndexError, struct_error):
-            pos = size + 1
-        if pos > size:
-            raise DecodeError("the octets end inside a section", size)
-        return payload[start:pos]
+        """Return the encoded body for forwarding. Null data and sequence sections are invalid, so they become empty."""
+        payload, pos = self.payload, self.body_offset()
+        parts, start = [], pos
+        while pos < len(payload):
+            code, value_pos = section_at(payload, pos)
+            if code == FOOTER:
+                break
+            pos = self._section_end(value_pos)
+            if code != AMQP_VALUE and payload[value_pos] == 0x40:
+                parts += [payload[start:value_pos], b"\xa0\x00" if code == DATA else b"\x45"]
+                start = pos
+        return b"".join([*parts, payload[start:pos]])
 
     def body(self) -> tuple[int, Any]:
-        """The section that the body is, and its value; several data sections, or sequences, come as one."""
+        """Return the body's section code and value. Multiple data or sequence sections are concatenated."""
         if self.text is not None:
             return AMQP_VALUE, self.text
         payload, pos = self.payload, self.body_offset()
-        # A short text that ends the message, which most are.
+        # Fast path: a short string that ends the message.
         try:
             if payload[pos : pos + 4] == b"\x00Sw\xa1" and pos + 5 + payload[pos + 4] == len(payload):
                 return AMQP_VALUE, str(payload[pos + 5 :], "utf-8")
-        except UnicodeDecodeError as fault:
-            raise DecodeError("text that is not utf-8", pos + 5 + fault.start) from None
+        except UnicodeDecodeError as error:
+            raise DecodeError("the body text is not utf-8", pos + 5 + error.start) from None
         except IndexError:
-            raise DecodeError("the octets end inside the body", pos) from None
+            raise DecodeError("the message ends inside the body", pos) from None
         section = self.body_section()
         if section == 0:
             return 0, None
         values = self._body_values(section, pos)
         if section == AMQP_VALUE:
             if len(values) != 1:
-                raise DecodeError("a body of several values", pos)
+                raise DecodeError("the body has more than one amqp-value section", pos)
             return section, values[0]
-        kind: type = bytes if section == DATA else list
-        if not all(isinstance(value, kind) for value in values):
-            raise DecodeError("a body section that does not hold what it says", pos)
+        expected: type = bytes if section == DATA else list
+        if not all(isinstance(item, expected) for item in values):
+            raise DecodeError(f"body section {section:#x} does not contain a {expected.__name__} value", pos)
         if section == DATA:
             return section, b"".join(values)
-        return section, values[0] if len(values) == 1 else [item for value in values for item in value]
+        return section, values[0] if len(values) == 1 else [item for sequence in values for item in sequence]
 
     def _body_values(self, section: int, pos: int) -> list[Any]:
         payload, size = self.payload, len(self.payload)
         values = []
         while pos < size:
-            code, value = section_at(payload, pos)
+            code, value_pos = section_at(payload, pos)
             if code == FOOTER:
                 break
             if code != section:
-                raise DecodeError(f"section {code:#x} inside a body of sections {section:#x}", pos)
-            item, pos = decode(payload, value)
-            values.append(item)
+                raise DecodeError(f"unexpected section {code:#x} inside a body of {section:#x} sections", pos)
+            item, pos = decode(payload, value_pos)
+            if item is not None or code == AMQP_VALUE:
+                values.append(item)
         return values
 
 
 class Reader:
-    """Reads the messages of one link: what it found out of one holds for the next if that is like it."""
+    """Validates the messages of one link, using the prefix cache to skip repeated work."""
 
-    __slots__ = ("_like", "_saved")
+    __slots__ = ("_credit", "_pattern")
 
     def __init__(self) -> None:
-        self._like: Likeness | None = None
-        self._saved = LEARNING
+        self._pattern: Likeness | None = None
+        self._credit = LEARNING
 
-    def read(self, payload: bytes) -> tuple[ReceivedMessage, int | None]:  # hot: once for each message received
-        """A message that has been checked, and its expiry time, as by ``ReceivedMessage.check``."""
-        like = self._like
-        if like is not None:
-            head, id_at, id_end, middle, times_end, tail, end, is_short_text, known = like
+    def read(self, payload: bytes) -> tuple[ReceivedMessage, int | None]:  # hot path
+        """Return the validated message and its absolute expiry time, if any."""
+        pattern = self._pattern
+        if pattern is not None:
+            head, id_start, id_end, middle, time_end, tail, end, is_short_text, parsed_prefix = pattern
             if (
                 payload.startswith(head)
                 and payload.startswith(middle, id_end)
-                and payload.startswith(tail, times_end)
-                and payload[id_at:id_end].isascii()
+                and payload.startswith(tail, time_end)
+                and payload[id_start:id_end].isascii()
             ):
-                received = ReceivedMessage(payload, known)
+                received = ReceivedMessage(payload, parsed_prefix)
                 try:
                     if is_short_text and len(payload) - end - 5 == payload[end + 4]:
-                        received._body_at = end
+                        received._body_offset = end
                         received.text = str(payload[end + 5 :], "utf-8")
                     else:
-                        received.check_behind(end)
-                except (IndexError, UnicodeDecodeError):
-                    received.check_behind(end)  # it says what is wrong
-                if self._saved < SAVED_AT_MOST:
-                    self._saved += 1
-                return received, None
-        received = ReceivedMessage(payload)
-        expiry = received.check()
-        self._saved += 1
-        if self._saved > LEARNING and expiry is None:
-            self._saved -= LEARNING
-            self._like = likeness_of(payload, received.bare, (received.bare, received.prefix)) or like
+                        received.check_remainder(end)
+                except (IndexError, UnicodeDecodeError, DecodeError):
+                    pass  # The full parse below reorders the sections or reports the error.
+                else:
+                    if self._credit < SAVED_AT_MOST:
+                        self._credit += 1
+                    return received, None
+        try:
+            received = ReceivedMessage(payload)
+            expiry = received.check()
+        except DecodeError:
+            # Proton and Qpid JMS accept sections in any order. Duplicates are ambiguous and still fail.
+            received = ReceivedMessage(sort_sections(payload))
+            return received, received.check()
+        self._credit += 1
+        if self._credit > LEARNING and expiry is None:
+            self._credit -= LEARNING
+            self._pattern = likeness_of(payload, received.bare, (received.bare, received.prefix)) or pattern
         return received, expiry

@@ -1,7 +1,4 @@
-"""The fast way to octets for a producer that sends bodies: no message object in between.
-
-Messages to octets: a message of the application's, with the headers that a send gives it.
-"""
+"""Encode outgoing messages, either from a Message or, on the fast path, directly from a body."""
 
 from __future__ import annotations
 
@@ -20,22 +17,27 @@ from jmsish.codec.encoder import (
     encode_timestamp,
     encode_uint,
 )
-from jmsish.codec.message.layout import Layout, Terms, escaped, header_octets, jms_annotations, pack_time
+from jmsish.codec.message.layout import (
+    Layout,
+    SendSettings,
+    encode_send_header,
+    escape_format,
+    jms_annotations,
+    pack_time,
+)
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
     MESSAGE_ANNOTATIONS,
     PROPERTIES,
     Header,
-    encode_annotation_name,
     encode_header,
+    encode_symbolic,
 )
 from jmsish.destination import Destination, Prefixes, wire_name
 from jmsish.message import BytesMessage, Message, body_to_message
 from jmsish.message.fields import (
     AMQP_SEQUENCE,
     AMQP_VALUE,
-    CONTENT_ENCODING,
-    CONTENT_TYPE,
     DATA,
     DELIVERY_TIME,
     JMS_ANNOTATIONS,
@@ -68,26 +70,28 @@ def encode_for_send(
     jmsx_user_id: str | None = None,
     delay_annotation: str | None = None,
 ) -> bytes:
-    """The octets of a message that is sent now; sets the headers that JMS has the provider set.
+    """Encode a message and set the headers that JMS assigns on send.
 
-    Times are milliseconds since the epoch, ``ttl`` milliseconds; 0 is none. ``timestamp`` is 0 and ``message_id``
-    ``None`` where the producer disabled them; ``delay_annotation`` is what the broker wants in place of M17. A message
-    that was received and not changed keeps the octets of its body.
-    ``ValueError`` for a value that has no AMQP form, with the message as it was.
+    Times are milliseconds since the epoch and ``ttl`` is in milliseconds; 0 means unset. ``timestamp`` is 0 and
+    ``message_id`` None if the producer disables them. ``delay_annotation`` is the broker's replacement for
+    ``x-opt-delivery-time``. An unmodified received body is forwarded without re-encoding.
+
+    Raises:
+        ValueError: A value cannot be encoded. The message is left unchanged.
     """
     expiration = now + ttl if ttl else 0
     if message._plain and not delivery_time:
-        payload = plain_octets(
+        payload = _encode_plain_head(
             message.type_code, message_id, timestamp, expiration, destination, prefixes, delivery_mode, priority, ttl,
             jmsx_user_id,
         ) + encode_body(*message._outgoing_body())  # fmt: skip
     else:
         payload = b"".join(
             (
-                header_octets(delivery_mode, priority, ttl if message._ttl is None else message._ttl),
-                _annotations(message, destination, delivery_time, delay_annotation),
-                _properties(message, message_id, timestamp, expiration, destination, prefixes, jmsx_user_id),
-                _application_properties(message), _body(message),
+                encode_send_header(delivery_mode, priority, ttl if message._ttl is None else message._ttl),
+                _encode_annotations(message, destination, delivery_time, delay_annotation),
+                _encode_properties(message, message_id, timestamp, expiration, destination, prefixes, jmsx_user_id),
+                _encode_application_properties(message), _encode_message_body(message),
             )
         )  # fmt: skip
         message._user_id = jmsx_user_id
@@ -101,7 +105,7 @@ def encode_for_send(
     return payload
 
 
-def plain_octets(
+def _encode_plain_head(
     type_code: int,
     message_id: str | None,
     timestamp: int,
@@ -113,9 +117,9 @@ def plain_octets(
     ttl: int,
     user_id: str | None,
 ) -> bytes:
-    """What stands before the body of a message that has nothing but what every message has."""
-    id_octets = b"" if message_id is None else message_id.encode()
-    id_size = -1 if message_id is None else len(id_octets)
+    """Encode the sections before the body for a message with no properties or optional headers."""
+    id_bytes = b"" if message_id is None else message_id.encode()
+    id_size = -1 if message_id is None else len(id_bytes)
     key = (
         type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode, priority,
         ttl, user_id,
@@ -124,13 +128,13 @@ def plain_octets(
     if layout is None:
         if len(_LAYOUTS) >= _LAYOUTS_LIMIT:
             _LAYOUTS.clear()
-        terms = Terms(destination, prefixes, delivery_mode, priority, ttl, user_id)
-        layout = _LAYOUTS[key] = Layout(type_code, terms, id_size, bool(timestamp))
-    return layout.fill(id_octets, timestamp, expiration)
+        settings = SendSettings(destination, prefixes, delivery_mode, priority, ttl, user_id)
+        layout = _LAYOUTS[key] = Layout(type_code, settings, id_size, bool(timestamp))
+    return layout.fill(id_bytes, timestamp, expiration)
 
 
 def encode_body(section: int, value: Any) -> bytes:
-    """The section of a body; nothing for section 0."""
+    """Encode a body section. Section code 0 means no body."""
     if section == AMQP_VALUE:
         return b"\x00Sw" + encode(value)
     if section == DATA:
@@ -140,15 +144,17 @@ def encode_body(section: int, value: Any) -> bytes:
     return b""
 
 
-def _body(message: Message) -> bytes:
+def _encode_message_body(message: Message) -> bytes:
     source = message._source
     if source is not None and message._locked_body:
         return source.body_octets()
     return encode_body(*message._outgoing_body())
 
 
-def _annotations(message: Message, destination: Destination, delivery_time: int, delay_annotation: str | None) -> bytes:
-    """The annotations of the mapping, and those of a received message that are not of the mapping."""
+def _encode_annotations(
+    message: Message, destination: Destination, delivery_time: int, delay_annotation: str | None
+) -> bytes:
+    """Encode the JMS annotations, plus any others that a forwarded message arrived with."""
     reply_to = message._reply_to
     parts = jms_annotations(message.type_code, destination.kind_byte, None if reply_to is None else reply_to.kind_byte)
     if delivery_time:
@@ -159,7 +165,7 @@ def _annotations(message: Message, destination: Destination, delivery_time: int,
     if message._source is not None:
         for key, value in message._source.prefix.annotations.items():
             if key not in JMS_ANNOTATIONS:
-                parts += (encode_annotation_name(key), encode(value))
+                parts += (encode_symbolic(key), encode(value))
     return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
 
 
@@ -167,7 +173,7 @@ def _text_or_null(value: str | None) -> bytes:
     return NULL if value is None else encode_string(value)
 
 
-def _properties(
+def _encode_properties(
     message: Message,
     message_id: str | None,
     timestamp: int,
@@ -176,9 +182,10 @@ def _properties(
     prefixes: Prefixes,
     user_id: str | None,
 ) -> bytes:
-    """The properties section. The user id is what the connection says, never what the application does."""
-    reply_to, sequence = message._reply_to, message._group_sequence
-    content_type, content_encoding = _content(message)
+    """Encode the properties section. The user ID always comes from the connection, never from the application."""
+    reply_to, sequence, content_type = message._reply_to, message._group_sequence, message._content_type
+    if content_type is None and isinstance(message, BytesMessage) and not message._locked_body:
+        content_type = OCTET_STREAM
     fields = [
         NULL if message_id is None else encode(id_from_text(message_id)),
         NULL if user_id is None else encode_binary(user_id.encode()),
@@ -186,8 +193,8 @@ def _properties(
         _text_or_null(message._type),
         NULL if reply_to is None else encode_string(wire_name(reply_to, prefixes)),
         encode(message._correlation_id),
-        content_type,
-        content_encoding,
+        _symbol_or_null(content_type),
+        _symbol_or_null(message._content_encoding),
         encode_timestamp(expiration) if expiration else NULL,
         encode_timestamp(timestamp) if timestamp else NULL,
         _text_or_null(message._group_id),
@@ -199,16 +206,11 @@ def _properties(
     return encode_described(PROPERTIES, encode_list(fields))
 
 
-def _content(message: Message) -> tuple[bytes, bytes]:
-    """Content type and encoding: as they came with a body that goes on as it came, else by the type of message."""
-    source = message._source
-    if source is not None and message._locked_body:
-        return encode(source.property(CONTENT_TYPE)), encode(source.property(CONTENT_ENCODING))
-    content_type = OCTET_STREAM if isinstance(message, BytesMessage) else message._content_type
-    return NULL if content_type is None else encode_symbol(content_type), NULL
+def _symbol_or_null(value: str | None) -> bytes:
+    return NULL if value is None else encode_symbolic(value)
 
 
-def _application_properties(message: Message) -> bytes:
+def _encode_application_properties(message: Message) -> bytes:
     source = message._source
     if source is not None and message._locked_properties:
         return source.application_property_octets()
@@ -232,7 +234,7 @@ def encode_message(
     application_properties: Mapping[str, Any] | None = None,
     body: tuple[int, Any] = (0, None),
 ) -> bytes:
-    """The octets of any message, section by section; ``properties`` by position, ``body`` as section and value."""
+    """Encode a message from raw sections: ``properties`` in field order, and ``body`` as (section code, value)."""
     parts = []
     if header is not None:
         parts.append(encode_header(header))
@@ -246,16 +248,25 @@ def encode_message(
     return b"".join(parts)
 
 
-_TEXT = 5
+_TEXT_MESSAGE = 5
 
 
 class MessageTemplate:
-    """What is the same in all messages that one producer sends in one way: destination, mode, priority, time to live.
+    """Encodes bodies for one producer configuration, caching everything that does not change between messages.
 
-    Ids are ``id_prefix`` followed by a number of the caller's, in decimal; ``None`` for messages without id.
+    A message ID is ``id_prefix`` followed by the caller's sequence number. If ``id_prefix`` is None, there is no ID.
     """
 
-    __slots__ = ("_below", "_from", "_id_prefix", "_layouts", "_stamped", "_terms", "_text", "_ttl")
+    __slots__ = (
+        "_id_prefix",
+        "_layouts",
+        "_number_end",
+        "_number_start",
+        "_settings",
+        "_stamped",
+        "_text_format",
+        "_ttl",
+    )
 
     def __init__(
         self,
@@ -269,51 +280,51 @@ class MessageTemplate:
         stamped: bool = True,
         jmsx_user_id: str | None = None,
     ) -> None:
-        self._terms = Terms(destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id)
+        self._settings = SendSettings(destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id)
         self._ttl = ttl
         self._stamped = stamped
         self._id_prefix = None if id_prefix is None else id_prefix.encode()
-        # By type of message and octets of the id: there are as many as types are sent, and the number gains digits.
+        # Keyed by message type and ID length, so it stays small.
         self._layouts: dict[tuple[int, int], Layout] = {}
-        # All of a short text, for numbers of so many digits.
-        self._text = b""
-        self._from = self._below = 0
+        # The format of a complete short TextMessage, valid while the sequence number has the same number of digits.
+        self._text_format = b""
+        self._number_start = self._number_end = 0
 
     def message_id(self, number: int) -> str | None:
-        """The id of the message of this number."""
+        """Return the message ID for a sequence number."""
         return None if self._id_prefix is None else f"{self._id_prefix.decode()}{number}"
 
     def encode_text(self, text: str, number: int, now: int) -> bytes:
-        """The octets of a TextMessage with this body that is sent now."""
-        octets = text.encode()
-        size = len(octets)
-        if self._from <= number < self._below:
+        """Encode a TextMessage. ``now`` is in milliseconds since the epoch."""
+        data = text.encode()
+        size = len(data)
+        if self._number_start <= number < self._number_end:
             if size < 256:
-                return self._text % (number, pack_time(now), size, octets)
+                return self._text_format % (number, pack_time(now), size, data)
         elif self._stamped and not self._ttl:
-            self._prepare_texts(number)
-        return self._beginning(_TEXT, number, now) + b"\x00Sw" + encode_string(text)
+            self._build_text_format(number)
+        return self._encode_head(_TEXT_MESSAGE, number, now) + b"\x00Sw" + encode_string(text)
 
-    def _prepare_texts(self, number: int) -> None:
+    def _build_text_format(self, number: int) -> None:
         prefix, digits = self._id_prefix, len(str(number))
         if prefix is not None and number > 0:
-            layout = Layout(_TEXT, self._terms, len(prefix) + digits, True, escaped(prefix) + b"%d")
-            self._text = layout.format + b"\x00Sw\xa1%c%b"
-            self._from, self._below = 10 ** (digits - 1), 10**digits
+            layout = Layout(_TEXT_MESSAGE, self._settings, len(prefix) + digits, True, escape_format(prefix) + b"%d")
+            self._text_format = layout.format + b"\x00Sw\xa1%c%b"
+            self._number_start, self._number_end = 10 ** (digits - 1), 10**digits
 
     def encode(self, body: Any, number: int, now: int) -> bytes:
-        """The octets of the message that fits a body: text, octets, mapping, list or tuple, or ``None``."""
+        """Encode the message that ``body_to_message`` would create for ``body``."""
         if isinstance(body, str):
             return self.encode_text(body, number, now)
         message = body_to_message(body)
-        return self._beginning(message.type_code, number, now) + encode_body(*message._outgoing_body())
+        return self._encode_head(message.type_code, number, now) + encode_body(*message._outgoing_body())
 
-    def _beginning(self, type_code: int, number: int, now: int) -> bytes:
+    def _encode_head(self, type_code: int, number: int, now: int) -> bytes:
         prefix = self._id_prefix
         message_id = b"" if prefix is None else b"%b%d" % (prefix, number)
         key = (type_code, len(message_id))
         layout = self._layouts.get(key)
         if layout is None:
             size = -1 if prefix is None else len(message_id)
-            layout = self._layouts[key] = Layout(type_code, self._terms, size, self._stamped)
+            layout = self._layouts[key] = Layout(type_code, self._settings, size, self._stamped)
         return layout.fill(message_id, now, now + self._ttl)

@@ -1,6 +1,6 @@
-"""Everything before the body of a plain message, as one format that only wants the id and the times.
+"""Precomputed byte formats for the sections before a message's body.
 
-Nearly all messages of a producer are alike but for id, timestamp and body; the rest is encoded once.
+A producer's messages usually differ only in ID, times and body, so everything else is encoded once.
 """
 
 from __future__ import annotations
@@ -28,24 +28,23 @@ _UINT_MAX = 0xFFFFFFFF
 pack_time = Struct(">q").pack
 
 
-def header_octets(delivery_mode: int, priority: int, ttl: int) -> bytes:
-    """The header of a message that is sent; a time to live beyond its 32 bits is in the expiry time alone."""
+def encode_send_header(delivery_mode: int, priority: int, ttl: int) -> bytes:
+    """Encode the header section. The TTL field is capped at 32 bits; the absolute expiry time has the full value."""
     return encode_header(
         Header(delivery_mode == DeliveryMode.PERSISTENT, priority, min(ttl, _UINT_MAX) if ttl else None)
     )
 
 
-def jms_annotations(type_code: int, destination_kind: int, reply_to_kind: int | None = None) -> list[bytes]:
-    """Keys and values, in turn, of the annotations that every message of the JMS mapping has."""
-    parts = [_MESSAGE_TYPE, bytes((0x51, type_code)), _DESTINATION_KIND, bytes((0x51, destination_kind))]
-    if reply_to_kind is not None:
-        parts += (_REPLY_TO_KIND, bytes((0x51, reply_to_kind)))
+def jms_annotations(type_code: int, destination_type: int, reply_to_type: int | None = None) -> list[bytes]:
+    """Return the encoded JMS annotations as alternating keys and values."""
+    parts = [_MESSAGE_TYPE, bytes((0x51, type_code)), _DESTINATION_KIND, bytes((0x51, destination_type))]
+    if reply_to_type is not None:
+        parts += (_REPLY_TO_KIND, bytes((0x51, reply_to_type)))
     return parts
 
 
-def jms_annotations_section(type_code: int, destination_kind: int) -> bytes:
-    """The section with these annotations alone."""
-    return encode_described(MESSAGE_ANNOTATIONS, encode_map(jms_annotations(type_code, destination_kind)))
+def _annotations_section(type_code: int, destination_type: int) -> bytes:
+    return encode_described(MESSAGE_ANNOTATIONS, encode_map(jms_annotations(type_code, destination_type)))
 
 
 _MESSAGE_TYPE = encode_symbol(MESSAGE_TYPE)
@@ -53,13 +52,13 @@ _DESTINATION_KIND = encode_symbol(DESTINATION_KIND)
 _REPLY_TO_KIND = encode_symbol(REPLY_TO_KIND)
 
 
-def escaped(octets: bytes) -> bytes:
-    """As part of a format."""
-    return octets.replace(b"%", b"%%")
+def escape_format(data: bytes) -> bytes:
+    """Escape bytes for use in a %-format."""
+    return data.replace(b"%", b"%%")
 
 
-class Terms(NamedTuple):
-    """On what terms a message is sent: all that a producer chooses, and its connection adds."""
+class SendSettings(NamedTuple):
+    """The producer and connection settings that determine a layout."""
 
     destination: Destination
     prefixes: Prefixes
@@ -70,76 +69,77 @@ class Terms(NamedTuple):
 
 
 class Layout:
-    """The octets of header, annotations and properties of messages that differ in id and times only."""
+    """A %-format for the header, annotations and properties, with placeholders for the ID and times."""
 
-    __slots__ = ("_identified", "_stamped", "_ttl", "format")
+    __slots__ = ("_has_id", "_stamped", "_ttl", "format")
 
-    def __init__(self, type_code: int, terms: Terms, id_size: int, stamped: bool, id_format: bytes = b"%b") -> None:
-        """``id_size`` is the number of octets of the ids, negative for messages that have none.
-
-        ``id_format`` is for an id that is not given as its octets.
-        """
-        self._identified = id_size >= 0
+    def __init__(
+        self, type_code: int, settings: SendSettings, id_size: int, stamped: bool, id_format: bytes = b"%b"
+    ) -> None:
+        """``id_size`` is the ID's length in bytes, or -1 for no ID. ``id_format`` is its placeholder."""
+        self._has_id = id_size >= 0
         self._stamped = stamped
-        self._ttl = terms.ttl
-        parts = _property_parts(type_code, terms, id_size, stamped, id_format)
+        self._ttl = settings.ttl
+        parts = _property_fields(type_code, settings, id_size, stamped, id_format)
         size = sum(part.size for part in parts)
         list_head = encode_list([bytes(part.size) for part in parts])[:-size]
-        beginning = (
-            header_octets(terms.delivery_mode, terms.priority, terms.ttl)
-            + jms_annotations_section(type_code, terms.destination.kind_byte)
+        head = (
+            encode_send_header(settings.delivery_mode, settings.priority, settings.ttl)
+            + _annotations_section(type_code, settings.destination.kind_byte)
             + encode_described(PROPERTIES, list_head)
         )
-        self.format = escaped(beginning) + b"".join([part.format for part in parts])
+        self.format = escape_format(head) + b"".join([part.format for part in parts])
 
     def fill(self, message_id: bytes, timestamp: int, expiration: int) -> bytes:
-        """The octets for one message, to be followed by its body; what the layout has no place for is not looked at."""
+        """Return the bytes that precede one message's body. Arguments without a placeholder are ignored."""
         times: tuple[bytes, ...] = ()
         if self._ttl:
             times = (pack_time(expiration), pack_time(timestamp)) if self._stamped else (pack_time(expiration),)
         elif self._stamped:
             times = (pack_time(timestamp),)
-        return self.format % ((message_id, *times) if self._identified else times)
+        return self.format % ((message_id, *times) if self._has_id else times)
 
 
-class _Part(NamedTuple):
-    """A field of the properties: its format, and how many octets it will have."""
+class _Field(NamedTuple):
+    """One field of the properties section: its format and its encoded size."""
 
     format: bytes
     size: int
 
     @classmethod
-    def fixed(cls, octets: bytes) -> _Part:
-        return cls(escaped(octets), len(octets))
+    def fixed(cls, data: bytes) -> _Field:
+        return cls(escape_format(data), len(data))
 
     @classmethod
-    def time(cls) -> _Part:
+    def time(cls) -> _Field:
         return cls(b"\x83%b", 9)
 
     @classmethod
-    def id_of(cls, size: int, format: bytes) -> _Part:
+    def message_id(cls, size: int, format: bytes) -> _Field:
         head = encode_binary(bytes(size))[: -size or None]
-        # Binary and string have the same forms of size; their codes are neighbours.
-        return cls(escaped(bytes((head[0] + 1,)) + head[1:]) + format, len(head) + size)
+        # A string is encoded like binary, with a format code that is one higher.
+        return cls(escape_format(bytes((head[0] + 1,)) + head[1:]) + format, len(head) + size)
 
 
-_NOTHING = _Part.fixed(NULL)
+_NULL_FIELD = _Field.fixed(NULL)
 
 
-def _property_parts(type_code: int, terms: Terms, id_size: int, stamped: bool, id_format: bytes) -> list[_Part]:
-    """The fields of the properties section, those at the end that are null left out."""
+def _property_fields(
+    type_code: int, settings: SendSettings, id_size: int, stamped: bool, id_format: bytes
+) -> list[_Field]:
+    """Return the fields of the properties section, omitting trailing nulls."""
     parts = [
-        _Part.id_of(id_size, id_format) if id_size >= 0 else _NOTHING,
-        _NOTHING if terms.user_id is None else _Part.fixed(encode_binary(terms.user_id.encode())),
-        _Part.fixed(encode_string(wire_name(terms.destination, terms.prefixes))),
-        _NOTHING,
-        _NOTHING,
-        _NOTHING,
-        _Part.fixed(encode_symbol(OCTET_STREAM)) if type_code == BYTES_MESSAGE else _NOTHING,
-        _NOTHING,
-        _Part.time() if terms.ttl else _NOTHING,
-        _Part.time() if stamped else _NOTHING,
+        _Field.message_id(id_size, id_format) if id_size >= 0 else _NULL_FIELD,
+        _NULL_FIELD if settings.user_id is None else _Field.fixed(encode_binary(settings.user_id.encode())),
+        _Field.fixed(encode_string(wire_name(settings.destination, settings.prefixes))),
+        _NULL_FIELD,
+        _NULL_FIELD,
+        _NULL_FIELD,
+        _Field.fixed(encode_symbol(OCTET_STREAM)) if type_code == BYTES_MESSAGE else _NULL_FIELD,
+        _NULL_FIELD,
+        _Field.time() if settings.ttl else _NULL_FIELD,
+        _Field.time() if stamped else _NULL_FIELD,
     ]
-    while parts[-1] == _NOTHING:
+    while parts[-1] == _NULL_FIELD:
         parts.pop()
     return parts

@@ -1,9 +1,8 @@
-"""What messages of one link have in common, octet for octet, so that what was found out of one holds for the next.
+"""Skip parsing a message whose leading sections match those of an earlier message on the link.
 
-Producers write the same header, annotations and properties again and again; what differs is the id, the time of
-creation, and what follows the properties. A message that equals one that was read in all else has the same sections,
-the same fields, and the same values in them: nothing of it has to be walked through. This is a comparison of octets,
-not a guess: where the id is longer or a field is another, it fails, and the message is read as if it were the first.
+A producer usually repeats the same header, annotations and properties, apart from the message ID and creation time.
+If all the other bytes are equal, the earlier parse result applies. The comparison is exact: any other difference,
+even in the length of the ID, causes a full parse.
 """
 
 from __future__ import annotations
@@ -15,66 +14,67 @@ from jmsish.codec.message.sections import skip
 from jmsish.message.fields import ABSOLUTE_EXPIRY_TIME, CREATION_TIME, MESSAGE_ID
 
 SHORT_TEXT = b"\x00Sw\xa1"
-"""How a body begins that is a text of less than 256 octets, as anybody writes it."""
+"""The start of an amqp-value section that holds a string of fewer than 256 bytes."""
 LEARNING = 16
-"""To learn costs as much as to read a few messages: it is done for one in so many at most."""
+"""Building a pattern costs as much as parsing several messages. Each message earns one credit; a pattern costs this."""
 SAVED_AT_MOST = 64
-LONGEST = 1024
-"""Octets that are worth to be kept."""
+"""The most credit that a link can accumulate."""
+_MAX_PATTERN_BYTES = 1024
 
 
 class Likeness(NamedTuple):
-    """The octets that are the same, with two gaps: of the text that the id is, and of the time of creation.
+    """The bytes that messages share, with gaps for the message ID and the creation time.
 
-    Whoever compares spells it out, for the sake of speed: ``head`` at the beginning, ``middle`` at ``id_end``, ``tail``
-    at ``times_end``; what is between ``id_at`` and ``id_end`` must be a text too if it is to be read as one.
+    Callers inline the comparison for speed: ``head`` at offset 0, ``middle`` at ``id_end`` and ``tail`` at
+    ``time_end``. A caller that exposes the ID must also check that the bytes from ``id_start`` to ``id_end`` are
+    valid text.
     """
 
     head: bytes
-    id_at: int
+    id_start: int
     id_end: int
     middle: bytes
-    times_end: int
+    time_end: int
     tail: bytes
     end: int
-    """Where the properties end."""
+    """The offset just past the properties section."""
     is_short_text: bool
-    """The first octets of the body are those of a short text, and belong to the tail."""
-    known: Any
-    """What was found out."""
+    """Whether ``tail`` ends with ``SHORT_TEXT``."""
+    result: Any
+    """The caller's cached parse result."""
 
 
-def likeness_of(payload: bytes, bare: int, known: Any) -> Likeness | None:
-    """That of a message which was read without a fault; None if it has none, or none that would be met again."""
+def likeness_of(payload: bytes, bare: int, result: Any) -> Likeness | None:
+    """Build the pattern of a valid message. Return None if it is too large or unlikely to recur."""
     try:
-        return _likeness_of(payload, bare, known)
+        return _build_pattern(payload, bare, result)
     except (IndexError, struct_error):
         return None
 
 
-def _likeness_of(payload: bytes, bare: int, known: Any) -> Likeness | None:
+def _build_pattern(payload: bytes, bare: int, result: Any) -> Likeness | None:
     if payload[bare : bare + 3] != b"\x00Ss" or payload[bare + 3] not in (0xC0, 0xD0):
         return None
-    narrow = payload[bare + 3] == 0xC0
-    count = payload[bare + 5] if narrow else int.from_bytes(payload[bare + 8 : bare + 12], "big")
-    pos = bare + (6 if narrow else 12)
+    is_list8 = payload[bare + 3] == 0xC0
+    count = payload[bare + 5] if is_list8 else int.from_bytes(payload[bare + 8 : bare + 12], "big")
+    pos = bare + (6 if is_list8 else 12)
     gaps = [(0, 0), (0, 0)]
     for index in range(count):
-        behind = skip(payload, pos)
+        field_end = skip(payload, pos)
         code = payload[pos]
         if index == MESSAGE_ID and code == 0xA1:
-            gaps[0] = gaps[1] = (pos + 2, behind)
+            gaps[0] = gaps[1] = (pos + 2, field_end)
         elif index == ABSOLUTE_EXPIRY_TIME and code != 0x40:
-            return None  # the next message has another
+            return None  # The expiry time differs for each message.
         elif index == CREATION_TIME and code == 0x83:
-            gaps[1] = (pos + 1, behind)
-        pos = behind
+            gaps[1] = (pos + 1, field_end)
+        pos = field_end
     if pos > len(payload):
         return None
     is_short_text = payload[pos : pos + 4] == SHORT_TEXT
-    (id_at, id_end), (times_at, times_end) = gaps
-    tail = payload[times_end : pos + (4 if is_short_text else 0)]
-    if times_end + len(tail) > LONGEST:
+    (id_start, id_end), (time_start, time_end) = gaps
+    tail = payload[time_end : pos + (4 if is_short_text else 0)]
+    if time_end + len(tail) > _MAX_PATTERN_BYTES:
         return None
-    middle = payload[id_end:times_at]
-    return Likeness(payload[:id_at], id_at, id_end, middle, times_end, tail, pos, is_short_text, known)
+    middle = payload[id_end:time_start]
+    return Likeness(payload[:id_start], id_start, id_end, middle, time_end, tail, pos, is_short_text, result)

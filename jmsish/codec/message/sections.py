@@ -1,17 +1,10 @@
-"""The order of the sections of a message that comes in parts, looked at as they come.
+"""Locate, validate and patch the sections of an encoded message without decoding all of it.
 
-Where something was read in the beginning of a message, a section that comes again, or out of its place, could say
-something else to who reads it later: libraries differ in which of two they take.
+The bare message (properties, application properties and body) is immutable in transit (AMQP 3.2), so it is never
+re-encoded. Arguments named ``bare`` hold its offset.
 
-What the properties of a message ask of a broker, in one walk over them: when it expires, which group it is of.
-
-The sections of a message: where they are, and the header, the one section that a broker writes anew.
-
-Part 3, 3.2: "The bare message is immutable within the AMQP network. That is none of the sections can be changed by
-any node acting as an AMQP intermediary." So nothing here decodes and encodes a bare message: its octets are passed on.
-
-The functions a broker calls for each message look at the few octets they need. They recognise the shortest form of a
-descriptor, which everybody writes, by its octets; any other form takes the longer way through :func:`section_at`.
+A broker calls these functions for every message. They match the usual three-byte descriptor (0x00, 0x53, section
+code) inline, and fall back to :func:`section_at` for other encodings.
 """
 
 from __future__ import annotations
@@ -41,11 +34,9 @@ from jmsish.message.fields import (
     ABSOLUTE_EXPIRY_TIME,
     AMQP_SEQUENCE,
     AMQP_VALUE,
-    CORRELATION_ID,
     DATA,
     GROUP_ID,
     GROUP_SEQUENCE,
-    MESSAGE_ID,
     PROPERTY_COUNT,
 )
 from jmsish.types import UByte, UInt
@@ -57,7 +48,7 @@ PROPERTIES = 0x73
 APPLICATION_PROPERTIES = 0x74
 FOOTER = 0x78
 
-_SYMBOLIC = {
+_SYMBOLIC_DESCRIPTORS = {
     "amqp:header:list": HEADER,
     "amqp:delivery-annotations:map": DELIVERY_ANNOTATIONS,
     "amqp:message-annotations:map": MESSAGE_ANNOTATIONS,
@@ -69,8 +60,12 @@ _SYMBOLIC = {
     "amqp:footer:map": FOOTER,
 }
 
-_LISTS, _MAPS, _BINARIES = frozenset({0x45, 0xC0, 0xD0}), frozenset({0xC1, 0xD1}), frozenset({0xA0, 0xB0})
-FORMS: dict[int, Container[int]] = {
+_NULL = 0x40
+# Some clients write null for an empty section. It is read as empty.
+_LISTS = frozenset({_NULL, 0x45, 0xC0, 0xD0})
+_MAPS = frozenset({_NULL, 0xC1, 0xD1})
+_BINARIES = frozenset({_NULL, 0xA0, 0xB0})
+_FORMAT_CODES: dict[int, Container[int]] = {
     HEADER: _LISTS,
     DELIVERY_ANNOTATIONS: _MAPS,
     MESSAGE_ANNOTATIONS: _MAPS,
@@ -81,19 +76,22 @@ FORMS: dict[int, Container[int]] = {
     AMQP_VALUE: range(256),
     FOOTER: _MAPS,
 }
-"""By section, the format codes of its value."""
+"""The format codes allowed for each section's value."""
 
 FOLLOWERS: dict[int, frozenset[int]] = {
     last: frozenset(range(last + 1, FOOTER + 1)) for last in (*range(HEADER, APPLICATION_PROPERTIES + 1), FOOTER)
 }
-"""By section, those that may follow it (Part 3, 3.2): in their order, and each once; 0 is the beginning."""
-# Data, sequences and a value exclude each other, though their numbers follow one another; of the first two are many.
+"""The sections that may follow each section (AMQP 3.2). Key 0 is the start of the message."""
+# A body is one or more data sections, one or more sequences, or a single value.
 FOLLOWERS |= {DATA: frozenset((DATA, FOOTER)), AMQP_SEQUENCE: frozenset((AMQP_SEQUENCE, FOOTER))}
 FOLLOWERS |= {AMQP_VALUE: frozenset((FOOTER,)), 0: frozenset(range(HEADER, FOOTER + 1))}
+# A footer may precede the body, as rhea writes it. Only the body can follow, so it cannot hide a second user-id.
+_EARLY_FOOTER = -1
+FOLLOWERS[_EARLY_FOOTER] = frozenset((DATA, AMQP_SEQUENCE, AMQP_VALUE))
 
-_UINT = Struct(">I").unpack_from
+_unpack_uint = Struct(">I").unpack_from
 
-# By format code, how many octets follow it; or that a size of one octet, or of four, says so.
+# WIDTH maps a format code to the size of its value in bytes, or to one of these markers.
 _SIZE8, _SIZE32, _DESCRIBED, _UNKNOWN = 0xFC, 0xFD, 0xFE, 0xFF
 _WIDTHS = {4: 0, 5: 1, 6: 2, 7: 4, 8: 8, 9: 16}
 _WIDTHS |= {0xA: _SIZE8, 0xB: _SIZE32, 0xC: _SIZE8, 0xD: _SIZE32, 0xE: _SIZE8, 0xF: _SIZE32}
@@ -101,82 +99,106 @@ WIDTH = bytes(_WIDTHS.get(code >> 4, _UNKNOWN if code else _DESCRIBED) for code 
 
 
 def skip(buf: bytes, pos: int) -> int:
-    """The offset behind the value at ``pos``, which is not decoded."""
+    """Return the offset just past the value at ``pos``, without decoding it."""
     width = WIDTH[buf[pos]]
     if width <= 16:
         return pos + 1 + width
     if width == _SIZE8:
         return pos + 2 + buf[pos + 1]
     if width == _SIZE32:
-        size: int = _UINT(buf, pos + 1)[0]
+        size: int = _unpack_uint(buf, pos + 1)[0]
         return pos + 5 + size
     if width == _DESCRIBED:
         return _skip_described(buf, pos)
-    raise DecodeError(f"{buf[pos]:#04x} is no format code", pos)
+    raise DecodeError(f"invalid format code {buf[pos]:#04x}", pos)
 
 
 def _skip_described(buf: bytes, pos: int) -> int:
-    """A loop, not a recursion: descriptors may themselves be described, as deep as the octets go."""
-    awaited = 1
-    while awaited:
+    """Skip a described value iteratively, because descriptors can nest to any depth."""
+    pending = 1
+    while pending:
         if buf[pos] == 0:
             pos += 1
-            awaited += 1
+            pending += 1
         else:
             pos = skip(buf, pos)
-            awaited -= 1
+            pending -= 1
     return pos
 
 
 def section_at(buf: bytes, pos: int) -> tuple[int, int]:
-    """Which section begins at ``pos``, and the offset of its value."""
+    """Return the code of the section at ``pos`` and the offset of its value."""
     try:
         if buf[pos] != 0:
-            raise DecodeError(f"a section of a message begins with a descriptor, not with {buf[pos]:#04x}", pos)
+            raise DecodeError(f"expected a section descriptor, found {buf[pos]:#04x}", pos)
         if buf[pos + 1] == 0x53:
-            code, value = buf[pos + 2], pos + 3
+            code, value_pos = buf[pos + 2], pos + 3
         else:
-            descriptor, value = decode(buf, pos + 1)
-            code = _SYMBOLIC.get(descriptor, 0) if isinstance(descriptor, str) else descriptor
+            descriptor, value_pos = decode(buf, pos + 1)
+            code = _SYMBOLIC_DESCRIPTORS.get(descriptor, 0) if isinstance(descriptor, str) else descriptor
     except IndexError:
-        raise DecodeError("the octets end inside a descriptor", len(buf)) from None
+        raise DecodeError("the message ends inside a descriptor", len(buf)) from None
     if not isinstance(code, int) or not HEADER <= code <= FOOTER:
-        raise DecodeError("a descriptor that is of no section of a message", pos)
-    return code, value
+        raise DecodeError("unknown message section descriptor", pos)
+    return code, value_pos
 
 
-def most_sections(size: int) -> int:
-    """How many sections a message of so many octets may have where they are looked through for others."""
+def _max_sections(size: int) -> int:
+    """Return the section limit for a message of ``size`` bytes. It bounds the time spent validating one message."""
     return 1000 + (size >> 10)
 
 
-def check_sections(payload: bytes, pos: int = 0, last: int = 0, most: int = maxsize) -> None:
-    """Raise ``DecodeError`` if the octets are not sections in the order of Part 3, 3.2, with a body of one kind.
+def _order_error(code: int, last: int, pos: int) -> DecodeError:
+    return DecodeError(
+        f"unexpected section {code:#x} after section {FOOTER if last == _EARLY_FOOTER else last:#x}", pos
+    )
 
-    What is inside the sections is not looked at. From ``pos`` on, where section ``last`` ends; ``most`` is how many
-    there may be.
+
+def sort_sections(payload: bytes) -> bytes:
+    """Return the message with its sections in standard order, or unchanged if it cannot be split into sections."""
+    sections: list[tuple[int, bytes]] = []
+    pos, limit = 0, _max_sections(len(payload))
+    try:
+        while pos < len(payload) and len(sections) < limit:
+            code, value_pos = section_at(payload, pos)
+            start, pos = pos, skip(payload, value_pos)
+            sections.append((code, payload[start:pos]))
+    except (DecodeError, IndexError, struct_error):
+        return payload
+    if pos != len(payload):
+        return payload
+    sections.sort(key=lambda section: section[0])
+    return b"".join(data for _, data in sections)
+
+
+def check_sections(payload: bytes, pos: int = 0, last: int = 0, limit: int = maxsize) -> None:
+    """Raise DecodeError unless the sections have a valid order, type and size. Their contents are not checked.
+
+    Checking starts at ``pos``, just after section ``last``, and allows up to ``limit`` sections.
     """
     size = len(payload)
     count = 0
     try:
         while pos < size:
-            code, value = section_at(payload, pos)
-            if payload[value] not in FORMS[code]:
-                raise DecodeError(f"section {code:#x} of format code {payload[value]:#04x}", value)
+            code, value_pos = section_at(payload, pos)
+            if payload[value_pos] not in _FORMAT_CODES[code]:
+                raise DecodeError(
+                    f"section {code:#x} cannot hold a value of format code {payload[value_pos]:#04x}", value_pos
+                )
             if code not in FOLLOWERS[last]:
-                raise DecodeError(f"section {code:#x} after section {last:#x}", pos)
+                raise _order_error(code, last, pos)
             count += 1
-            if count > most:
-                raise DecodeError(f"{count} sections in {size} octets", pos)
-            pos, last = skip(payload, value), code
+            if count > limit:
+                raise DecodeError(f"too many sections in {size} bytes: the limit is {limit}", pos)
+            pos, last = skip(payload, value_pos), _EARLY_FOOTER if code == FOOTER and last < DATA else code
     except (IndexError, struct_error):
         pos = size + 1
     if pos != size:
-        raise DecodeError("the octets end inside a section", size)
+        raise DecodeError("the message ends inside a section", size)
 
 
 class Header(NamedTuple):
-    """The header section, with the defaults of the standard for what it leaves out."""
+    """The header section, with AMQP defaults for missing fields."""
 
     durable: bool = False
     priority: int = 4
@@ -187,9 +209,9 @@ class Header(NamedTuple):
 
 NO_HEADER = Header()
 
-# Headers are few and come again and again, so they are kept by their octets; emptied when it has grown too large.
-_HEADERS: dict[bytes, Header] = {}
-_HEADERS_LIMIT = 1024
+# Few distinct headers occur, so they are cached by their encoding. The cache is cleared when it is full.
+_HEADER_CACHE: dict[bytes, Header] = {}
+_HEADER_CACHE_SIZE = 1024
 _HEADER_TYPES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (bool, bool),
     (UByte, int),
@@ -199,68 +221,69 @@ _HEADER_TYPES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
 )
 
 
-def _decode_header(octets: bytes) -> Header:
-    fields, end = decode(octets, section_at(octets, 0)[1])
-    if not isinstance(fields, list) or len(fields) > 5 or end != len(octets):
-        raise DecodeError("a header that is no list of five fields", 0)
+def _decode_header(data: bytes) -> Header:
+    fields, end = decode(data, section_at(data, 0)[1])
+    if fields is None:
+        fields = []
+    if not isinstance(fields, list) or len(fields) > 5 or end != len(data):
+        raise DecodeError("the header is not a list of at most 5 fields", 0)
     values: list[Any] = list(NO_HEADER)
-    for index, (value, (kind, plain)) in enumerate(zip(fields, _HEADER_TYPES, strict=False)):
+    for index, (value, (expected, convert)) in enumerate(zip(fields, _HEADER_TYPES, strict=False)):
         if value is None:
             continue
-        if type(value) is not kind:
-            raise DecodeError(f"a header whose {Header._fields[index]} is {value!r}", 0)
-        values[index] = plain(value)
+        if type(value) is not expected:
+            raise DecodeError(f"header field {Header._fields[index]} is {value!r}: expected {expected.__name__}", 0)
+        values[index] = convert(value)
     header = Header(*values)
-    if len(_HEADERS) >= _HEADERS_LIMIT:
-        _HEADERS.clear()
-    _HEADERS[octets] = header
+    if len(_HEADER_CACHE) >= _HEADER_CACHE_SIZE:
+        _HEADER_CACHE.clear()
+    _HEADER_CACHE[data] = header
     return header
 
 
 def split_header(payload: bytes) -> tuple[Header | None, int]:
-    """The header, or ``None`` if there is none, and the offset of what goes on unchanged.
+    """Return the header (None if absent) and the offset of the part that is forwarded unchanged.
 
-    That is what follows the header and the delivery annotations: these "convey information from the sending peer to
-    the receiving peer" (Part 3, 3.2.2) and so end here.
+    That part excludes the delivery annotations, which apply to a single hop (AMQP 3.2.2).
     """
     try:
         if payload[:3] == b"\x00Sp":
             code = payload[3]
             end = 5 + payload[4] if code == 0xC0 else 4 if code == 0x45 else skip(payload, 3)
-            octets = payload[:end]
-            header: Header | None = _HEADERS.get(octets) or _decode_header(octets)
+            data = payload[:end]
+            header: Header | None = _HEADER_CACHE.get(data) or _decode_header(data)
         else:
             header, end = _split_long_header(payload)
         if payload[end : end + 2] == b"\x00S" and payload[end + 2] != DELIVERY_ANNOTATIONS:
             return header, end
-        return header, _behind_delivery_annotations(payload, end)
+        return header, _skip_delivery_annotations(payload, end)
     except (IndexError, struct_error):
-        raise DecodeError("the octets end inside a section", len(payload)) from None
+        raise DecodeError("the message ends inside a section", len(payload)) from None
 
 
 def _split_long_header(payload: bytes) -> tuple[Header | None, int]:
     if not payload:
         return None, 0
-    code, value = section_at(payload, 0)
+    code, value_pos = section_at(payload, 0)
     if code != HEADER:
         return None, 0
-    end = skip(payload, value)
+    end = skip(payload, value_pos)
     return _decode_header(payload[:end]), end
 
 
-def _behind_delivery_annotations(payload: bytes, pos: int) -> int:
+def _skip_delivery_annotations(payload: bytes, pos: int) -> int:
     if pos == len(payload):
         return pos
-    code, value = section_at(payload, pos)
+    code, value_pos = section_at(payload, pos)
     if code == DELIVERY_ANNOTATIONS:
-        pos = skip(payload, value)
+        pos = skip(payload, value_pos)
     if pos > len(payload):
         raise IndexError
     return pos
 
 
 def encode_header(header: Header) -> bytes:
-    """The octets of a header section; fields at the end that hold their defaults are left out."""
+    """Encode a header section, omitting trailing fields that have their default value."""
     durable, priority, ttl, first_acquirer, delivery_count = header
     fields = [
         TRUE if durable else FALSE,
@@ -275,10 +298,10 @@ def encode_header(header: Header) -> bytes:
 
 
 def with_header(payload: bytes, header: Header | None, rest_offset: int, delivery_count: int = 0) -> bytes:
-    """The message with a header written anew in front of its octets from ``rest_offset`` on.
+    """Return the message with a new header that carries ``delivery_count``.
 
-    ``header`` and ``rest_offset`` are what :func:`split_header` gave. A message that came without a header leaves
-    without one the first time: there is nothing to say in it until it has a delivery count.
+    ``header`` and ``rest_offset`` come from :func:`split_header`. A message without a header gets one only if the
+    count is nonzero.
     """
     if header is None:
         if not delivery_count:
@@ -293,71 +316,73 @@ def _header_with_count(header: Header, delivery_count: int) -> bytes:
 
 
 def with_annotations(payload: bytes, rest_offset: int, annotations: dict[str, Any]) -> bytes:
-    """The octets from ``rest_offset`` on, with these message annotations added or replaced.
-
-    The bare message behind them stays as it is.
-    """
-    kept, bare = message_annotations_at(payload, rest_offset)
-    merged = {encode_annotation_name(key): encode(value) for key, value in {**kept, **annotations}.items()}
+    """Return the payload from ``rest_offset`` on, with the given message annotations added or replaced."""
+    existing, bare = message_annotations_at(payload, rest_offset)
+    merged = {encode_symbolic(key): encode(value) for key, value in {**existing, **annotations}.items()}
     parts = [part for pair in merged.items() for part in pair]
     return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts)) + payload[bare:]
 
 
-def encode_annotation_name(name: str) -> bytes:
-    """A key of annotations: a symbol. What cannot be one came as a string, against the standard, and stays one."""
+def encode_symbolic(name: str) -> bytes:
+    """Encode a name as a symbol. A non-ASCII name was received as a string and remains one."""
     return encode_symbol(name) if name.isascii() else encode_string(name)
 
 
 def message_annotations_at(payload: bytes, pos: int) -> tuple[dict[str, Any], int]:
-    """The message annotations that begin at ``pos``, if any do, and the offset of the bare message.
+    """Return the message annotations at ``pos``, if any, and the offset of the bare message.
 
-    Part 3, 3.2.10: keys are symbols or ulongs, "all ulong keys, and all symbolic keys except those beginning with
-    'x-' are reserved"; a reserved number is not understood by anybody and is left out.
+    Numeric keys are reserved and have no defined meaning (AMQP 3.2.10), so they are omitted.
     """
     if pos >= len(payload):
         return {}, pos
-    code, value = section_at(payload, pos)
+    code, value_pos = section_at(payload, pos)
     if code != MESSAGE_ANNOTATIONS:
         return {}, pos
-    annotations, end = decode(payload, value)
+    annotations, end = decode(payload, value_pos)
+    if annotations is None:
+        return {}, end
     if not isinstance(annotations, dict):
-        raise DecodeError("message annotations that are no map", value)
+        raise DecodeError("the message annotations are not a map", value_pos)
     return {str(key): item for key, item in annotations.items() if isinstance(key, str)}, end
 
 
 def offset_behind(payload: bytes, last: int, pos: int = 0) -> int:
-    """Where the first section after ``last`` begins, from ``pos`` on; the end where there is none."""
-    size, before = len(payload), 0
+    """Return the offset of the first section whose code is above ``last``, or the end of the payload."""
+    size, previous = len(payload), 0
     try:
         while pos < size:
-            # Run for every message that comes in: the usual forms are recognised without a call.
+            # Hot path: handle the common encodings without a call.
             if payload[pos] == 0 and payload[pos + 1] == 0x53:
-                code, value = payload[pos + 2], pos + 3
+                code, value_pos = payload[pos + 2], pos + 3
             else:
-                code, value = section_at(payload, pos)
+                code, value_pos = section_at(payload, pos)
             if code > last:
                 break
-            if code <= before:  # else a message could be millions of them
-                raise DecodeError(f"section {code:#x} after section {before:#x}", pos)
-            before = code
-            form = payload[value]
-            pos = value + 2 + payload[value + 1] if form == 0xC0 or form == 0xC1 else skip(payload, value)
+            if code <= previous:  # Also bounds the number of iterations.
+                raise _order_error(code, previous, pos)
+            previous = code
+            format_code = payload[value_pos]
+            pos = (
+                value_pos + 2 + payload[value_pos + 1]
+                if format_code == 0xC0 or format_code == 0xC1
+                else skip(payload, value_pos)
+            )
     except (IndexError, struct_error):
         pos = size + 1
     if pos > size:
-        raise DecodeError("the octets end inside a section", size)
+        raise DecodeError("the message ends inside a section", size)
     return pos
 
 
 def bare_offset(payload: bytes) -> int:
-    """Where the bare message begins: behind header and annotations."""
+    """Return the offset of the bare message, which follows the header and annotations."""
     return offset_behind(payload, MESSAGE_ANNOTATIONS)
 
 
-def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  # hot: run for most messages
-    """Where a field of the properties section of a bare message at ``bare`` begins, and how many fields there are.
+def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  # hot path
+    """Return the offset of a properties field and the number of fields, or None if the field is absent.
 
-    None if there are not so many. ``DecodeError``, ``IndexError`` or ``struct.error`` for octets that end too soon.
+    Truncated data raises DecodeError, IndexError or struct.error.
     """
     if payload[bare : bare + 3] == b"\x00Ss":
         pos = bare + 3
@@ -371,11 +396,11 @@ def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  
     if code == 0xC0:
         count, pos = payload[pos + 2], pos + 3
     elif code == 0xD0:
-        count, pos = _UINT(payload, pos + 5)[0], pos + 9
-    elif code == 0x45:
+        count, pos = _unpack_uint(payload, pos + 5)[0], pos + 9
+    elif code in (0x45, _NULL):
         return None
     else:
-        raise DecodeError("properties that are no list", pos)
+        raise DecodeError("the properties section is not a list", pos)
     if index >= count:
         return None
     while index:
@@ -391,41 +416,36 @@ def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  
 
 
 def property_at(payload: bytes, bare: int, index: int) -> Any:
-    """One field of the properties section of a bare message that begins at ``bare``; ``None`` if absent."""
+    """Decode one field of the properties section. Return None if it is absent."""
     try:
-        found = field_at(payload, bare, index)
-        if found is None or payload[found[0]] == 0x40:
+        location = field_at(payload, bare, index)
+        if location is None or payload[location[0]] == 0x40:
             return None
-        return decode(payload, found[0])[0]
+        return decode(payload, location[0])[0]
     except (IndexError, struct_error):
-        raise DecodeError("the octets end inside the properties", len(payload)) from None
+        raise DecodeError("the message ends inside the properties", len(payload)) from None
 
 
 def check_order(payload: bytes, bare: int) -> None:
-    """``DecodeError`` where what was read of a bare message could be another to others: a section comes twice, or late.
+    """Raise DecodeError if the bare message has a duplicate or misplaced section.
 
-    Libraries differ in which of two sections they take.
+    A user-id check depends on this: a receiver might otherwise read a later properties section than the one checked.
     """
     pos, last = bare, MESSAGE_ANNOTATIONS
     try:
         if payload[pos : pos + 3] == b"\x00Ss" and payload[pos + 3] in _LISTS:
             pos, last = skip(payload, pos + 3), PROPERTIES
         if payload[pos : pos + 4] == b"\x00Sw\xa1" and pos + 5 + payload[pos + 4] == len(payload):
-            return  # a short text, which most bodies are, and nothing behind it
+            return  # Fast path: a short string that ends the message.
     except (IndexError, struct_error):
-        pass  # it ends too soon, and is told so
-    check_sections(payload, pos, last, most_sections(len(payload)))
+        pass  # check_sections reports the truncation.
+    check_sections(payload, pos, last, _max_sections(len(payload)))
 
 
-# Fields that are an id: of these types, by format code (Part 3, 3.2.4: "message-id-ulong" and its three kin).
-_IDS = frozenset({0x44, 0x53, 0x80, 0x98, 0xA0, 0xB0, 0xA1, 0xB1})
+def check_properties(payload: bytes, bare: int) -> tuple[int | None, int]:  # hot path
+    """Validate the properties section. Return its absolute expiry time, if any, and the offset just past it.
 
-
-def check_properties(payload: bytes, bare: int) -> tuple[int | None, int]:  # hot: run for each message that is received
-    """Whether the properties of a bare message that begins at ``bare`` are what the standard says, in one walk.
-
-    Their expiry time, ``None`` if there is none, and the offset of what follows them. ``DecodeError`` for sizes that do
-    not add up, text that is none and ids of another type; other fields of a wrong type count as absent when read.
+    Inconsistent sizes and invalid UTF-8 raise DecodeError. Fields of an unexpected type are tolerated.
     """
     size = len(payload)
     try:
@@ -441,13 +461,13 @@ def check_properties(payload: bytes, bare: int) -> tuple[int | None, int]:  # ho
         if code == 0xC0:
             end, count, pos = pos + 2 + payload[pos + 1], payload[pos + 2], pos + 3
         elif code == 0xD0:
-            end, count, pos = pos + 5 + _UINT(payload, pos + 1)[0], _UINT(payload, pos + 5)[0], pos + 9
-        elif code == 0x45:
+            end, count, pos = pos + 5 + _unpack_uint(payload, pos + 1)[0], _unpack_uint(payload, pos + 5)[0], pos + 9
+        elif code in (0x45, _NULL):
             return None, pos + 1
         else:
-            raise DecodeError("properties that are no list", pos)
+            raise DecodeError("the properties section is not a list", pos)
         if count > PROPERTY_COUNT or end > size:
-            raise DecodeError("properties that are no list of thirteen fields", pos)
+            raise DecodeError("the properties section is truncated or has more than 13 fields", pos)
         expiry = None
         for index in range(count):
             code = payload[pos]
@@ -460,8 +480,6 @@ def check_properties(payload: bytes, bare: int) -> tuple[int | None, int]:  # ho
             elif code == 0x83 and index != ABSOLUTE_EXPIRY_TIME:
                 pos += 9
             else:
-                if index in (MESSAGE_ID, CORRELATION_ID) and code not in _IDS:
-                    raise DecodeError(f"an id with the format code {code:#04x}: a string, uuid, ulong or binary", pos)
                 value, pos = decode(payload, pos)
                 if index == ABSOLUTE_EXPIRY_TIME and isinstance(value, int):
                     expiry = int(value)
@@ -469,69 +487,62 @@ def check_properties(payload: bytes, bare: int) -> tuple[int | None, int]:  # ho
             raise DecodeError("the size of the properties does not match their fields", pos)
         return expiry, end
     except (IndexError, struct_error):
-        raise DecodeError("the octets end inside the properties", size) from None
+        raise DecodeError("the message ends inside the properties", size) from None
     except UnicodeDecodeError:
-        raise DecodeError("text in the properties that is not utf-8", bare) from None
+        raise DecodeError("the properties contain text that is not utf-8", bare) from None
 
 
 def peek_properties(payload: bytes, *indices: int, bare: int | None = None) -> tuple[Any, ...]:
-    """These fields of the properties section (``TO``, ``SUBJECT``, ``ABSOLUTE_EXPIRY_TIME`` …), and only these."""
+    """Decode only the given fields of the properties section, such as ``TO`` and ``SUBJECT``."""
     if bare is None:
         bare = bare_offset(payload)
     return tuple([property_at(payload, bare, index) for index in indices])
 
 
 def delivery_count_of(payload: bytes) -> int:
-    """How often the message was delivered before, by its header."""
+    """Return the header's count of previous failed deliveries."""
     header = split_header(payload)[0]
     return 0 if header is None else header[4]
 
 
 def is_expired(payload: bytes, now: int) -> bool:
-    """Whether the absolute expiry time of a message has passed at ``now``, milliseconds since the epoch."""
+    """Return whether the absolute expiry time has passed at ``now``, in milliseconds since the epoch."""
     expiry = property_at(payload, bare_offset(payload), ABSOLUTE_EXPIRY_TIME)
     return isinstance(expiry, int) and 0 < expiry <= now
 
 
-_LIST8, _LIST32 = Struct(">BB").unpack_from, Struct(">II").unpack_from
-_NARROW, _WIDE = Struct(">BBB").pack, Struct(">BII").pack
-_NULL = 0x40
+_unpack_list8, _unpack_list32 = Struct(">BB").unpack_from, Struct(">II").unpack_from
+_pack_list8, _pack_list32 = Struct(">BBB").pack, Struct(">BII").pack
 
 Asked = tuple[object, object, object]
 
 
 def asked_of(payload: bytes, bare: int) -> Asked | None:
-    """The absolute expiry time, the group id and the group sequence of a bare message that begins at ``bare``.
-
-    None where none of them is set, which is the usual case and costs no more than the way to the first of them.
-    """
+    """Return the absolute expiry time, group ID and group sequence in one pass, or None if none is set."""
     try:
-        found = field_at(payload, bare, ABSOLUTE_EXPIRY_TIME)
-        if found is None:
+        location = field_at(payload, bare, ABSOLUTE_EXPIRY_TIME)
+        if location is None:
             return None
-        pos, count = found
+        pos, count = location
         if count <= GROUP_ID:
             return None if payload[pos] == _NULL else (decode(payload, pos)[0], None, None)
-        return _with_group(payload, pos, count)
+        return _read_group_fields(payload, pos, count)
     except (IndexError, struct_error):
-        raise DecodeError("the octets end inside the properties", len(payload)) from None
+        raise DecodeError("the message ends inside the properties", len(payload)) from None
 
 
-def _with_group(payload: bytes, pos: int, count: int) -> Asked | None:
+def _read_group_fields(payload: bytes, pos: int, count: int) -> Asked | None:
     expiry = decode(payload, pos)[0]
     for _ in range(ABSOLUTE_EXPIRY_TIME, GROUP_ID):
         pos = skip(payload, pos)
-    group, behind = decode(payload, pos)
+    group, end = decode(payload, pos)
     if group is None:
         return None if expiry is None else (expiry, None, None)
-    return expiry, group, decode(payload, behind)[0] if count > GROUP_SEQUENCE else None
+    return expiry, group, decode(payload, end)[0] if count > GROUP_SEQUENCE else None
 
 
 def without_expiry(payload: bytes) -> bytes:
-    """The message without an absolute expiry time in its properties; all other octets are as they were.
-
-    Where the properties cannot be read they stay, whatever they are.
-    """
+    """Return the message with its absolute expiry time set to null. Malformed properties are left unchanged."""
     try:
         return _without_expiry(payload, bare_offset(payload))
     except (DecodeError, IndexError, struct_error):
@@ -541,67 +552,67 @@ def without_expiry(payload: bytes) -> bytes:
 def _without_expiry(payload: bytes, bare: int) -> bytes:
     if bare >= len(payload):
         return payload
-    code, form = section_at(payload, bare)
-    if code != PROPERTIES or payload[form] not in (0xC0, 0xD0):
+    code, list_pos = section_at(payload, bare)
+    if code != PROPERTIES or payload[list_pos] not in (0xC0, 0xD0):
         return payload
-    wide = payload[form] == 0xD0
-    size, count = _LIST32(payload, form + 1) if wide else _LIST8(payload, form + 1)
+    is_list32 = payload[list_pos] == 0xD0
+    size, count = _unpack_list32(payload, list_pos + 1) if is_list32 else _unpack_list8(payload, list_pos + 1)
     if count <= ABSOLUTE_EXPIRY_TIME:
         return payload
-    begin = form + (9 if wide else 3)
+    begin = list_pos + (9 if is_list32 else 3)
     pos = begin
     for _ in range(ABSOLUTE_EXPIRY_TIME):
         pos = skip(payload, pos)
     end = skip(payload, pos)
-    if end > form + size + (5 if wide else 2):
-        return payload  # fields that are not all inside the list
-    head = (_WIDE if wide else _NARROW)(payload[form], size - (end - pos - 1), count)
-    return payload[:form] + head + payload[begin:pos] + bytes((_NULL,)) + payload[end:]
+    if end > list_pos + size + (5 if is_list32 else 2):
+        return payload  # The field extends past the end of the list.
+    head = (_pack_list32 if is_list32 else _pack_list8)(payload[list_pos], size - (end - pos - 1), count)
+    return payload[:list_pos] + head + payload[begin:pos] + bytes((_NULL,)) + payload[end:]
 
 
-_LONGEST_HEAD: Final = 1024
-"""Octets in which a section has said what it is and how long; only a described value with a descriptor of half of that
-could not."""
+_MAX_SECTION_HEAD: Final = 1024
+"""The most bytes buffered while waiting for a section's descriptor and size. Real descriptors are far shorter."""
 
 
 class SectionWalk:
-    """Where in its sections a message is that comes in parts."""
+    """Applies :func:`check_sections` incrementally to a message that arrives in chunks."""
 
-    __slots__ = ("_count", "_held", "_last", "_rest", "_size")
+    __slots__ = ("_buffer", "_count", "_last", "_remaining", "_size")
 
     def __init__(self) -> None:
         self._last = 0
-        self._rest = 0
-        """Octets of the section that has begun which are still to come."""
-        self._held = b""
-        """The beginning of a section that does not say yet how long it is."""
+        self._remaining = 0
+        """Bytes of the current section that have not arrived yet."""
+        self._buffer = b""
+        """The start of a section whose size is not known yet."""
         self._count = 0
         self._size = 0
 
     def feed(self, part: bytes) -> None:
-        """Look at one part. ``DecodeError`` where a section is not what Part 3, 3.2 says comes next, or where there
-        are more than anybody looks through."""
+        """Check the next chunk. Raise DecodeError for an invalid or misplaced section, or for too many sections."""
         size = len(part)
         self._size += size
-        if self._rest > size:
-            self._rest -= size
+        if self._remaining > size:
+            self._remaining -= size
             return
-        octets, pos = self._held + part[self._rest :], 0
-        self._rest = 0
-        while pos < len(octets):
+        data, pos = self._buffer + part[self._remaining :], 0
+        self._remaining = 0
+        while pos < len(data):
             try:
-                code, value = section_at(octets, pos)
-                form, behind = octets[value], skip(octets, value)
+                code, value_pos = section_at(data, pos)
+                format_code, end = data[value_pos], skip(data, value_pos)
             except (DecodeError, IndexError, struct_error):
-                if len(octets) - pos >= _LONGEST_HEAD:
-                    raise DecodeError("a section that does not say what it is", pos) from None
-                break  # it may be that more has to come
-            if code not in FOLLOWERS[self._last] or form not in FORMS[code]:
-                raise DecodeError(f"section {code:#x} of format code {form:#04x} after section {self._last:#x}", pos)
-            self._last = code
+                if len(data) - pos >= _MAX_SECTION_HEAD:
+                    raise DecodeError("invalid section descriptor or size", pos) from None
+                break  # Wait for more data.
+            if format_code not in _FORMAT_CODES[code]:
+                raise DecodeError(f"section {code:#x} cannot hold a value of format code {format_code:#04x}", pos)
+            if code not in FOLLOWERS[self._last]:
+                raise _order_error(code, self._last, pos)
+            self._last = _EARLY_FOOTER if code == FOOTER and self._last < DATA else code
             self._count += 1
-            if self._count > most_sections(self._size):
-                raise DecodeError(f"{self._count} sections in {self._size} octets", pos)
-            pos = behind
-        self._held = octets[pos:]
-        self._rest = max(pos - len(octets), 0)
+            if self._count > (limit := _max_sections(self._size)):
+                raise DecodeError(f"too many sections in {self._size} bytes: the limit is {limit}", pos)
+            pos = end
+        self._buffer = data[pos:]
+        self._remaining = max(pos - len(data), 0)

@@ -54,10 +54,10 @@ async def test_rule_153_rule_154_correlation_ids_of_octets(face: Face) -> None:
     text.jms_correlation_id = "text"
     first, second = await sent(play, octets, text)
     assert first.jms_correlation_id_bytes == bytes(range(256))
-    with pytest.raises(jmsish.MessageFormatError, match="jms_correlation_id has its text"):
+    with pytest.raises(jmsish.MessageFormatError, match="not binary"):
         _ = second.jms_correlation_id_bytes
     for wrong in ("ID:AMQP_UUID:no", "ID:AMQP_BINARY:A", "ID:AMQP_ULONG:-1"):
-        with pytest.raises(jmsish.MessageFormatError, match="does not hold the"):
+        with pytest.raises(jmsish.MessageFormatError, match="invalid ID"):
             text.jms_correlation_id = wrong
 
 

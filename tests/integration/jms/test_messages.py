@@ -102,7 +102,7 @@ async def test_rule_161_rule_169_conversions_of_what_came(face: Face) -> None:
     assert (received.get_int_property("b"), received.get_double_property("s")) == (7, 7.5)
     with pytest.raises(jmsish.MessageFormatError, match="property b is a short and cannot be read as byte"):
         received.get_byte_property("b")
-    with pytest.raises(ValueError, match="is no int"):
+    with pytest.raises(ValueError, match="not a valid int"):
         received.get_int_property("s")
     assert received.get_boolean_property("absent") is False and received.get_string_property("absent") is None
 

@@ -57,7 +57,7 @@ async def test_what_is_no_type_of_a_body_is_refused_before_anything_is_received(
 ) -> None:
     play = await stage(face, mode, "m1")
     consumer = await play.consumer()
-    with pytest.raises(TypeError, match="the type of a body is a class such as str"):
+    with pytest.raises(TypeError, match="must be a class"):
         await consumer.receive_body(wrong, timeout=5)
     message = await consumer.receive(timeout=5)
     assert message.body == "m1" and message.delivery_count == 1

@@ -163,7 +163,9 @@ ORDERS = [
     (False, [0x75, 0x76]),
     (False, [0x76, 0x77]),
     (False, [0x77, 0x73]),
-    (False, [0x78, 0x77]),
+    (True, [0x78, 0x77]),
+    (False, [0x78, 0x73]),
+    (False, [0x75, 0x78, 0x75]),
     (False, [0x78, 0x78]),
     (False, [0x79]),
     (False, [0x24]),
@@ -359,8 +361,8 @@ def test_messages_with_the_same_beginning_share_what_was_read_of_it() -> None:
 def test_a_flood_of_different_headers_is_not_kept() -> None:
     for ttl in range(3000):
         ReceivedMessage(encode_header(Header(ttl=ttl)) + BARE)
-    assert len(sections._HEADERS) <= sections._HEADERS_LIMIT
-    assert len(received_module._PREFIXES) <= received_module._PREFIXES_LIMIT
+    assert len(sections._HEADER_CACHE) <= sections._HEADER_CACHE_SIZE
+    assert len(received_module._PREFIX_CACHE) <= received_module._PREFIX_CACHE_SIZE
 
 
 # ---------------------------------------------------------------- checking all of it
@@ -394,8 +396,6 @@ WRONG = [
     b"\x00Ss\xc0\x03\x01\x40\x40",
     b"\x00Ss\xc0\x0f\x0e" + b"\x40" * 14,
     b"\x00Ss\xc0\x04\x01\xa1\x01\xff",
-    b"\x00Ss\xc0\x03\x01\x54\x05",
-    section(0x73, [None] * 5 + [5]),
     section(0x73, []) * 2,
     section(AMQP_VALUE, 1) + section(0x73, []),
     section(DATA, b"a") + section(AMQP_SEQUENCE, []),

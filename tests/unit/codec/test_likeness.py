@@ -171,7 +171,7 @@ def test_a_likeness_says_where_the_body_is():
     assert like is not None
     assert like.is_short_text
     assert payload[like.end : like.end + 4] == SHORT_TEXT
-    assert payload[like.id_at : like.id_end] == f"{PREFIX}100".encode()
+    assert payload[like.id_start : like.id_end] == f"{PREFIX}100".encode()
     assert like.known == "known"
 
 

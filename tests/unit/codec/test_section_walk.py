@@ -52,7 +52,7 @@ def test_every_section_has_its_followers() -> None:
     allowed = {(last, code) for last in SECTIONS for code in SECTIONS if is_in_order(SECTIONS[last] + SECTIONS[code])}
     body = {0x75, 0x76, 0x77}
     in_order = {(last, code) for last in SECTIONS for code in SECTIONS if last < code and not {last, code} <= body}
-    assert allowed == in_order | {(0x75, 0x75), (0x76, 0x76)}
+    assert allowed == in_order | {(0x75, 0x75), (0x76, 0x76)} | {(0x78, code) for code in body}
     assert FOLLOWERS[0] == set(SECTIONS)
 
 

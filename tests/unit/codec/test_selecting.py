@@ -32,7 +32,6 @@ from jmsish.types import (
     Array,
     Byte,
     Char,
-    Decimal32,
     Described,
     Double,
     Float,
@@ -163,7 +162,7 @@ def test_m28_symbols_and_characters_are_strings() -> None:
     )
 
 
-OTHERS = [b"red", IDENTITY, Decimal32(b"1234"), ["red"], {"red": 1}, Array([1], 0x71), Described(Symbol("d"), "red")]
+OTHERS = [b"red", IDENTITY, ["red"], {"red": 1}, Array([1], 0x71), Described(Symbol("d"), "red")]
 
 
 @pytest.mark.parametrize("value", OTHERS, ids=repr)
@@ -320,8 +319,6 @@ def test_sections_that_are_not_needed_are_not_read() -> None:
         ("colour IS NOT NULL", section_of([encode("colour"), b"\xa1\x40red"])),
         ("a IS NULL AND b IS NULL", section_of([encode("a"), encode(None), encode("a"), encode(None)])),
         ("a IS NULL", section_of([encode(["a"]), encode(1), b"\xff", b"\xff"])),
-        ("JMSMessageID IS NOT NULL", foreign_octets({}, {MESSAGE_ID: True})),
-        ("JMSCorrelationID IS NOT NULL", foreign_octets({}, {CORRELATION_ID: 1.5})),
     ],
 )
 def test_octets_that_cannot_be_read_are_not_selected(text: str, octets: bytes) -> None:

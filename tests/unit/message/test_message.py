@@ -79,7 +79,7 @@ def test_m01_the_annotation_says_the_type(number: int, body: tuple[int, Any], ki
 
 @pytest.mark.parametrize("number", [Byte(-1), Byte(6), "text", True, 99, 1.0])
 def test_m01_a_type_that_there_is_not_is_refused(number: Any) -> None:
-    with pytest.raises(MessageFormatError, match="the types of messages are 0 to 5"):
+    with pytest.raises(MessageFormatError, match="expected 0 to 5"):
         incoming((AMQP_VALUE, "x"), annotations={TYPE: number})
 
 
@@ -315,11 +315,16 @@ def test_m17_delivery_time(value: Any) -> None:
     assert incoming(fields={9: Timestamp(5)}).jms_delivery_time == 5
 
 
-@pytest.mark.parametrize("value", [5, "soon", UInt(5), True])
+@pytest.mark.parametrize("value", [1.5, "soon", True])
 def test_m17_a_delivery_time_of_another_type_is_refused(value: Any) -> None:
     message = incoming(annotations={"x-opt-delivery-time": value})
-    with pytest.raises(MessageFormatError, match="neither a long nor a timestamp"):
+    with pytest.raises(MessageFormatError, match="x-opt-delivery-time"):
         _ = message.jms_delivery_time
+
+
+@pytest.mark.parametrize("value", [5, UInt(5)])
+def test_delivery_time_may_have_any_integer_type(value: int) -> None:
+    assert incoming(annotations={"x-opt-delivery-time": value}).jms_delivery_time == 5
 
 
 DESTINATIONS = [
@@ -427,7 +432,7 @@ def test_a_body_makes_the_message_that_fits(body: Any, kind: type, value: Any) -
 
 @pytest.mark.parametrize("body", [5, 1.5, True, object(), {1, 2}])
 def test_other_bodies_need_an_object_message(body: Any) -> None:
-    with pytest.raises(MessageFormatError, match="an ObjectMessage takes any other value"):
+    with pytest.raises(MessageFormatError, match="ObjectMessage"):
         body_to_message(body)
 
 
@@ -494,5 +499,5 @@ def test_rule_118_rule_120_get_body_and_whether_it_can(
         assert found == (message.body or None) if found is not None else not message.body
     for kind in others:
         assert not message.is_body_assignable_to(kind)
-        with pytest.raises(MessageFormatError, match="cannot be had as"):
+        with pytest.raises(MessageFormatError, match="cannot read .* as"):
             message.get_body(kind)

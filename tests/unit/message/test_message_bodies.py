@@ -178,9 +178,9 @@ def test_rule_175_what_jms_has_no_type_for_is_refused_by_name(value: Any) -> Non
 
 
 def test_rule_175_the_error_says_what_carries_it() -> None:
-    with pytest.raises(MessageFormatError, match="an ObjectMessage carries lists, maps"):
+    with pytest.raises(MessageFormatError, match="ObjectMessage"):
         MapMessage({"a": [1]})
-    with pytest.raises(MessageFormatError, match="a boolean, a number of at most 64 bits or a text"):
+    with pytest.raises(MessageFormatError, match="expected a bool"):
         TextMessage().properties["a"] = [1]
 
 
@@ -243,9 +243,9 @@ def test_a_body_of_the_wrong_type_is_a_type_error(kind: Any, bodies: list[Any]) 
     "message", [TextMessage("x"), TextMessage(), BytesMessage(b"x"), StreamMessage([1]), Message()]
 )
 def test_a_body_is_asked_for_by_a_class(message: Message, wrong: Any) -> None:
-    with pytest.raises(TypeError, match="the type of a body is a class such as str"):
+    with pytest.raises(TypeError, match="must be a class"):
         message.get_body(wrong)
-    with pytest.raises(TypeError, match="the type of a body is a class such as str"):
+    with pytest.raises(TypeError, match="must be a class"):
         message.is_body_assignable_to(wrong)
 
 
@@ -321,7 +321,7 @@ def test_rule_169_the_conversion_table(
         if read in readable:
             assert get() == readable[read]
         else:
-            with pytest.raises(MessageFormatError, match=f"is a {written} and cannot be read as {read}"):
+            with pytest.raises(MessageFormatError, match=f"has type {written} and cannot be read as {read}"):
                 get()
     assert mapping.get_object("a") == value
 

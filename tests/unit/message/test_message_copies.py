@@ -16,7 +16,7 @@ from jmsish.codec.message import AMQP_VALUE, DATA, ReceivedMessage, encode_for_s
 from jmsish.destination import Queue
 from jmsish.errors import MessageFormatError, MessageNotWriteableError
 from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage, message_from
-from jmsish.message.pickling import unpickled
+from jmsish.message.pickling import load_pickle
 from jmsish.types import Byte, Symbol
 
 PICKLE = "application/x-python-serialize"
@@ -147,7 +147,7 @@ def test_a_pickle_is_octets_until_it_is_read_with_the_classes_it_may_hold() -> N
     assert message.unpickle(allow=[Order, Line, datetime.date]) == ORDER
     assert message.unpickle(allow={Order, Line, datetime.date}) == ORDER, "as often as one likes"
     assert through(message).unpickle(allow=(Order, Line, datetime.date)) == ORDER, "and after it was sent on"
-    with pytest.raises(MessageFormatError, match="cannot be had as Order"):
+    with pytest.raises(MessageFormatError, match="cannot read .* as Order"):
         message.get_body(Order)
 
 
@@ -172,19 +172,19 @@ def by_getattr(kind: type, name: str) -> bytes:
 
 
 def test_members_of_enumerations_as_some_versions_write_them() -> None:
-    assert unpickled(by_getattr(Colour, "RED"), [Colour]) is Colour.RED
+    assert load_pickle(by_getattr(Colour, "RED"), [Colour]) is Colour.RED
 
 
 @pytest.mark.parametrize(("kind", "name", "allow"), [(Colour, "RED", []), (Order, "__init__", [Order]),
                                                      (Colour, "__doc__", [Colour])])  # fmt: skip
 def test_no_attribute_of_anything_else_is_had(kind: type, name: str, allow: list[type]) -> None:
     with pytest.raises(MessageFormatError):
-        unpickled(by_getattr(kind, name), allow)
+        load_pickle(by_getattr(kind, name), allow)
 
 
 @pytest.mark.parametrize("allow", [[], [Order], [Order, datetime.date], [Line]])
 def test_a_class_that_is_not_allowed_is_refused_by_name(allow: list[type]) -> None:
-    with pytest.raises(MessageFormatError, match=r"asks for .*(Order|Line), which is not among the classes allowed"):
+    with pytest.raises(MessageFormatError, match=r"refers to .*(Order|Line), which is not among the classes allowed"):
         pickled(ORDER).unpickle(allow=allow)
 
 
@@ -207,7 +207,7 @@ def test_a_function_is_never_called(value: Any, allow: list[type]) -> None:
     if value is Trap and Trap in allow:
         assert message.unpickle(allow=allow) is Trap
         return
-    with pytest.raises(MessageFormatError, match="the pickle cannot be read: it asks for"):
+    with pytest.raises(MessageFormatError, match="the pickle cannot be read: it refers to"):
         message.unpickle(allow=allow)
     assert not Trap.sprung
 
@@ -222,12 +222,12 @@ def test_nothing_reads_a_pickle_by_itself() -> None:
 
 
 OTHERS = [
-    (lambda: ObjectMessage(b"x"), "the body is no pickle"),
-    (lambda: through(ObjectMessage({"a": 1})), "the body is no pickle"),
+    (lambda: ObjectMessage(b"x"), "not a pickle"),
+    (lambda: through(ObjectMessage({"a": 1})), "not a pickle"),
     (lambda: of_octets(b"\x80\x04", PICKLE), "the pickle cannot be read"),
     (lambda: of_octets(b"", PICKLE), "the pickle cannot be read"),
-    (lambda: of_octets(b"\x80\x04I5\n.", "application/octet-stream"), "the body is no pickle"),
-    (lambda: of_octets(b"\xac\xed", "application/x-java-serialized-object"), "the body is no pickle"),
+    (lambda: of_octets(b"\x80\x04I5\n.", "application/octet-stream"), "not a pickle"),
+    (lambda: of_octets(b"\xac\xed", "application/x-java-serialized-object"), "not a pickle"),
 ]
 
 

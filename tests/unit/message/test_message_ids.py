@@ -81,14 +81,13 @@ def test_m19_m20_no_id_is_lost(wire: Any) -> None:
     ],
 )
 def test_m19_an_encoded_id_that_is_none_is_refused(text: str) -> None:
-    with pytest.raises(MessageFormatError, match="does not hold the"):
+    with pytest.raises(MessageFormatError, match="invalid ID"):
         TextMessage("x").jms_correlation_id = text
 
 
-@pytest.mark.parametrize("wire", [5, True, 1.5, [1]])
-def test_an_id_of_another_type_is_refused(wire: Any) -> None:
-    with pytest.raises(MessageFormatError, match="AMQP knows string, uuid, ulong and binary"):
-        _ = received({5: [wire] if wire is not True else [wire]}).jms_correlation_id
+@pytest.mark.parametrize("wire", [-5, True, 1.5, [1]])
+def test_nonstandard_id_is_read_as_a_string(wire: Any) -> None:
+    assert received({5: wire}).jms_correlation_id == str(wire)
 
 
 @pytest.mark.parametrize(

@@ -106,14 +106,14 @@ def test_m28_types_that_jms_lacks_read_as_the_nearest(value: Any, kind: str, num
     assert message.properties["a"] == value and type(message.properties["a"]) is type(value)
     assert message.get_long_property("a") == number and message.get_string_property("a") == text
     smaller = {"short": "byte", "int": "short", "long": "int"}[kind]
-    with pytest.raises(MessageFormatError, match=f"is a {kind} and cannot be read as {smaller}"):
+    with pytest.raises(MessageFormatError, match=f"has type {kind} and cannot be read as {smaller}"):
         getattr(message, f"get_{smaller}_property")("a")
 
 
 def test_m28_more_of_these() -> None:
     message = received({"u": ULong(2**63), "s": Symbol("12"), "c": Char("7"), "i": IDENTITY, "b": b"x"})
     assert message.get_string_property("u") == str(2**63) and message.get_object_property("u") == 2**63
-    with pytest.raises(ValueError, match="out of range for a long"):
+    with pytest.raises(ValueError, match="out of range .*long"):
         message.get_long_property("u")
     assert message.get_int_property("s") == 12 and message.get_int_property("c") == 7
     assert message.get_string_property("i") == str(IDENTITY) and message.get_object_property("b") == b"x"
@@ -200,23 +200,21 @@ def test_rule_156_names_that_may_be_given(name: str) -> None:
 @pytest.mark.parametrize("name", BAD_NAMES)
 def test_rule_156_m113_names_that_may_not_be_given(name: str) -> None:
     for write in (TextMessage("x").properties.__setitem__, TextMessage("x").set_int_property):
-        with pytest.raises(
-            ValueError, match="the name of a property is empty|no name of a property|a word of the selector|is a header"
-        ):
+        with pytest.raises(ValueError, match="invalid property name"):
             write(name, 1)
     assert name == "" or received({name: 1}).properties[name] == 1, "but a message may come with them"
 
 
 def test_rule_156_a_header_is_set_as_what_it_is() -> None:
-    with pytest.raises(ValueError, match="it is the attribute jms_correlation_id of the message"):
+    with pytest.raises(ValueError, match="jms_correlation_id"):
         TextMessage("x").properties["JMSCorrelationID"] = "a"
     for read in (TextMessage("x").get_int_property, TextMessage("x").get_string_property):
-        with pytest.raises(ValueError, match="the name of a property is empty"):
+        with pytest.raises(ValueError, match="empty"):
             read("")
 
 
 def test_rule_156_a_name_is_a_text() -> None:
-    with pytest.raises(TypeError, match="the name of a property is a str"):
+    with pytest.raises(TypeError, match="must be a str"):
         TextMessage("x").properties[None] = 1  # type: ignore[index]
 
 
@@ -341,7 +339,7 @@ def test_rule_161_the_conversion_table(
             readable[read] + 0.0 if read in ("float", "double") else readable[read]
         )
     else:
-        with pytest.raises(MessageFormatError, match=f"property a is a {written} and cannot be read as {read}"):
+        with pytest.raises(MessageFormatError, match=f"property a has type {written} and cannot be read as {read}"):
             getattr(message, f"get_{read}_property")("a")
 
 
@@ -383,7 +381,7 @@ def test_rule_159_what_is_not_there_or_none(present: bool) -> None:
     assert message.get_boolean_property("a") is False
     assert message.get_string_property("a") is None and message.get_object_property("a") is None
     for read in ("byte", "short", "int", "long", "float", "double"):
-        with pytest.raises(NumberFormatError, match="property a is not there, or None"):
+        with pytest.raises(NumberFormatError, match="property a is missing"):
             getattr(message, f"get_{read}_property")("a")
 
 

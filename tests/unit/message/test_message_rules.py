@@ -142,7 +142,7 @@ def test_rule_154_octets_of_an_id_that_is_none_of_octets(text: str) -> None:
     message = TextMessage("x")
     message.jms_correlation_id = text
     for each in (message, sent(message)):
-        with pytest.raises(MessageFormatError, match="jms_correlation_id has its text"):
+        with pytest.raises(MessageFormatError, match="not binary"):
             _ = each.jms_correlation_id_bytes
     message.jms_correlation_id = None
     assert message.jms_correlation_id_bytes is None
@@ -204,13 +204,13 @@ def test_m27_typed_encoding_is_what_an_object_message_has_anyway() -> None:
     assert message.get_boolean_property("JMS_AMQP_TYPED_ENCODING") and "JMS_AMQP_TYPED_ENCODING" in message.properties
     assert list(message.properties) == [], "code that copies properties to a message of another type need not know it"
     assert sent(message).body == {"a": 1}
-    with pytest.raises(MessageFormatError, match="Python does not make"):
+    with pytest.raises(MessageFormatError, match="Java object"):
         message.set_boolean_property("JMS_AMQP_TYPED_ENCODING", False)
     with pytest.raises(MessageFormatError, match="is for an ObjectMessage, not a TextMessage"):
         TextMessage("x").set_boolean_property("JMS_AMQP_TYPED_ENCODING", True)
     assert TextMessage("x").get_boolean_property("JMS_AMQP_TYPED_ENCODING") is False
 
 
-def test_a_peer_that_writes_group_properties_as_it_likes_is_read_by_the_fields() -> None:
-    payload = encode_message(application_properties={"JMSXGroupID": "told twice"}, body=(AMQP_VALUE, "x"))
-    assert "JMSXGroupID" not in message_from(ReceivedMessage(payload)).properties
+def test_group_id_falls_back_to_application_property() -> None:
+    payload = encode_message(application_properties={"JMSXGroupID": "g"}, body=(AMQP_VALUE, "x"))
+    assert message_from(ReceivedMessage(payload)).properties["JMSXGroupID"] == "g"

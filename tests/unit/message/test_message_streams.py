@@ -107,7 +107,7 @@ def test_rule_174_until_the_octets_are_read_nothing_else_can_be() -> None:
     message = through(StreamMessage([b"abcd", 5]))
     assert message.read_bytes(2) == b"ab"
     for read in (message.read_int, message.read_object, message.read_string):
-        with pytest.raises(MessageFormatError, match="2 of the 4 octets of value 0 have been read"):
+        with pytest.raises(MessageFormatError, match="value 0 .*2 of 4"):
             read()
     assert message.read_bytes() == b"cd" and message.read_int() == 5
     with pytest.raises(MessageEOFError):

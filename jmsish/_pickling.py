@@ -1,0 +1,74 @@
+"""Keep pickles loadable when classes move between modules.
+
+New pickles name a class by its key in ``_LOCATIONS``. Pickles from 0.1.0 name modules that no longer exist, so this
+module registers stand-ins for them. Stored pickles refer to ``jmsish._pickling.create``: never move or rename it.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+_MESSAGES = ("Message", "TextMessage", "BytesMessage", "MapMessage", "StreamMessage", "ObjectMessage")
+_OPTIONS = ("ConnectionOptions", "ConnectionTarget", "FailoverOptions", "Proxy")
+
+_LOCATIONS = {
+    **{name: f"jmsish.message.{name}" for name in _MESSAGES},
+    **{name: f"jmsish.options.{name}" for name in _OPTIONS},
+    "ReceivedMessage": "jmsish.codec.message.ReceivedMessage",
+    # The rest occur only in pickles from 0.1.0.
+    "Binding": "jmsish.Binding",
+    "Interrupted": "jmsish.ConnectionLostError",
+    "LayerLost": "jmsish.ConnectionLostError",
+    "Header": "jmsish._pickling.Discarded",
+    "Prefix": "jmsish._pickling.Discarded",
+}
+"""The current import path of each class name that a pickle may contain."""
+
+_REMOVED_MODULES = (
+    "jmsish.broker.bindings",
+    "jmsish.client.procedures",
+    "jmsish.drivers.transport",
+    "jmsish.engine.received",
+    "jmsish.engine.sections",
+    "jmsish.failover_options",
+    "jmsish.message.octets",
+    "jmsish.option_kinds",
+)
+
+
+class Discarded:
+    """Absorbs a cached value that 0.1.0 pickled and that is now recomputed."""
+
+    def __init__(self, *fields: object) -> None:
+        pass
+
+
+def _find_class(name: str) -> type[object]:
+    if name not in _LOCATIONS:
+        raise AttributeError(f"jmsish cannot unpickle a class named {name!r}")
+    module, _, attribute = _LOCATIONS[name].rpartition(".")
+    cls: type[object] = getattr(import_module(module), attribute)
+    return cls
+
+
+def create(cls: str | type[object]) -> object:
+    """Create an uninitialised instance, whose state pickle then restores."""
+    return object.__new__(_find_class(cls) if isinstance(cls, str) else cls)
+
+
+def reduce(instance: object, state: dict[str, Any]) -> tuple[Any, ...]:
+    """Return a ``__reduce__`` value. An application's subclass is pickled by its import path, as usual."""
+    cls = type(instance)
+    is_listed = cls.__name__ in _LOCATIONS and _find_class(cls.__name__) is cls
+    return create, (cls.__name__ if is_listed else cls,), state
+
+
+class _RemovedModule(ModuleType):
+    def __getattr__(self, name: str) -> type[object]:
+        return _find_class(name)
+
+
+sys.modules.update({name: _RemovedModule(name) for name in _REMOVED_MODULES})
