@@ -27,7 +27,7 @@ from jmsish.conformance.registry import REGISTRY, Scenario
 from jmsish.conformance.stage import QUIET_SECONDS, MismatchError, Stage
 from jmsish.errors import InvalidDestinationError, JMSError, UnsupportedFeatureError
 from jmsish.options import parse_url
-from jmsish.options.validators import unknown_name
+from jmsish.options.suggestions import unknown_name
 from jmsish.profiles.profile import TEMPORARY, TOPIC_CONSUMERS
 
 PASS = "pass"

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import dataclasses
+import functools
+import inspect
+import itertools
+import typing
 from datetime import timedelta
 from typing import Any
 
@@ -14,6 +19,7 @@ from jmsish.options import (
     WITHOUT_EFFECT,
     ConnectionOptions,
     FailoverOptions,
+    OptionKeywords,
     make_options,
     parse_url,
 )
@@ -42,7 +48,7 @@ def test_defaults() -> None:
 def test_defaults_are_as_their_checks_leave_them(kind: type) -> None:
     """A default is not checked when options are made."""
     for field in dataclasses.fields(kind):
-        kept = field.metadata["kind"].check(field.name, field.default)
+        kept = field.metadata["validator"].check(field.name, field.default)
         assert isinstance(field.default, type(kept)) and kept == field.default
 
 
@@ -114,11 +120,11 @@ def test_a_keyword_wins_over_the_url() -> None:
 WRONG = [
     ({"prefetch": -1}, ValueError, "prefetch=-1 is out of range"),
     ({"prefetch": 65536}, ValueError, "out of range"),
-    ({"prefetch": "5"}, TypeError, "prefetch is a whole number"),
-    ({"prefetch": True}, TypeError, "prefetch is a whole number"),
-    ({"prefetch": None}, TypeError, "prefetch is a whole number"),
+    ({"prefetch": "5"}, TypeError, "prefetch .*integer"),
+    ({"prefetch": True}, TypeError, "prefetch .*integer"),
+    ({"prefetch": None}, TypeError, "prefetch .*integer"),
     ({"prefech": 1}, ValueError, "did you mean 'prefetch'"),
-    ({"zzz": 1}, ValueError, "there are: .*cancel_on_commit"),
+    ({"zzz": 1}, ValueError, "'zzz'.*cancel_on_commit"),
     ({"cancel_on_commit": "allways"}, ValueError, "did you mean 'always'"),
     ({"cancel_on_commit": 1}, TypeError, "one of auto, always, never"),
     ({"local_priority": 1}, TypeError, "True or False"),
@@ -132,7 +138,7 @@ WRONG = [
     ({"redelivery_outcome": "modified"}, ValueError, "did you mean 'modified_failed'"),
     ({"max_frame_size": 511}, ValueError, "out of range"),
     ({"token": "secret"}, TypeError, "callable"),
-    ({"vhost": 1}, TypeError, "vhost is a str"),
+    ({"vhost": 1}, TypeError, "vhost must be a str"),
     ({"sasl_mechanisms": ()}, ValueError, "one or more names"),
 ]
 
@@ -149,15 +155,15 @@ WRONG_PARAMETERS = [
     ("jms.prefetc=1", "did you mean 'jms.prefetch'"),
     ("prefetch=1", "did you mean 'jms.prefetch'"),
     ("jms.prefetchPolicy.quePrefetch=1", "did you mean 'jms.prefetchPolicy.queuePrefetch'"),
-    ("jms.prefetch=x", "jms.prefetch=x: not a whole number"),
+    ("jms.prefetch=x", "jms.prefetch .*integer.*'x'"),
     ("jms.prefetch", "has no value"),
-    ("jms.local_priority=yes", "neither true nor false"),
-    ("jms.sendTimeout=soon", "not a number"),
+    ("jms.local_priority=yes", "true or false.*'yes'"),
+    ("jms.sendTimeout=soon", "number.*'soon'"),
     ("jms.token=x", "only as a keyword"),
     ("jms.clock=x", "only as a keyword"),
-    ("jms.forceAsyncSend=true", "of Qpid JMS has no counterpart"),
-    ("transport.trustStoreLocation=x", "TLS is set up by the options jms.tls_"),
-    ("failover.maxReconnectAttempts=3", "is no failover URL"),
+    ("jms.forceAsyncSend=true", "not supported.*on_completion"),
+    ("transport.trustStoreLocation=x", "jms.tls_ca"),
+    ("failover.maxReconnectAttempts=3", "requires a failover URL"),
 ]
 
 
@@ -200,30 +206,30 @@ def test_credentials_are_decoded_and_not_shown() -> None:
 
 
 WRONG_URLS = [
-    ("ampq://h", "unknown scheme 'ampq': did you mean 'amqp'.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
+    ("ampq://h", "ampq.*did you mean 'amqp'.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
     ("ampqs://h", "did you mean 'amqps'"),
-    ("http://h", r"unknown scheme 'http' \(in .*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
-    ("localhost:5672", "is no URL such as amqp://host:port"),
-    ("", "is no URL"),
-    ("amqp://", "names no host"),
-    ("amqp://:5672", "names no host"),
-    ("failover:(amqp://a,,amqp://b)", "names no single host"),
-    ("amqp://a:1,b:2", r"several brokers are failover:\(amqp://a,amqp://b\)"),
-    ("amqp://a b", "names no single host"),
-    ("amqp://h:0", "no number from 1 to 65535"),
-    ("amqp://h:65536", "no number from 1 to 65535"),
-    ("amqp://h:x", "no number from 1 to 65535"),
-    ("amqp://h:", "no number from 1 to 65535"),
-    ("amqp://::1", "stands in brackets"),
-    ("amqp://h/vhost", r"a virtual host is chosen by \?amqp.vhost=NAME"),
+    ("http://h", r"http.*unknown scheme.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
+    ("localhost:5672", "such as amqp://host:port"),
+    ("", "such as amqp"),
+    ("amqp://", "host is missing"),
+    ("amqp://:5672", "host is missing"),
+    ("failover:(amqp://a,,amqp://b)", "invalid host"),
+    ("amqp://a:1,b:2", r"use failover:\(amqp://a,amqp://b\)"),
+    ("amqp://a b", "invalid host"),
+    ("amqp://h:0", "from 1 to 65535"),
+    ("amqp://h:65536", "from 1 to 65535"),
+    ("amqp://h:x", "from 1 to 65535"),
+    ("amqp://h:", "from 1 to 65535"),
+    ("amqp://::1", "in brackets"),
+    ("amqp://h/vhost", r"with \?amqp.vhost=NAME"),
     ("amqpws://h/a b", "must be written as %XX"),
     ("amqpws://h/a#b", "has a path"),
     ("amqpw://h", "did you mean 'amqpws'"),
     ("vm://", "does not name an embedded broker"),
-    ("failover:", "is not of the form"),
-    ("failover:amqp://a", "is not of the form"),
-    ("failover:()", "is no URL"),
-    ("failover:(failover:(amqp://a))", "is no URL|failover"),
+    ("failover:", "expected the form"),
+    ("failover:(amqp://a", "expected the form"),
+    ("failover:()", "such as amqp"),
+    ("failover:(failover:(amqp://a))", "single failover"),
 ]
 
 
@@ -234,7 +240,7 @@ def test_a_wrong_url_is_refused(url: str, text: str) -> None:
 
 
 def test_a_url_is_a_text() -> None:
-    with pytest.raises(TypeError, match="a URL is a str"):
+    with pytest.raises(TypeError, match="a URL must be a str"):
         parse_url(b"amqp://h")  # type: ignore[arg-type]
 
 
@@ -291,10 +297,10 @@ def test_tls_options_are_options_like_others() -> None:
     ["amqp://h?jms.tls_ca=x", "vm://b?jms.tls_ca=x", "amqpws://h?jms.tls_ca=x", "failover:(amqp://h)?jms.tls_ca=x"],
 )
 def test_options_of_tls_without_tls_are_an_error_and_not_passed_over(url: str) -> None:
-    with pytest.raises(ValueError, match="tls_ca is for TLS, which .* has not: amqps://"):
+    with pytest.raises(ValueError, match="tls_ca requires TLS.*amqps://"):
         parse_url(url)
     assert parse_url("failover:(amqp://h,amqps://h)?jms.tls_ca=x").targets[1].options.tls_ca == "x"
-    with pytest.raises(ValueError, match="tls_ca is for TLS, which amqp://a has not"):
+    with pytest.raises(ValueError, match="amqp://a'.*tls_ca requires TLS"):
         parse_url("failover:(amqp://a?jms.tls_ca=x,amqps://b)")
     assert parse_url("failover:(amqp://a,amqps://b?jms.tls_ca=x)").targets[1].options.tls_ca == "x"
 
@@ -306,14 +312,14 @@ def test_an_empty_file_or_name_is_none_and_not_the_default(name: str) -> None:
         parse_url("amqps://h", **{name: ""})
     with pytest.raises(ValueError, match=f"{name} is empty"):
         parse_url(f"amqps://h?jms.{name}=")
-    with pytest.raises(ValueError, match=f"{name} has a NUL in it"):
+    with pytest.raises(ValueError, match=f"{name} .*NUL"):
         parse_url(f"amqps://h?jms.{name}=good%00evil")
 
 
 @pytest.mark.parametrize("host", ["good\0.evil", "a\x1bb", "a\x7f", "a\udc80"])
 def test_what_no_name_of_a_host_has_in_it(host: str) -> None:
     """A NUL ended it early for the resolver, and was a fault inside the asyncio client that connects again."""
-    with pytest.raises(ValueError, match="names no single host"):
+    with pytest.raises(ValueError, match="invalid host"):
         parse_url(f"amqp://{host}:5672")
 
 
@@ -370,20 +376,20 @@ def test_no_error_of_a_url_shows_the_password_in_it(url: str, secret: str) -> No
 )
 def test_a_proxy_has_the_name_of_a_host(proxy: str) -> None:
     """As the broker has: what is none is told as what it is, and not looked up."""
-    with pytest.raises(ValueError, match="proxy is an HTTP proxy, as http://host:port"):
+    with pytest.raises(ValueError, match="proxy .*http://host:port"):
         parse_url("amqp://h", proxy=proxy)
 
 
 @pytest.mark.parametrize("name", ["vhost", "tls_key_password"])
 def test_a_text_has_no_half_characters(name: str) -> None:
-    with pytest.raises(ValueError, match=f"{name} has a lone surrogate"):
+    with pytest.raises(ValueError, match=f"{name} .*surrogate"):
         parse_url("amqps://h", **{name: "a\ud800"})
 
 
 def test_a_virtual_host_is_no_longer_than_the_name_of_a_host() -> None:
     """It is said in frames of 512 octets."""
     assert parse_url("amqp://h", vhost="é" * 127).options.vhost == "é" * 127
-    with pytest.raises(ValueError, match="vhost has 255 octets at most"):
+    with pytest.raises(ValueError, match="vhost .*256.*255"):
         parse_url("amqp://h", vhost="é" * 128)
 
 
@@ -417,13 +423,133 @@ def test_no_repr_shows_a_secret() -> None:
 @pytest.mark.parametrize("url", ["amqp://h", "failover:(amqp://h)"])
 def test_credentials_that_no_login_can_carry(url: str, given: dict[str, str]) -> None:
     """A NUL would end a field of PLAIN early (RFC 4616), \\x01 one of XOAUTH2: another name, or a part of it."""
-    with pytest.raises(ValueError, match=r"has a control character or a lone surrogate") as caught:
+    with pytest.raises(ValueError, match=r"control character") as caught:
         parse_url(url, **given)  # type: ignore[arg-type]
     assert not [value for value in given.values() if value in str(caught.value)]
-    with pytest.raises(TypeError, match="password is a str, not bytes"):
+    with pytest.raises(TypeError, match="password must be a str, not bytes"):
         parse_url(url, username="a", password=b"hunter2")  # type: ignore[arg-type]
 
 
 def test_no_delay_of_failover_is_without_end() -> None:
     with pytest.raises(ValueError, match="max_reconnect_delay=.* is out of range"):
         parse_url("failover:(amqp://h)?failover.maxReconnectDelay=-1")
+
+
+# Every option name in the configuration reference of Qpid JMS 2.
+QPID_OPTIONS = """
+amqp.allowNonSecureRedirects amqp.anonymousFallbackCacheSize amqp.anonymousFallbackCacheTimeout amqp.drainTimeout
+amqp.idleTimeout amqp.maxFrameSize amqp.saslLayer amqp.saslMechanisms amqp.vhost failover.amqpOpenServerListAction
+failover.initialReconnectDelay failover.maxReconnectAttempts failover.maxReconnectDelay failover.randomize
+failover.reconnectBackOffMultiplier failover.reconnectDelay failover.startupMaxReconnectAttempts
+failover.useReconnectBackOff failover.warnAfterReconnectAttempts jms.awaitClientID jms.clientID jms.clientIDPrefix
+jms.closeTimeout jms.connectTimeout jms.connectionIDPrefix jms.deserializationPolicy.allowList
+jms.deserializationPolicy.denyList jms.forceAsyncAcks jms.forceAsyncSend jms.forceSyncSend jms.localMessageExpiry
+jms.localMessagePriority jms.messageIDPolicy.messageIDType jms.password jms.populateJMSXUserID
+jms.prefetchPolicy.all jms.prefetchPolicy.durableTopicPrefetch jms.prefetchPolicy.queueBrowserPrefetch
+jms.prefetchPolicy.queuePrefetch jms.prefetchPolicy.topicPrefetch jms.presettlePolicy.presettleAll
+jms.presettlePolicy.presettleConsumers jms.presettlePolicy.presettleProducers
+jms.presettlePolicy.presettleQueueConsumers jms.presettlePolicy.presettleQueueProducers
+jms.presettlePolicy.presettleTopicConsumers jms.presettlePolicy.presettleTopicProducers
+jms.presettlePolicy.presettleTransactedProducers jms.queuePrefix jms.receiveLocalOnly jms.receiveNoWaitLocalOnly
+jms.redeliveryPolicy.maxRedeliveries jms.redeliveryPolicy.outcome jms.requestTimeout jms.sendTimeout
+jms.topicPrefix jms.tracing jms.useDaemonThread jms.username jms.validatePropertyNames jms.validateSelector
+sasl.options.configScope sasl.options.protocol sasl.options.serverName transport.connectTimeout
+transport.contextProtocol transport.disabledCipherSuites transport.disabledProtocols transport.enabledCipherSuites
+transport.enabledProtocols transport.keyAlias transport.keyStoreLocation transport.keyStorePassword
+transport.keyStoreType transport.receiveBufferSize transport.sendBufferSize transport.soLinger transport.soTimeout
+transport.storeType transport.tcpKeepAlive transport.tcpNoDelay transport.trafficClass transport.trustAll
+transport.trustStoreLocation transport.trustStorePassword transport.trustStoreType transport.useEpoll
+transport.useKQueue transport.useOpenSSL transport.verifyHost
+""".split()
+
+
+def test_every_qpid_option_works_is_ignored_or_has_an_alternative():
+    for name in set(QPID_OPTIONS) - set(QPID_NAMES) - WITHOUT_EFFECT:
+        with pytest.raises(ValueError, match=rf"{name}' is not supported.*: \w+"):
+            parse_url(f"amqps://h?{name}=other")
+
+
+CONNECTION_STRING = "Endpoint=sb://h/;SharedAccessKeyName=u;SharedAccessKey={}"
+
+
+@pytest.mark.parametrize(
+    ("pasted", "standard"),
+    [
+        ("amqp+ssl://h", "amqps://h"),
+        (" AMQP://h \r\n", "amqp://h"),
+        ("failover:amqp+ssl://a", "failover:(amqps://a)"),
+        (
+            "failover://amqp://a, amqp://b?failover.randomize=true",
+            "failover:(amqp://a,amqp://b)?failover.randomize=true",
+        ),
+        ("failover:amqp://a?amqp.vhost=v,amqp://b", "failover:(amqp://a?amqp.vhost=v,amqp://b)"),
+        (f"failover:({CONNECTION_STRING.format('k=')},amqps://b)", "failover:(amqps://u:k=@h,amqps://b)"),
+        ("amqp://h?amqp.idleTimeout=-1", "amqp://h?jms.idle_timeout=0"),
+        ("amqp://h?amqp.saslLayer=true&jms.presettlePolicy.presettleAll=false", "amqp://h"),
+    ],
+)
+def test_pasted_url_equals_standard_form(pasted, standard):
+    assert parse_url(pasted) == parse_url(standard)
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "amqp://u:{}@h", "amqp://u:{}@h/x", "u:{}@h", "failover:(amqp://u:{}@h,amqp://b)", "failover:amqp://u:{}@h",
+        "amqp://h?jms.password={}", "amqp://h;password={}", "amqp://h?jms.prefetch=1;jms.password={}",
+        "amqp://h?jms.proxy=http://u:{}@p", "amqps://h?transport.keyStorePassword={}", "amqp://h?password={}",
+        CONNECTION_STRING, f"failover:({CONNECTION_STRING})", f'"{CONNECTION_STRING}"', f"amqps://{CONNECTION_STRING}",
+    ],
+)  # fmt: skip
+def test_no_part_of_a_password_is_shown(template):
+    delimiters = ["", *"?&=@/:,()#; [%", "://", ")?"]
+    for start, first, second in itertools.product(["4711", "zq"], delimiters, delimiters):
+        url = template.format(f"{start}{first}zq{second}zq")
+        try:
+            shown = repr(parse_url(url))
+        except ValueError as error:
+            shown = chain(error)
+        assert "zq" not in shown and "4711" not in shown, url
+
+
+def test_repr_hides_the_token_function():
+    assert "hunter2" not in repr(ConnectionOptions(token=functools.partial(str, "hunter2")))
+
+
+@pytest.mark.parametrize(
+    ("name", "suggestion"),
+    [
+        ("user", "username"),
+        ("reconnect", "failover:"),
+        ("heartbeat", "idle_timeout"),
+        ("max_retries", "max_redeliveries"),
+    ],
+)
+def test_suggestions_know_synonyms(name, suggestion):
+    with pytest.raises(ValueError, match=suggestion):
+        parse_url("amqp://h", **{name: 1})
+    with pytest.raises(ValueError, match=suggestion):
+        parse_url(f"amqp://u:p@h?{name}=1")
+
+
+def test_keyword_types_match_the_options():
+    fields = {field.name: field for cls in (ConnectionOptions, FailoverOptions) for field in dataclasses.fields(cls)}
+    hints = typing.get_type_hints(OptionKeywords)
+    assert hints.keys() == fields.keys()
+    samples = {int: 1000, float: 1.5, bool: True, timedelta: timedelta(1), type(None): None, str: "artemis"}
+    for name, hint in hints.items():
+        check, members = fields[name].metadata["validator"].check, typing.get_args(hint) or (hint,)
+        if typing.get_origin(hint) is typing.Literal:
+            with pytest.raises(TypeError, match=f"one of {', '.join(members)}, not"):
+                check(name, 0)
+        for member in samples.keys() & set(members):
+            check(name, samples[member])
+        assert hint is object or ("None" in fields[name].type) == (type(None) in members), name
+
+
+@pytest.mark.parametrize("cls", [ConnectionOptions, FailoverOptions])
+def test_every_option_has_a_description(cls):
+    body = ast.parse(inspect.getsource(cls)).body[0].body
+    pairs = itertools.pairwise(body)
+    described = {node.target.id for node, doc in pairs if isinstance(node, ast.AnnAssign) and isinstance(doc, ast.Expr)}
+    assert described == {field.name for field in dataclasses.fields(cls)}

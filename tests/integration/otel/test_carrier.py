@@ -78,7 +78,7 @@ def test_another_place_is_refused() -> None:
 
 
 def test_the_option_takes_a_telemetry_only() -> None:
-    with pytest.raises(TypeError, match="tracing is a jmsish.otel.Telemetry, False or None, not True"):
+    with pytest.raises(TypeError, match="tracing must be a jmsish.otel.Telemetry, False or None, not True"):
         jmsish.connect("vm://nowhere", tracing=True)
     with pytest.raises(ValueError, match="cannot be given in a URL"):
         jmsish.connect("vm://nowhere?jms.tracing=yes")

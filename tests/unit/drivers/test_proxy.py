@@ -98,7 +98,7 @@ def test_proxies_as_options(url: str, proxy: Proxy) -> None:
     "url", ["socks5://proxy:1080", "https://proxy", "http://", "http://proxy:port", "http://proxy/path"]
 )
 def test_what_is_no_http_proxy(url: str) -> None:
-    with pytest.raises(ValueError, match="proxy is an HTTP proxy, as http://host:port"):
+    with pytest.raises(ValueError, match="proxy .*http://host:port"):
         parse_url("amqpwss://h", proxy=url)
 
 
@@ -108,7 +108,7 @@ def test_no_password_of_a_proxy_is_shown() -> None:
     with pytest.raises(ValueError) as error:
         read_proxy("proxy", "http://ann:s3cret@proxy:port")
     assert "s3cret" not in str(error.value)
-    with pytest.raises(TypeError, match="proxy is a str, not int"):
+    with pytest.raises(TypeError, match="proxy must be a str, not int"):
         parse_url("amqp://h", proxy=3128)
 
 
