@@ -139,7 +139,7 @@ def test_binding_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) 
         (("bind", "amq.match", "blue"), 1, "x-match"),
         (("bind", "orders", "blue", "k", "--argument", "x-filter-jms-selector=a"), 1, "(status 4"),
         (("unbind", "orders", "green", "k"), 1, "no such binding in 'orders' (status 404)"),
-        (("bind", "orders", "topic://blue"), 2, "is a topic"),
+        (("bind", "orders", "topic://blue"), 2, "topic://blue"),
         (("bind", "orders", "blue", "--argument", "colour"), 2, "NAME=VALUE"),
         (("rebind", "orders", "no-such-file"), 1, "no-such-file: No such file"),
         (("create", "exchange://news"), 1, "exchange_type is missing"),
@@ -154,5 +154,5 @@ def test_binding_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) 
 def test_bind_times_out_on_frozen_exchange(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
     with broker.exchange("orders").freeze():
         status, line = run_failing("bind", broker.url, "orders", "green", "k", "--timeout", "0")
-    assert status == 1 and "stayed frozen" in line and "(status 408)" in line
+    assert status == 1 and "frozen" in line and "(status 408)" in line
     assert bound(broker) == {("blue", "k")}

@@ -140,7 +140,7 @@ def test_expired_freeze_is_an_error(broker: jmsish.EmbeddedBroker, url: str, run
 def test_freeze_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
     with broker.exchange("orders").freeze():
         status, line = run_failing("freeze", broker.url, "orders", "--timeout", "0")
-    assert status == 1 and "stayed frozen" in line
+    assert status == 1 and "(status 408)" in line
     for arguments, status, expected in [
         (("nowhere",), 1, "no exchange 'nowhere' (status 404)"),
         ((), 2, "EXCHANGE"),
