@@ -98,7 +98,10 @@ def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str
     # A title has one cell, or fewer than half as many as the table below it.
     widths = [sum(bool(cell.strip()) for cell in row) for row in rows[:_SAMPLE_ROWS]]
     title_rows = next((index for index, width in enumerate(widths) if width >= max(2, max(widths) / 2)), 0)
-    for start in (title_rows, 0):
+    candidates = [title_rows, 0]
+    if title_rows + 1 < len(widths) and widths[title_rows] < widths[title_rows + 1]:
+        candidates.append(title_rows + 1)  # a row of group headings above the column names
+    for start in candidates:
         table = _drop_unnamed_columns(rows[start:])
         if table and has_header(table):
             header = tuple(name.strip() for name in table[0])
@@ -125,7 +128,7 @@ def _drop_unnamed_columns(rows: list[list[str]]) -> list[list[str]]:
 
 def _csv_rows(text: str, delimiter: str, limit: int | None = None) -> list[list[str]]:
     """Return the rows that are not blank."""
-    reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter)
+    reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, skipinitialspace=delimiter != " ")
     try:
         return list(islice((row for row in reader if any(cell.strip() for cell in row)), limit))
     except csv.Error as error:

@@ -77,7 +77,10 @@ def test_user_permissions(run: Run, file: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "why"),
     [
-        (("alice", "--host", "10.0.0.10"), "the group 'staff' of '$default' does not allow the remote host '10.0.0.10'"),
+        (
+            ("alice", "--host", "10.0.0.10"),
+            "the group 'staff' of '$default' does not allow the remote host '10.0.0.10'",
+        ),
         (("bob", "--host", "10.0.0.5"), "the user 'bob' is not in any group of the virtual host '$default'"),
         (("alice",), "remote host '127.0.0.1'"),
     ],

@@ -163,5 +163,11 @@ def test_spreadsheet_exports(text):
     assert bodies(text.encode(), "a.csv") == [{"item": "lamp, red", "qty": "2"}, {"item": "book", "qty": "3"}]
 
 
+def test_group_headings_and_padding_are_skipped():
+    assert bodies(b"Details,Values,\nitem, qty, city\nlamp, 2, Bern\n", "a.csv") == [
+        {"item": "lamp", "qty": "2", "city": "Bern"}
+    ]
+
+
 def test_unnamed_label_column_is_kept():
     assert bodies(b",qty\nlamp,2\n", "a.csv") == [{"column_1": "lamp", "qty": "2"}]
