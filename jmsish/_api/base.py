@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from difflib import get_close_matches
-from typing import Any
+from typing import Any, TypeVar
 
 from jmsish.destination import Queue, Topic
 from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
+
+_M = TypeVar("_M", bound=Message)
 
 
 class KnownAttributes:
@@ -39,6 +41,13 @@ class Creators:
     def _check_open(self) -> None:
         raise NotImplementedError(f"{type(self).__name__} does not say whether it is open")
 
+    def _validates_property_names(self) -> bool:
+        raise NotImplementedError
+
+    def _apply_options(self, message: _M) -> _M:
+        message.validate_property_names = self._validates_property_names()
+        return message
+
     def create_queue(self, name: str) -> Queue:
         """The queue of this name.  It is a value: nothing is asked of, or made at, the broker."""
         self._check_open()
@@ -52,29 +61,29 @@ class Creators:
     def create_message(self) -> Message:
         """A message without a body."""
         self._check_open()
-        return Message()
+        return self._apply_options(Message())
 
     def create_text_message(self, text: str | None = None) -> TextMessage:
         """A message whose body is a text."""
         self._check_open()
-        return TextMessage(text)
+        return self._apply_options(TextMessage(text))
 
     def create_bytes_message(self, data: bytes = b"") -> BytesMessage:
         """A message whose body is octets."""
         self._check_open()
-        return BytesMessage(data)
+        return self._apply_options(BytesMessage(data))
 
     def create_map_message(self, mapping: Mapping[str, Any] | None = None) -> MapMessage:
         """A message whose body maps names to values."""
         self._check_open()
-        return MapMessage(mapping)
+        return self._apply_options(MapMessage(mapping))
 
     def create_stream_message(self, items: Any = ()) -> StreamMessage:
         """A message whose body is a sequence of values."""
         self._check_open()
-        return StreamMessage(items)
+        return self._apply_options(StreamMessage(items))
 
     def create_object_message(self, value: Any = None) -> ObjectMessage:
         """A message whose body is a value that AMQP has a type for, lists and maps included."""
         self._check_open()
-        return ObjectMessage(value)
+        return self._apply_options(ObjectMessage(value))

@@ -111,6 +111,9 @@ class ContextFace(Creators):
         self._check_open()
         self._connection.event_listener = listener
 
+    def _validates_property_names(self) -> bool:
+        return bool(self._connection._core.options.validate_property_names)
+
     def _check_open(self) -> None:
         if self._closed:
             raise IllegalStateError("the context is closed")
@@ -130,10 +133,11 @@ class JMSProducerFace(ProducerSettings):
     Each setting is a property, and has a setter that returns the producer, so that settings can be chained.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, validate_property_names: bool) -> None:
         super().__init__()
         self._pattern = Message()
         """Never sent: headers and properties are set on it first, and so are checked as those of any message."""
+        self._pattern.validate_property_names = validate_property_names
         self._headers: dict[str, Any] = {}
         self._properties: dict[str, Any] = {}
         self._completion: CompletionListener | None = None
@@ -335,10 +339,11 @@ class JMSProducerFace(ProducerSettings):
         """
         if not self._properties and not self._headers:
             return body if isinstance(body, MESSAGE_BODIES) or is_message(body) else ObjectMessage(body)
-        message = body
+        message, validate_names = body, self._pattern.validate_property_names
         if not isinstance(body, Message):
             known = isinstance(body, MESSAGE_BODIES) or is_message(body)
-            message = body_to_message(body) if known else ObjectMessage(body)
+            message = body_to_message(body, validate_names) if known else ObjectMessage(body)
+        message.validate_property_names &= validate_names
         for name, value in self._properties.items():
             message.properties[name] = value
         for name, value in self._headers.items():

@@ -42,8 +42,8 @@ from jmsish.events import ConnectionEvent
 from jmsish.message import (
     Message,
     body_to_message,
+    copy_send_headers,
     is_message,
-    tell,
 )
 from jmsish.modes import AcknowledgeMode, DeliveryMode
 from jmsish.options import ConnectionTarget, Proxy
@@ -196,6 +196,9 @@ class SessionFace(Creators):
             yield
         finally:
             self._in_block = False
+
+    def _validates_property_names(self) -> bool:
+        return self._core.connection.options.validate_property_names
 
     def _check_open(self) -> None:
         if self._core.closed:
@@ -416,8 +419,10 @@ class ProducerFace(ProducerSettings):
         properties: Mapping[str, Any] | None,
     ) -> tuple[Message, bytes, DeliveryMode]:
         """The message, its octets and its mode; sets the headers that JMS has the provider set."""
-        message = body if isinstance(body, Message) else body_to_message(body)
+        validate_names = self._core.session.connection.options.validate_property_names
+        message = body if isinstance(body, Message) else body_to_message(body, validate_names)
         if properties:
+            message.validate_property_names &= validate_names
             set_properties(message, properties)
         mode = self._delivery_mode if delivery_mode is None else DeliveryMode(delivery_mode)
         ttl = self._time_to_live if time_to_live is None else seconds_of(time_to_live, "time_to_live")
@@ -443,7 +448,7 @@ class ProducerFace(ProducerSettings):
             delay_annotation=connection.profile.delay_annotation,
         )
         if message is not body and is_message(body):
-            tell(body, message)
+            copy_send_headers(body, message)
         return message, payload, mode
 
     def __repr__(self) -> str:

@@ -259,7 +259,7 @@ class JMSProducer(JMSProducerFace):
     """Sends messages to any destination, with settings that can be chained; made by `JMSContext.create_producer`."""
 
     def __init__(self, context: JMSContext) -> None:
-        super().__init__()
+        super().__init__(context._validates_property_names())
         self._context = context
 
     async def send(self, destination: Destination, message_or_body: Any) -> JMSProducer:

@@ -12,12 +12,12 @@ from jmsish.broker.exchanges.changeset import BindingSpec
 from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
 from jmsish.broker.management.views import QueueView as BrokerQueueView
-from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.codec.message import Reader
 from jmsish.destination import Queue
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import InvalidDestinationError, MessageFormatError, OperationTimeoutError
 from jmsish.freezing import Freeze, Name, change, check_seconds, name_of, named_items
-from jmsish.message import BytesMessage, Message, read_in
+from jmsish.message import BytesMessage, Message, decode_message
 
 _T = TypeVar("_T")
 _POLL_SECONDS = 0.005
@@ -403,8 +403,6 @@ def _view_repr(view: QueueView | ExchangeView, driver: BrokerDriver) -> str:
 
 def _decode(payload: bytes, queue: Queue) -> Message:
     try:
-        received = ReceivedMessage(payload)
-        received.check()
-        return read_in(received, queue)
+        return decode_message(Reader().read(payload)[0], queue)
     except (ValueError, MessageFormatError):
         return BytesMessage(payload)

@@ -26,7 +26,7 @@ _SCHEME_HINTS = {"tcp": "amqp", "ssl": "amqps", "tls": "amqps", "sb": "amqps"}
 # SASL uses control characters as field separators, and UTF-8 cannot encode a surrogate.
 _FORBIDDEN = {"username": re.compile(r"[\x00-\x1f\x7f\ud800-\udfff]"), "password": re.compile(r"[\x00\ud800-\udfff]")}
 
-_PLAIN_USERINFO = re.compile(r"((?:^[\w+]+|(?:^failover:\(?|,)\s*amqp\w*)://)[^/?#@,()\s]*@")
+_PLAIN_USERINFO = re.compile(r"((?:^[\w+]+|(?:^failover:\(?|,)\s*amqp\w*)://)[^/?#@,;()\s]*@")
 _SECRET_MARKER = re.compile(r"@|(?:password|passwd|pass|pwd|secret|token|key|signature|sig|proxy)\s*=|httpHeader", re.I)
 _OPTION_NAME = re.compile(r"(?:jms|amqp|transport|failover|proxy|sasl|provider|discovery)\.[\w.-]+")
 # An option value may contain commas, so split only before a scheme or a connection string.
@@ -228,6 +228,8 @@ class _Parser:
         values.update(own_options)
         if has_userinfo:
             username, has_password, password = userinfo.partition(":")
+            if re.search(r";password=|^Endpoint=", username, re.I):
+                raise self._error(url, "expected credentials as user:password@host, or a connection string on its own")
             values["username"] = unquote(username)
             if has_password:
                 values["password"] = unquote(password)
