@@ -53,12 +53,12 @@ def has_message_for(queue: Queue, consumer: Consumer) -> bool:
     )
 
 
-def first_after(queue: Queue, place: Position) -> tuple[Position, bytes, History | None] | None:
+def first_after(queue: Queue, position: Position) -> tuple[Position, bytes, History | None] | None:
     """Return the first available message at or after a position without acquiring it, for browsers."""
     for level in queue.levels:
-        if not level.available or -level.priority < place[0]:
+        if not level.available or -level.priority < position[0]:
             continue
-        number, index = place[1:] if -level.priority == place[0] else (0, 0)
+        number, index = position[1:] if -level.priority == position[0] else (0, 0)
         found = level.first_available(number, index)
         if found is not None:
             block, slot = found
@@ -109,9 +109,9 @@ def _first_barred_for(queue: Queue, consumer: Consumer) -> Location | None:
             block, slot = found
             history = _content(block, slot)[1]
             assert history is not None and history.barred
-            consumer.barred_from = place = (-level.priority, block.number, slot)
+            consumer.barred_from = position = (-level.priority, block.number, slot)
             if consumer.id not in history.barred:
-                return place, level, block, slot
+                return position, level, block, slot
             number, index = block.number, slot + 1
             consumer.barred_from = (-level.priority, number, index)
     return None
@@ -151,16 +151,16 @@ class Search:
     def _scan_returned(self, level: Level) -> Location | None:
         recheck = self._recheck
         while recheck and recheck[0][0] <= -level.priority:
-            place = recheck[0]
-            _, number, index = place
-            block = level.blocks.get(number) if place[0] == -level.priority else None
+            position = recheck[0]
+            _, number, index = position
+            block = level.blocks.get(number) if position[0] == -level.priority else None
             if block is not None and block.flags[index]:
                 if self._budget_exhausted():
                     return None
-                if self._is_eligible(place, block, index):
-                    return place, level, block, index
+                if self._is_eligible(position, block, index):
+                    return position, level, block, index
             heappop(recheck)
-            if (group := self._promoted.pop(place, None)) is not None and group.admits(self._consumer):
+            if (group := self._promoted.pop(position, None)) is not None and group.admits(self._consumer):
                 self.promote(group)
         return None
 
@@ -175,9 +175,9 @@ class Search:
             self._cursors[level.priority] = (number, slot)
             if self._budget_exhausted():
                 return None
-            place = (-level.priority, number, slot)
-            if self._is_eligible(place, block, slot):
-                return place, level, block, slot
+            position = (-level.priority, number, slot)
+            if self._is_eligible(position, block, slot):
+                return position, level, block, slot
             index = slot + 1
         self._cursors[level.priority] = (tail.number, len(tail.slots))
         return None
@@ -189,7 +189,7 @@ class Search:
             return True
         return False
 
-    def _is_eligible(self, place: Position, block: Block, index: int) -> bool:
+    def _is_eligible(self, position: Position, block: Block, index: int) -> bool:
         payload, history = _content(block, index)
         self._queue.scan_budget -= cost_of(self._consumer, payload)
         if history is not None and history.barred and self._consumer.id in history.barred:
@@ -198,29 +198,29 @@ class Search:
             return False
         if history is None or history.group is None or history.group.admits(self._consumer):
             return True
-        self._skip(history.group, place)
+        self._skip(history.group, position)
         return False
 
-    def returned(self, place: Position) -> None:
+    def returned(self, position: Position) -> None:
         """Schedule a requeued message for rechecking if the scan has passed it."""
-        cursor = self._cursors.get(-place[0])
-        if cursor is not None and place[1:] < cursor:
+        cursor = self._cursors.get(-position[0])
+        if cursor is not None and position[1:] < cursor:
             recheck = self._recheck
             if len(recheck) > _MIN_COMPACT_SIZE and len(recheck) > 2 * self._queue.depth:
                 recheck[:] = {candidate for candidate in recheck if self._is_available(candidate)}
                 heapify(recheck)
-            heappush(recheck, place)
+            heappush(recheck, position)
 
-    def _is_available(self, place: Position) -> bool:
+    def _is_available(self, position: Position) -> bool:
         for level in self._queue.levels:
-            if level.priority == -place[0]:
-                block = level.blocks.get(place[1])
-                return block is not None and bool(block.flags[place[2]])
+            if level.priority == -position[0]:
+                block = level.blocks.get(position[1])
+                return block is not None and bool(block.flags[position[2]])
         return False
 
     # --- groups
 
-    def _skip(self, group: Group, place: Position) -> None:
+    def _skip(self, group: Group, position: Position) -> None:
         skipped = self._skipped.get(group)
         if skipped is None:
             skipped = self._skipped[group] = []
@@ -228,16 +228,16 @@ class Search:
                 group.skipped_by = []
             group.skipped_by.append(self._consumer)
         compact(skipped, self._queue)
-        heappush(skipped, place)
+        heappush(skipped, position)
 
     def promote(self, group: Group) -> None:
         """Recheck the first skipped message of a group that has become available to this consumer."""
         skipped = self._skipped.get(group)
         while skipped:
-            place = heappop(skipped)
-            if self._is_available(place):
-                heappush(self._recheck, place)
-                self._promoted[place] = group
+            position = heappop(skipped)
+            if self._is_available(position):
+                heappush(self._recheck, position)
+                self._promoted[position] = group
                 return
         if skipped is not None:
             del self._skipped[group]

@@ -25,7 +25,7 @@ TOPIC: Final = "x-opt-dead-letter-topic"
 EXCHANGE: Final = "x-opt-dead-letter-exchange"
 """For a subscription, its exchange."""
 REASON: Final = "x-opt-dead-letter-reason"
-"""``rejected``, ``max-delivery-attempts`` or ``expired``."""
+"""``rejected``, ``max-delivery-attempts``, ``truncated`` or ``expired``."""
 ERROR: Final = "x-opt-dead-letter-error"
 """The error with which the receiver rejected the message."""
 MAX_ERROR_CHARS: Final = 1024

@@ -422,7 +422,7 @@ class Level:
 def _earlier(first: tuple[Block, int] | None, second: tuple[Block, int] | None) -> tuple[Block, int] | None:
     if first is None or second is None:
         return first or second
-    return min(first, second, key=lambda place: (place[0].number, place[1]))
+    return min(first, second, key=lambda position: (position[0].number, position[1]))
 
 
 class Arrival:

@@ -88,14 +88,14 @@ class Group:
         return None
 
 
-def grouped_at(queue: Queue, place: Position) -> Location | None:
+def grouped_at(queue: Queue, position: Position) -> Location | None:
     """Return the location of the grouped message at a position, if it is available."""
-    minus_priority, number, index = place
+    minus_priority, number, index = position
     for level in queue.levels:
         if level.priority == -minus_priority:
             block = level.blocks.get(number)
             if block is not None and block.flags[index] == GROUPED:
-                return place, level, block, index
+                return position, level, block, index
             break
     return None
 
@@ -103,7 +103,7 @@ def grouped_at(queue: Queue, place: Position) -> Location | None:
 def compact(heap: list[Position], queue: Queue) -> None:
     """Remove stale positions once they make up half of the heap, which keeps it proportional to the queue."""
     if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * queue.depth:
-        heap[:] = {place for place in heap if grouped_at(queue, place) is not None}
+        heap[:] = {position for position in heap if grouped_at(queue, position) is not None}
         heapify(heap)
 
 
@@ -153,11 +153,11 @@ class Groups:
 
     # --- message events
 
-    def message_available(self, group: Group, place: Position) -> None:
+    def message_available(self, group: Group, position: Position) -> None:
         """Note that a new or requeued message is available."""
         compact(group.pending, self._queue)
-        heappush(group.pending, place)
-        if group.pending[0] is place:
+        heappush(group.pending, position)
+        if group.pending[0] is position:
             self._offer(group)
 
     def taken(self, group: Group, consumer: Consumer, *, last: bool) -> None:
@@ -212,9 +212,9 @@ class Groups:
             if consumer.search is not None and group.admits(consumer):
                 consumer.search.promote(group)
 
-    def _push_head(self, group: Group, holder: object, place: Position) -> None:
-        group.offered, group.offered_to = place, holder
-        heappush(self._heads.setdefault(holder, []), (place, group.number, group))
+    def _push_head(self, group: Group, holder: object, position: Position) -> None:
+        group.offered, group.offered_to = position, holder
+        heappush(self._heads.setdefault(holder, []), (position, group.number, group))
 
     # --- ownership
 
@@ -265,11 +265,11 @@ class Groups:
     def _first_in_heap(self, holder: object, consumer: Consumer) -> Location | None:
         heap = self._heads[holder]
         while heap:
-            place, _, group = heap[0]
-            if group.offered_to is holder and group.offered == place:
+            position, _, group = heap[0]
+            if group.offered_to is holder and group.offered == position:
                 if group.holder is holder and group.admits(consumer):
                     found = group.first()
-                    if found is not None and found[0] == place:
+                    if found is not None and found[0] == position:
                         return found
                     heappop(heap)
                     group.offered = None

@@ -6,6 +6,7 @@ producer tend to start identically, so results are cached by prefix.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
 from typing import Final
 
@@ -14,10 +15,11 @@ from jmsish.broker.queues.queue import Arrival
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import SUBJECT, TO, bare_offset, message_annotations_at, property_at, split_header
 from jmsish.codec.message.prefix_cache import LEARNING, SAVED_AT_MOST, Likeness, likeness_of
-from jmsish.codec.message.sections import Asked, asked_of
+from jmsish.codec.message.sections import Asked, asked_of, skip
 
 DEFAULT_PRIORITY: Final = 4
 HIGHEST_PRIORITY: Final = 9
+_MAX_CHECKED_SECTIONS: Final = 1024
 _MAX_CACHED_PREFIXES: Final = 1024
 _MAX_CACHED_PREFIX_BYTES: Final = 256
 
@@ -137,6 +139,21 @@ def _destination_kind(annotations: dict[str, object]) -> str | None:
     legacy = annotations.get("x-opt-to-type")
     names = {name.strip() for name in legacy.split(",")} if isinstance(legacy, str) else set()
     return "topic" if "topic" in names else "queue" if "queue" in names else None
+
+
+def is_truncated(payload: bytes) -> bool:
+    """Return whether a message ends in the middle of a section. The section count is capped to bound the work."""
+    offset = 0
+    try:
+        for _ in range(_MAX_CHECKED_SECTIONS):
+            offset = skip(payload, offset)
+            if offset >= len(payload):
+                break
+    except (IndexError, struct.error):
+        return True
+    except DecodeError:
+        return False
+    return offset > len(payload)
 
 
 def subject_of(payload: bytes) -> str:

@@ -184,7 +184,7 @@ class Queue:
         self.depth += 1
         self.size += len(arrival.payload)
         self.enqueued += 1
-        self._place(arrival.payload, arrival.priority, history)
+        self._insert(arrival.payload, arrival.priority, history)
         if self.drops_head:
             self._drop_overflow()
 
@@ -257,7 +257,7 @@ class Queue:
         self.levels.sort(key=lambda item: -item.priority)
         return level
 
-    def _place(self, payload: bytes, priority: int, history: History) -> None:
+    def _insert(self, payload: bytes, priority: int, history: History) -> None:
         for level in self.levels:
             if level.priority == priority:
                 break
@@ -396,19 +396,19 @@ class Queue:
         if history.barred:
             self.barred += 1
             self.restrictions += 1
-            place = entry.position
+            position = entry.position
             for consumer in self.consumers.values():
-                if place < consumer.barred_from:
-                    consumer.barred_from = place
+                if position < consumer.barred_from:
+                    consumer.barred_from = position
         elif history.group is not None and self.groups is not None:
             self.restrictions += 1
             self.groups.message_available(history.group, entry.position)
         if self.waiting_consumers:
             self.wake_idle()
 
-    def _notify_searches(self, place: Position) -> None:
+    def _notify_searches(self, position: Position) -> None:
         for search in self.searches or ():
-            search.returned(place)
+            search.returned(position)
 
     def archive(self, entry: Entry) -> None:
         """Remove an acquired entry permanently."""

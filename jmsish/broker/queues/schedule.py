@@ -44,7 +44,7 @@ class DeliverySchedule:
         heappush(self._delayed, (due, next(_SEQUENCE), item))
         self._set_timer(due)
 
-    def note_expiry(self, due: float, place: Position) -> None:
+    def note_expiry(self, due: float, position: Position) -> None:
         """Schedule the expiry of the message at a position."""
         self.expiring += 1
         heap = self._expiries
@@ -52,7 +52,7 @@ class DeliverySchedule:
             # Consumed messages leave stale deadlines. Compact once they make up half of the heap.
             heap[:] = [item for item in heap if self._find(*item) is not None]
             heapify(heap)
-        heappush(heap, (due, *place))
+        heappush(heap, (due, *position))
         self._set_timer(due)
 
     def on_time(self, now: float) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from jmsish.broker.common.annotations import annotated
 from jmsish.broker.queues.entries import DEAD, Entry, Position
+from jmsish.broker.queues.parser import is_truncated
 from jmsish.codec.message import bare_offset
 from jmsish.codec.transactions import Accepted, AmqpError, DeliveryState, Modified, Rejected, Released
 
@@ -24,6 +25,7 @@ MAX_ANNOTATION_BYTES = 1 << 16
 with every ``modified`` outcome.
 """
 REJECTED = "rejected"
+TRUNCATED = "truncated"
 TOO_MANY_ATTEMPTS = "max-delivery-attempts"
 
 
@@ -106,6 +108,11 @@ class Settlement:
             if bare_offset(payload) <= MAX_ANNOTATION_BYTES or len(payload) <= len(entry.payload):
                 queue.replace_payload(entry, payload)
         if outcome.undeliverable_here:
+            # No other consumer could read it either. Without a dead-letter queue to move to, it is kept.
+            if queue.settings.dead_letter not in ("", queue.name) and is_truncated(entry.payload):
+                entry.ensure_history().count += 1
+                self._mark_dead(queue, entry, TRUNCATED, None)
+                return
             entry.bar(consumer.id, queue.consumers)
         if outcome.delivery_failed:
             self._fail(queue, entry, attempt=attempt)

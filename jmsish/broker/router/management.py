@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.common.errors import NOT_IMPLEMENTED, Refusal
-from jmsish.broker.links.authorization import shortened
+from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.management.operations import process_request
 from jmsish.broker.router.authorization import check_user, may_send
 from jmsish.broker.router.egress import Egress

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 from jmsish._version import VERSION
-from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.log_limiter import LogRateLimiter, shortened
 from jmsish.broker.common.scheduler import Timers, TimerTarget
 from jmsish.broker.config.remote_hosts import is_loopback_host
-from jmsish.broker.links.authorization import ALWAYS_LOGGED, is_told, shortened
+from jmsish.broker.links.authorization import ALWAYS_LOGGED, is_told
 from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router.address import Address
 from jmsish.broker.router.connection import RouterConnection

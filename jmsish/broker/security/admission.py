@@ -235,6 +235,7 @@ class Admission:
 
     def admit(self, connection: Peer, hostname: str | None) -> AmqpError | None:
         """Admit a connection and set its permissions, or return the error to close it with."""
+        self.release(connection)  # it may have been admitted provisionally
         denials = self.denials
         user, host = connection.identity or "anonymous", connection.host
         try:
@@ -245,15 +246,28 @@ class Admission:
                 _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), suffix)
             denials.connection_denied(denied.vhost)
             return denied.error
+        self._count(connection, grant)
+        denials.vhost(grant.vhost).connections_approved += 1
+        return None
+
+    def admit_provisionally(self, connection: Peer) -> bool:
+        """Count a connection that has not named its virtual host yet toward the first one that would admit it."""
+        for hostname in (None, *self.vhosts):
+            try:
+                grant = self.decide(connection.identity or "anonymous", connection.host, hostname)
+            except Denied:
+                continue
+            self._count(connection, grant)
+            return True
+        return False
+
+    def _count(self, connection: Peer, grant: Grant) -> None:
         connection.grant = grant
         connection.admitted = True
         counts = self._counts.setdefault(grant.vhost, ConnectionCounts())
-        counts.users[user] += 1
-        counts.hosts[host] += 1
-        counters = denials.vhost(grant.vhost)
-        counters.connections_approved += 1
-        counters.connections_current += 1
-        return None
+        counts.users[grant.user] += 1
+        counts.hosts[connection.host] += 1
+        self.denials.vhost(grant.vhost).connections_current += 1
 
     def release(self, connection: Peer) -> None:
         """Stop counting a connection that has closed."""

@@ -6,6 +6,7 @@ locally drops the remaining events of the batch and waits briefly for the peer's
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Final
@@ -15,10 +16,11 @@ from jmsish.broker.links.authorization import SESSION_DISALLOWED, record_session
 from jmsish.broker.links.size_limit import OversizeTracker
 from jmsish.broker.security.login import Login
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.conditions import CONNECTION_FORCED
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.cleanup import Parting
 from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.session import EngineSession, narrow_window
+from jmsish.engine.native.session import EngineSession
 
 if TYPE_CHECKING:
     from jmsish.engine.native.delivery import Delivery
@@ -29,6 +31,8 @@ unread input can discard the last output.
 """
 GRACE: Final = 1.0
 """Seconds after a link closes during which dispositions still take precedence over the default outcome."""
+
+_log = logging.getLogger("jmsish.broker")
 
 
 class BaseConnection:
@@ -61,6 +65,8 @@ class BaseConnection:
         self._cleanup = Parting()
         self._batch: list[tuple[Any, ...]] = []
         """The batch being processed."""
+        self._is_authenticated = False
+        self._open_deadline: float | None = None
         self._close_deadline: float | None = None
         """When to stop waiting for the peer's ``close``. Infinite until the next tick sets it."""
 
@@ -145,7 +151,7 @@ class BaseConnection:
 
     def tick(self, now: float) -> float | None:
         """Run the timers that are due and return the next deadline, both in monotonic seconds."""
-        deadline = self.engine.tick(now)
+        deadline = self.engine.tick(now) if self.engine.local_open else self._await_open(now)
         self.process_events()
         if self._graces:
             deadline = _earlier(deadline, self._expire_graces(now))
@@ -154,6 +160,30 @@ class BaseConnection:
         if self._close_deadline is not None:
             deadline = _earlier(deadline, self._await_close(now))
         return deadline
+
+    def _await_open(self, now: float) -> float | None:
+        """Enforce the handshake timeout and return its deadline.
+
+        Qpid JMS delays ``open`` until the application first uses the connection. An authenticated peer may therefore
+        stay beyond the timeout, but from then on it counts toward the connection limits.
+        """
+        broker = self.broker
+        timeout: float = broker.config.limits.opening_timeout
+        if not timeout or self.admitted or self.ended:
+            return None
+        if self._open_deadline is None:
+            self._open_deadline = now + timeout
+        if now < self._open_deadline:
+            return self._open_deadline
+        if self._is_authenticated and broker.admission.admit_provisionally(self):
+            return None
+        reason = f"the peer did not open the connection within {timeout:g} s (limits.opening_timeout)"
+        suffix = broker.log_limiter.admit("handshake", broker.now())
+        if suffix is not None:
+            detail = "the connection policy does not admit it" if self._is_authenticated else "has not authenticated"
+            _log.warning("closing the connection from %s: %s and %s%s", self.peer, reason, detail, suffix)
+        self.engine.fail(CONNECTION_FORCED, reason)
+        return None
 
     def grant_grace(self, link: Any) -> None:
         """Give the receiver of a closed link a short time to settle its remaining deliveries."""
@@ -218,11 +248,12 @@ class BaseConnection:
             record_session_denied(self, len(sessions))
             return
         if grant.max_session_window:
-            narrow_window(session, grant.max_session_window // self.engine.max_frame_size)
+            session.narrow_window(grant.max_session_window // self.engine.max_frame_size)
         sessions.append(session)
         session.accept_begin()
 
     def _authenticated(self, identity: str | None, mechanism: str) -> None:
+        self._is_authenticated = True
         self.identity = identity
 
     def _too_large_ended(self, link: Any, delivery: Any) -> None:

@@ -123,11 +123,9 @@ class Broker:
             role: The listener's role. Only routers use it.
         """
         sasl = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
-        limits = self.config.caps
         engine = engine_kind()(
             server=True,
             container_id=f"jmsish-broker-{self.name}",
-            opening_timeout=limits.opening_timeout or None,
             limits=self._engine_limits,
             sasl=sasl,
             **self._open_fields(),

@@ -34,9 +34,7 @@ from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.transactions import AmqpError, TransactionalState
 from jmsish.engine import events
-from jmsish.engine.native.dispositions import go_on, take_rest
-from jmsish.engine.native.link import limit_messages
-from jmsish.engine.native.transfers import SHARED_WINDOWS, agree
+from jmsish.engine.native.transfers import SHARED_WINDOWS
 from jmsish.types import Symbol, UInt
 
 if TYPE_CHECKING:
@@ -81,7 +79,7 @@ class _DispositionJob:
             return 0
         cost = min(len(rest), connection.engine.limits.most_disposed)
         try:
-            go_on(connection.engine)
+            connection.engine.continue_disposition()
             connection.process_events()
             if not rest:
                 self._pause.lift()  # before later input, which may be another large disposition
@@ -221,8 +219,8 @@ class ServerConnection(BaseConnection):
 
     def after_batch(self) -> None:
         if self.needs_credit:
-            fed, self.needs_credit = self.needs_credit, []
-            for link in fed:
+            links, self.needs_credit = self.needs_credit, []
+            for link in links:
                 if not link.over:
                     link.top_up()
         if self.stalled or self.half_sent or self.held_control_links:
@@ -245,8 +243,8 @@ class ServerConnection(BaseConnection):
             elif delivery not in consumer.link.unsent:
                 consumer.settle_sent(entry)
         if self.held_control_links and not self.is_aborting():
-            hindered, self.held_control_links = self.held_control_links, []
-            for control in hindered:
+            held, self.held_control_links = self.held_control_links, []
+            for control in held:
                 control.resume()
 
     # --- events
@@ -254,7 +252,7 @@ class ServerConnection(BaseConnection):
     def _opened(self) -> None:
         self._answer_open()
         # Fixed from here on: configuration changes apply only to new connections.
-        limit_messages(self.engine, self.grant.max_message_size, self._batch)
+        self.engine.limit_message_size(self.grant.max_message_size, self._batch)
 
     def _answer_open(self) -> None:
         """Accept or refuse the connection, checking the admission policy first and the container id second."""
@@ -272,7 +270,7 @@ class ServerConnection(BaseConnection):
             return
         if ID_PROPERTY in (remote.properties or {}):
             engine.properties = {**(engine.properties or {}), SHARED_WINDOWS: True}
-            agree(engine)
+            engine.negotiate_shared_windows()
         broker.opened(self)
         open_with_limits(engine, self.grant)
 
@@ -486,7 +484,7 @@ class ServerConnection(BaseConnection):
         if self.ended:
             return
         if self.engine.rest is not None:
-            for event in take_rest(self.engine):  # a disposition frame applies in full or not at all
+            for event in self.engine.finish_disposition():  # a disposition frame applies in full or not at all
                 self._disposed(*event[1:])
         self.ended = True
         # Roll back first, so that messages retired in a transaction count as rolled back rather than abandoned.

@@ -1,0 +1,20 @@
+"""A message that no client can decode does not stay in its queue for ever."""
+
+from jmsish.codec.transactions import Modified
+from tests.support.broker.world import message
+
+UNREADABLE = Modified(delivery_failed=True, undeliverable_here=True)
+
+
+def test_truncated_message_moves_to_the_dead_letter_queue_and_stays_there(world):
+    peer = world.connect()
+    truncated = message("cut off")[:-2]
+    sender = peer.sender()
+    sender.send_octets(truncated)
+    sender.send("whole")
+    for name in ("q", "DLQ"):
+        receiver = peer.receiver(name, credit=5)
+        receiver.dispose(receiver.take(), UNREADABLE)
+    assert world.bodies() == ["whole"]
+    (dead,) = world.queue("DLQ").payloads()
+    assert dead.endswith(truncated) and b"truncated" in dead
