@@ -74,6 +74,12 @@ async def test_it_goes_back_and_is_told(face: Face, payload: bytes) -> None:
     (error,) = await heard.reach(1)
     assert isinstance(error, jmsish.MessageFormatError)
     assert "a message on queue://orders cannot be read and was given back, for others to read: " in str(error)
+    if payload in (UNREADABLE["a body that ends too early"], UNREADABLE["a footer that ends too early"]):
+        await play.queue.comes_to(0, acquired=0)
+        with ForeignClient(face) as client:
+            (dead_letter,) = client.take("DLQ")
+        assert dead_letter.endswith(payload)
+        return
     await play.queue.holds(1, acquired=0)
     with ForeignClient(face) as client:
         (octets,) = client.take("orders")
