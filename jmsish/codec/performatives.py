@@ -126,8 +126,10 @@ class Flow(NamedTuple):
     properties: Mapping[Any, Any] | None = None
 
     def encode(self) -> bytes:
-        return composite(
-            FLOW,
+        return composite(FLOW, *self.encoded_fields())
+
+    def encoded_fields(self) -> tuple[bytes, ...]:
+        return (
             *[NULL if number is None else encode_uint(number) for number in self[:8]],
             TRUE if self.drain else NULL,
             NULL if self.echo is None else encode_boolean(self.echo),

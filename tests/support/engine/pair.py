@@ -9,18 +9,24 @@ from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
+from jmsish.engine.selection import load_backend, resolve_engine
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, read, trace, write
 
 SOURCE = Source(address="q")
 TARGET = Target(address="q")
 
 
+def create_engine(**settings: Any) -> Engine:
+    """Create the engine that ``JMSISH_ENGINE`` selects, unless ``backend`` is given."""
+    return Engine(**{"backend": load_backend(resolve_engine(None)), **settings})
+
+
 class Pair:
     """A client and a server engine. ``pump`` exchanges their output until both are idle."""
 
     def __init__(self, client: dict[str, Any] | None = None, server: dict[str, Any] | None = None) -> None:
-        self.client = Engine(server=False, **{"container_id": "client", **(client or {})})
-        self.server = Engine(server=True, **{"container_id": "server", **(server or {})})
+        self.client = create_engine(server=False, **{"container_id": "client", **(client or {})})
+        self.server = create_engine(server=True, **{"container_id": "server", **(server or {})})
         self.frames: list[tuple[str, Frame]] = []
 
     def pump(self) -> None:
@@ -97,7 +103,7 @@ class RawPeer:
     """An engine whose peer sends raw frames."""
 
     def __init__(self, server: bool = True, **kwargs: Any) -> None:
-        self.engine = Engine(server=server, **{"container_id": "engine", **kwargs})
+        self.engine = create_engine(server=server, **{"container_id": "engine", **kwargs})
         self.frames: list[Frame] = []
 
     def send(self, name: str, /, channel: int = 0, payload: bytes = b"", **fields: Any) -> list[Frame]:

@@ -7,15 +7,14 @@ import pytest
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.types import Symbol
-from tests.support.engine.pair import Pair, RawPeer, event_names, expect
+from tests.support.engine.pair import Pair, RawPeer, create_engine, event_names, expect
 from tests.support.protocol.frames import AMQP_HEADER, SASL_HEADER, Raw, composite, read, wrap, write
 
 
 def test_client_writes_its_header_and_open_at_once() -> None:
-    client = Engine(server=False, container_id="c", hostname="h")
+    client = create_engine(server=False, container_id="c", hostname="h")
     client.open()
     header, frame = read(client.take_output())
     assert header.octets == AMQP_HEADER
@@ -58,7 +57,7 @@ def test_begin_after_close_raises() -> None:
 
 def test_session_needs_an_open_connection() -> None:
     with pytest.raises(EngineStateError, match="open"):
-        Engine(server=False, container_id="c").begin()
+        create_engine(server=False, container_id="c").begin()
 
 
 def test_pipelined_frames_are_answered_in_order() -> None:
@@ -130,7 +129,7 @@ def test_operations_after_failure_give_the_cause() -> None:
 )
 @pytest.mark.parametrize("server", [False, True])
 def test_foreign_protocol_is_named(data: bytes, name: str, server: bool) -> None:
-    engine = Engine(server=server, container_id="c")
+    engine = create_engine(server=server, container_id="c")
     engine.take_output()
     engine.receive(data)
     [(_, error)] = expect(engine, events.FAILED)
@@ -143,14 +142,14 @@ def test_foreign_protocol_is_named(data: bytes, name: str, server: bool) -> None
 
 
 def test_truncated_foreign_header_is_named() -> None:
-    engine = Engine(server=True, container_id="c")
+    engine = create_engine(server=True, container_id="c")
     engine.receive(b"\x16")
     engine.receive_eof()
     assert engine.error is not None and "TLS" in (engine.error.description or "")
 
 
 def test_header_may_arrive_byte_by_byte() -> None:
-    engine = Engine(server=True, container_id="c")
+    engine = create_engine(server=True, container_id="c")
     for byte in AMQP_HEADER:
         engine.receive(bytes((byte,)))
     assert engine.take_output() == AMQP_HEADER and engine.error is None
@@ -207,9 +206,9 @@ def test_minimum_frame_size_is_respected() -> None:
 
 def test_oversize_open_raises() -> None:
     with pytest.raises(EngineStateError, match="frame-size-too-small"):
-        Engine(server=False, container_id="c" * 600).open()
+        create_engine(server=False, container_id="c" * 600).open()
     with pytest.raises(ValueError, match="512"):
-        Engine(server=False, container_id="c", max_frame_size=511)
+        create_engine(server=False, container_id="c", max_frame_size=511)
 
 
 def test_empty_frames_and_extended_headers_are_ignored() -> None:
@@ -239,7 +238,7 @@ def test_closing_before_opening_opens_first() -> None:
 
 
 def test_close_during_handshake_writes_nothing() -> None:
-    client = Engine(server=False, container_id="c", sasl=SaslClient())
+    client = create_engine(server=False, container_id="c", sasl=SaslClient())
     client.take_output()
     client.close()
     assert client.closed and client.take_output() == b""
@@ -248,11 +247,11 @@ def test_close_during_handshake_writes_nothing() -> None:
 
 
 def test_open_twice_or_after_failure_raises() -> None:
-    client = Engine(server=False, container_id="c")
+    client = create_engine(server=False, container_id="c")
     client.open()
     with pytest.raises(EngineStateError, match="already open"):
         client.open()
-    failed = Engine(server=False, container_id="c")
+    failed = create_engine(server=False, container_id="c")
     failed.receive(b"HTTP/1.1")
     with pytest.raises(EngineStateError, match="HTTP"):
         failed.open()
@@ -275,7 +274,7 @@ def test_output_size_matches_pending_output() -> None:
 
 def test_eof_during_handshake_fails() -> None:
     for data in (b"", b"AMQ", AMQP_HEADER[:7]):
-        client = Engine(server=False, container_id="c")
+        client = create_engine(server=False, container_id="c")
         client.receive(data)
         client.receive_eof()
         client.receive_eof()

@@ -9,8 +9,8 @@ import pytest
 
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, AmqpError, Rejected, Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient, SaslServer
+from tests.support.engine.pair import create_engine
 
 pytestmark = pytest.mark.interop
 proton: Any = pytest.importorskip("proton", reason="python-qpid-proton is not installed (extra `peers`)")
@@ -35,7 +35,9 @@ class ProtonPair:
             ours = SaslClient()
             self.transport.sasl().allowed_mechs("ANONYMOUS")
         self.transport.bind(self.connection)
-        self.engine = Engine(server=ours_is_server, container_id="ours", max_frame_size=max_frame_size, sasl=ours)
+        self.engine = create_engine(
+            server=ours_is_server, container_id="ours", max_frame_size=max_frame_size, sasl=ours
+        )
 
     def events(self) -> Iterator[Any]:
         """Proton's events so far."""

@@ -12,6 +12,7 @@ from jmsish.codec.transactions import ACCEPTED
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslServer
+from tests.support.engine.pair import create_engine
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SASL_HEADER, SENDER, Raw, composite, wrap, write
 
 OPENING = AMQP_HEADER + write("open", container_id="c")
@@ -104,7 +105,7 @@ def handle_events(engine: Engine) -> list[str]:
 
 def feed(data: bytes, cuts: list[int], **kwargs: Any) -> tuple[Engine, list[str], bytes]:
     """Feed ``data`` in pieces; return the engine, its event names and its output."""
-    engine = Engine(server=True, container_id="s", **kwargs)
+    engine = create_engine(server=True, container_id="s", **kwargs)
     seen: list[str] = []
     written = b""
     bounds = [0, *sorted({cut % (len(data) + 1) for cut in cuts}), len(data)]
@@ -135,9 +136,7 @@ def test_random_bytes_fail_cleanly(data: bytes, cuts: list[int]) -> None:
 @given(st.binary(max_size=200), cuts)
 def test_random_bytes_after_open_fail_cleanly(data: bytes, cuts: list[int]) -> None:
     assert_failed_cleanly(feed(OPENING + BEGIN + data, cuts)[0])
-    assert_failed_cleanly(
-        feed(SASL_HEADER + data, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0]
-    )
+    assert_failed_cleanly(feed(SASL_HEADER + data, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0])
 
 
 @given(st.lists(ANY_FRAME, max_size=25), cuts)

@@ -10,9 +10,8 @@ import pytest
 from jmsish.codec import DecodeError, decode, decode_plain
 from jmsish.engine import events
 from jmsish.engine.limits import Limits
-from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.session import EngineSession
-from tests.support.engine.pair import RawPeer, event_names
+from tests.support.engine.pair import RawPeer, create_engine, event_names
 from tests.support.protocol.frames import RECEIVER, SENDER, Frame, composite, read, write
 
 LIMIT = "amqp:resource-limit-exceeded"
@@ -23,7 +22,7 @@ class LimitedPeer:
     """Sends raw frames to an engine that has the given limits."""
 
     def __init__(self, server: bool, **limits: object) -> None:
-        self.engine = Engine(server=server, container_id="ours", limits=Limits(**limits))  # type: ignore[arg-type]
+        self.engine = create_engine(server=server, container_id="ours", limits=Limits(**limits))  # type: ignore[arg-type]
         if not server:
             self.engine.open()
         self.engine.receive(b"AMQP\x00\x01\x00\x00")
@@ -91,7 +90,7 @@ def test_frame_timeout_can_be_disabled(server: bool) -> None:
 
 
 def test_partial_input_does_not_extend_open_timeout() -> None:
-    engine = Engine(server=True, container_id="ours", opening_timeout=10.0)
+    engine = create_engine(server=True, container_id="ours", opening_timeout=10.0)
     for now, data in enumerate((b"AMQP", b"\x00\x01\x00\x00", b"\x00\x00", b"\x01")):
         engine.receive(data)
         assert engine.tick(float(now)) == 10.0
@@ -103,7 +102,7 @@ def test_partial_input_does_not_extend_open_timeout() -> None:
 @BOTH
 def test_tiny_idle_timeout_is_rejected(server: bool, milliseconds: int, accepted: bool) -> None:
     """Part 2, 2.4.5: close "using a close frame with an error explaining why"."""
-    engine = Engine(server=server, container_id="ours")
+    engine = create_engine(server=server, container_id="ours")
     if not server:
         engine.open()
     engine.receive(b"AMQP\x00\x01\x00\x00" + write("open", container_id="x", idle_time_out=milliseconds))
@@ -186,7 +185,7 @@ def test_empty_frames_use_no_memory(server: bool) -> None:
 
 
 def test_repeated_open_fails_once() -> None:
-    engine = Engine(server=True, container_id="ours")
+    engine = create_engine(server=True, container_id="ours")
     engine.receive(b"AMQP\x00\x01\x00\x00" + write("open", container_id="x") * 1000)
     assert (
         event_names(engine) == ["OPENED", "FAILED"]

@@ -7,9 +7,8 @@ import tracemalloc
 import pytest
 
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.transfers import IncomingStream
-from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiving
+from tests.support.engine.pair import Pair, RawPeer, create_engine, event_names, expect, receiving
 from tests.support.protocol.frames import RECEIVER, SENDER, read, write
 
 
@@ -209,7 +208,7 @@ def test_input_splits_do_not_change_events(step: int) -> None:
 
 
 def test_receive_accepts_any_buffer() -> None:
-    engine = Engine(server=True, container_id="s")
+    engine = create_engine(server=True, container_id="s")
     engine.receive(bytearray(b"AMQP\x00\x01\x00\x00"))
     engine.receive(memoryview(write("open", container_id="c")))
     assert event_names(engine) == ["OPENED"] and read(engine.take_output())[0].name == "header"

@@ -9,11 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.transfers import SHARE, SHARED_WINDOWS, IncomingStream, OutgoingStream
-from tests.support.engine.pair import Pair
+from tests.support.engine.pair import Pair, create_engine
 
 FRAME = 1024
 WINDOW = 128
@@ -87,8 +86,8 @@ def test_sharing_needs_both_peers(other: dict[str, Any]) -> None:
 
 
 def test_pipelined_session_shares_too() -> None:
-    client = Engine(server=False, container_id="client", properties=SHARES)
-    server = Engine(server=True, container_id="server", properties=SHARES)
+    client = create_engine(server=False, container_id="client", properties=SHARES)
+    server = create_engine(server=True, container_id="server", properties=SHARES)
     client.open()
     session = client.begin()
     server.receive(client.take_output())

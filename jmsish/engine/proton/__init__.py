@@ -1,0 +1,1 @@
+"""The Qpid Proton backend. This is the only package that imports python-qpid-proton."""

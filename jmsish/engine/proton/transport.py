@@ -1,0 +1,100 @@
+"""Owns a Proton transport and its connection, and moves bytes in and out of them."""
+
+from __future__ import annotations
+
+import ctypes
+import weakref
+
+from jmsish.codec.conditions import FRAMING_ERROR, INTERNAL_ERROR, Fault
+from jmsish.codec.frames import AMQP_HEADER, HEADER
+from jmsish.codec.performatives import NAMES
+from jmsish.engine.proton import bindings as pn
+from jmsish.engine.proton.bindings import Pointer
+from jmsish.engine.proton.patching import FIELDS_OFFSET
+
+_BUFFER_SIZE = 8192  # The initial size of Proton's own buffers.
+
+
+class ProtonTransport:
+    """A bound ``pn_transport_t`` and ``pn_connection_t``. No pointer derived from them is valid after :meth:`free`."""
+
+    def __init__(self) -> None:
+        self.connection = pn.connection()
+        self.pointer = pn.transport()
+        self.failed = False
+        self._finalizer = weakref.finalize(self, _free, self.pointer, self.connection)
+        self._finalizer.atexit = False  # Daemon threads may still use the connection at exit.
+        buffer = ctypes.create_string_buffer(_BUFFER_SIZE)
+        self._view = memoryview(buffer)
+        self._address = Pointer(ctypes.addressof(buffer))
+        pn.transport_set_max_frame(self.pointer, 0)  # The engine checks frame sizes.
+        pn.transport_bind(self.pointer, self.connection)
+        # The engine's handshake exchanges the real headers and runs SASL.
+        self.feed(AMQP_HEADER)
+        self.take_output()
+
+    def free(self) -> None:
+        self._finalizer()
+
+    def push(self, data: bytes) -> None:
+        """Have Proton parse ``data``, as far as its input is open."""
+        size = len(data)
+        pos = accepted = pn.transport_push(self.pointer, data, size)
+        while accepted > 0 and pos < size:
+            chunk = data[pos : pos + 8 * _BUFFER_SIZE]
+            accepted = pn.transport_push(self.pointer, chunk, len(chunk))
+            pos += accepted
+
+    def feed(self, frames: bytes) -> None:
+        """Have Proton parse complete frames. Raise ProtocolError if it rejects one."""
+        self.push(frames)
+        if pn.transport_capacity(self.pointer) < 0:
+            self.failed = True
+            condition = pn.transport_condition(self.pointer)
+            reason = f"{_text(pn.condition_get_name(condition))} {_text(pn.condition_get_description(condition))}"
+            raise Fault(FRAMING_ERROR, f"Proton rejected a frame: {reason}")
+
+    def take_output(self) -> bytes:
+        """Return all frames that Proton has to write."""
+        if self.failed:
+            return b""
+        chunks = []
+        while (size := pn.transport_peek(self.pointer, self._address, _BUFFER_SIZE)) > 0:
+            chunks.append(self._view[:size].tobytes())
+            pn.transport_pop(self.pointer, size)
+            if size < _BUFFER_SIZE // 2 and len(chunks) == 1:
+                break  # Proton had room for more, so there is no more.
+        return b"".join(chunks)
+
+    def take_frame(self, code: int) -> bytes:
+        """Return the frame with the given performative. Drop any flow that Proton wrote before it unprompted."""
+        data, pos = self.take_output(), 0
+        while pos < len(data):
+            end = pos + HEADER.unpack_from(data, pos)[0]
+            if data[pos + FIELDS_OFFSET - 1] == code:
+                return data[pos:end]
+            pos = end
+        self.failed = True
+        raise Fault(INTERNAL_ERROR, f"Proton did not write the expected {NAMES[code]} frame")
+
+    def read_payload(self, link: Pointer, size: int) -> bytes:
+        """Read ``size`` bytes from a link's current delivery."""
+        if size <= _BUFFER_SIZE:
+            if not size or pn.link_recv(link, self._address, size) == size:
+                return self._view[:size].tobytes()
+        else:
+            buffer = bytearray(size)
+            if pn.link_recv(link, Pointer(ctypes.addressof(ctypes.c_char.from_buffer(buffer))), size) == size:
+                return bytes(buffer)
+        raise Fault(FRAMING_ERROR, f"Proton did not accept a transfer with a payload of {size} bytes")
+
+
+def _free(transport: Pointer, connection: Pointer) -> None:
+    pn.transport_unbind(transport)
+    pn.connection_release(connection)
+    pn.decref(connection)
+    pn.decref(transport)
+
+
+def _text(pointer: Pointer) -> str:
+    return ctypes.string_at(pointer).decode(errors="replace") if pointer else ""
