@@ -283,7 +283,7 @@ class EngineSession(Endpoint):
         if self.allows(LOCAL_CLOSE):
             self._close_local(error)
         else:
-            self._mute_links()
+            self.mute_links()
         self.fault = error
         self.engine.report((ENDED, self, error))
 
@@ -292,9 +292,9 @@ class EngineSession(Endpoint):
         self.mute = True
         self.batch_state = None
         self.batch_next = _NO_RANGE
-        self._mute_links()
+        self.mute_links()
 
-    def _mute_links(self) -> None:
+    def mute_links(self) -> None:
         for link in (*self.links.values(), *self.remote_links.values()):
             link.silence()
 
