@@ -1,7 +1,4 @@
-"""A broker inside the program: no port, no process, started in less than a millisecond; and a port if wanted.
-
-The life of an embedded broker: how it is made, started and stopped, and where it listens and whom it dials.
-"""
+"""EmbeddedBroker: combines the broker state machine with a driver, listeners and configuration files."""
 
 from __future__ import annotations
 
@@ -13,15 +10,15 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields
 from itertools import count
-from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
 
+from jmsish._textio import read_text
 from jmsish.broker.config import BrokerConfig, ConfigurationError
-from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.listeners import ListenerConfig
+from jmsish.broker.config.settings import ExchangeOptions, QueueOptions
 from jmsish.broker.emulation.broker import create_broker
 from jmsish.broker.management.views import ConnectionView, SubscriptionView, TransactionView
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
@@ -41,28 +38,10 @@ from jmsish.embedded.router import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
 from jmsish.embedded.views import ExchangeView, QueueView
 from jmsish.errors import IllegalStateError, UnsupportedFeatureError
-from jmsish.freezing import Freeze, FrozenExchange, Name, change, name_of, owner
+from jmsish.freezing import Freeze, Name, change, name_of, owner
 
 if TYPE_CHECKING:
-    from typing_extensions import Self  # in the standard library from 3.11 on
-
-__all__ = [
-    "Authenticator",
-    "Binding",
-    "Config",
-    "ConnectionView",
-    "Connector",
-    "EmbeddedBroker",
-    "ExchangeView",
-    "Freeze",
-    "FrozenExchange",
-    "Listener",
-    "Policy",
-    "QueueView",
-    "Router",
-    "SubscriptionView",
-    "TransactionView",
-]
+    from typing_extensions import Self, Unpack
 
 
 if sys.version_info >= (3, 11):
@@ -75,14 +54,45 @@ _T = TypeVar("_T")
 _numbers = count(1)
 
 Authenticator = Callable[[str, bytes | None], str | None]
-"""Asked (mechanism, initial response); answers a user name, or ``None`` to refuse."""
+"""Takes the SASL mechanism and initial response, and returns a user name, or None to reject the login."""
 
 Config = Mapping[str, Any] | str | os.PathLike[str]
 """A mapping, or the path of a TOML file of the same shape."""
 
 
-class BrokerLife:
-    """What every embedded broker has, whether it holds queues or is a router."""
+class EmbeddedBroker:
+    """An AMQP 1.0 broker that runs in this process.
+
+    Clients in the same process connect to :attr:`url`; call :meth:`listen` to accept others. All methods are
+    thread-safe. As a context manager, the broker starts on entry and stops on exit::
+
+        with jmsish.EmbeddedBroker() as broker:
+            orders = broker.declare_queue("orders", max_delivery_attempts=5)
+            with jmsish.connect(broker.url) as connection:
+                ...
+            assert orders.depth == 0
+
+    Configured as a router, it forwards messages instead of holding them, and the methods for queues, exchanges,
+    subscriptions and transactions raise :class:`~jmsish.errors.UnsupportedFeatureError`.
+
+    Args:
+        name: The name in its ``vm://`` URL. By default, a unique name is generated.
+        config: The path of a TOML file, or a mapping of the same shape. Paths in a file are relative to that file.
+        store: Not supported; messages are kept in memory.
+        clock: Returns seconds since the epoch, and drives expiry, delays and transaction timeouts. Tests can pass a
+            :class:`~jmsish.testing.VirtualClock`.
+        authenticator: Verifies OAUTHBEARER and XOAUTH2 logins, and PLAIN logins if no users are configured. It takes
+            the mechanism and the initial response (see :func:`jmsish.broker.read_bearer`) and returns a user name, or
+            None to reject the login. It runs in a separate thread and may block.
+        profile: Emulate the limits and errors of another broker, such as ``"artemis"`` or ``"rabbitmq"``, for tests.
+
+    Raises:
+        ConfigurationError: The configuration is invalid.
+        ValueError: The name, profile, TOML syntax or users file is invalid.
+        TypeError: An argument has the wrong type.
+        OSError: The configuration file cannot be read.
+        UnsupportedFeatureError: ``store`` was given.
+    """
 
     def __init__(
         self,
@@ -99,7 +109,7 @@ class BrokerLife:
                 f"store={os.fspath(store)!r}: this version keeps messages in memory only; leave store out"
             )
         if clock is not None and not callable(clock):
-            raise TypeError(f"clock must be a callable that gives seconds since the epoch, not {clock!r}")
+            raise TypeError(f"clock must be a callable that returns seconds since the epoch, not {clock!r}")
         if authenticator is not None:
             check_authenticator(authenticator)
         self._authenticator = authenticator
@@ -110,7 +120,7 @@ class BrokerLife:
         self._profile = profile
         self._listeners: list[Listener] = []
         self._running = False
-        self._life = threading.RLock()  # start, stop and listen, one at a time
+        self._lifecycle_lock = threading.RLock()  # serialises start, stop and listen
         try:
             self._prepare()
         except ConfigurationError as error:
@@ -119,47 +129,55 @@ class BrokerLife:
             raise error.in_file(os.fspath(config)) from error
 
     def _prepare(self) -> None:
-        self._core = self._make(BrokerConfig.from_mapping(self._config))
+        self._core = self._create_core(BrokerConfig.from_mapping(self._config))
         self._driver = BrokerDriver(self._core, name=self._name, clock=self._clock)
         self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
         self._reactor: SocketReactor | None = None
         self._certificates: list[ServerCertificates] = []
-        named = self._core.config.authentication.users_file
-        self._users_file = UsersFile(self._place(named) if named else "", self._take_users)
+        users_path = self._core.config.authentication.users_file
+        self._users_file = UsersFile(self._resolve_path(users_path) if users_path else "", self._set_file_users)
 
-    def _make(self, config: BrokerConfig) -> Broker | RouterNode:
+    def _create_core(self, config: BrokerConfig) -> Broker | RouterNode:
         if not config.router.is_router:
             return create_broker(
                 self._name, config, clock=self._clock, authenticator=self._authenticator, profile=self._profile
             )
         if self._profile is not None:
-            raise ValueError(f"profile={self._profile!r} imitates a broker, and this one is a router")
+            raise ValueError(f"profile={self._profile!r} emulates a broker and cannot be used with a router")
         return RouterNode(self._name, config, clock=self._clock, authenticator=self._authenticator)
 
-    def _take_users(self, users: Mapping[str, User]) -> None:
+    def _set_file_users(self, users: Mapping[str, User]) -> None:
         self._call(lambda: self._core.authentication.take_file(users))
 
-    # Life.
+    # Lifecycle.
 
     @property
     def name(self) -> str:
+        """The broker's name."""
         return self._name
 
     @property
     def url(self) -> str:
-        """``vm://NAME``: for connections from this process."""
+        """The ``vm://NAME`` URL for connections from this process."""
         return f"vm://{quote(self._name, safe='')}"
 
     @property
     def is_running(self) -> bool:
+        """Whether the broker has been started and not stopped."""
         return self._running
 
     def start(self) -> None:
-        """Become reachable, by name and by the listeners of the configuration. On a running broker nothing happens.
+        """Start accepting connections, and open the configured listeners and connectors.
 
-        A broker that was stopped starts anew, as it was made: what it held is gone.
+        This does nothing if the broker is running. A stopped broker restarts from its original configuration,
+        without its messages.
+
+        Raises:
+            ValueError: A listener's settings are invalid.
+            IllegalStateError: Another running broker has the same name.
+            ResourceAllocationError: A listener's address cannot be bound.
         """
-        with self._life:
+        with self._lifecycle_lock:
             if self._running:
                 return
             if self._driver.stopped:
@@ -168,17 +186,17 @@ class BrokerLife:
             brokers.add(self)
             self._running = True
             try:
-                for wanted in self._core.config.listeners:
-                    self._listen_as(wanted)
-                for each in self._core.config.connectors:
-                    self.connector(each.url, role=each.role, name=each.name)
+                for listener in self._core.config.listeners:
+                    self._open_listener(listener)
+                for connector in self._core.config.connectors:
+                    self.connector(connector.url, role=connector.role, name=connector.name)
             except BaseException:
                 self.stop()
                 raise
 
     def stop(self) -> None:
-        """Tell everybody, and end. Twice is silent; what the queues held can still be looked at."""
-        with self._life:
+        """Close all connections and listeners, if running. Queues can still be inspected afterwards."""
+        with self._lifecycle_lock:
             if not self._running:
                 return
             self._running = False
@@ -191,8 +209,8 @@ class BrokerLife:
             self._listeners.clear()
 
     def disown(self) -> None:
-        """After a fork, in the child: it is the parent's, and stopped here; started anew there is nothing in it."""
-        self._life = threading.RLock()
+        """Mark the broker as stopped in a forked child, leaving the parent's sockets alone. For internal use."""
+        self._lifecycle_lock = threading.RLock()
         self._running = False
         self._listeners.clear()
 
@@ -221,16 +239,29 @@ class BrokerLife:
         require_client_certificate: bool = False,
         allow_insecure: bool = False,
     ) -> Listener:
-        """Serve AMQP 1.0 over TCP, or TLS; port 0 takes a free one, which ``.port`` names.
+        """Accept network connections. Certificate files are reloaded when they change.
 
-        TLS is by an ``ssl_context``, or by files in PEM: ``certificate`` and its ``key``, and ``client_ca`` with those
-        who issue certificates to clients, which may be required. The files are read anew when they change.
+        Args:
+            host: The address to bind.
+            port: The TCP port; 0 picks a free one.
+            ssl_context: A server TLS context, as an alternative to the certificate arguments.
+            role: ``"normal"`` for clients. An interior router also supports ``"inter-router"`` and ``"edge"``.
+            protocol: ``"amqp"``, or ``"ws"`` for WebSocket on any path (requires the ``ws`` extra).
+            origins: Web origins allowed besides the listener's own, such as ``"https://app.example"`` or ``"*"``.
+            certificate: PEM file with the server certificate. Setting it enables TLS.
+            key: PEM file with the private key, if that is not in the certificate file.
+            key_password: The password of an encrypted private key.
+            client_ca: CA file used to verify client certificates.
+            require_client_certificate: Reject clients without a valid certificate.
+            allow_insecure: Allow a non-loopback address without TLS or without authentication.
 
-        Who listens where other machines come (any host but this one) has to have TLS, and to ask who they are: else
-        ``ValueError``, unless ``allow_insecure`` says that this is meant.
+        Returns:
+            The listener, whose ``url`` and ``port`` give the bound address.
 
-        ``protocol="ws"`` serves it over WebSocket (extra ``ws``), on every path; ``origins`` are then the web sites
-        whose pages may connect, besides those of this host and port: ``"https://app.example"``, or ``"*"`` for all.
+        Raises:
+            ValueError: An argument is invalid, or the listener would be insecure without ``allow_insecure``.
+            IllegalStateError: The broker is not running.
+            ResourceAllocationError: The address cannot be bound.
         """
         check_listen(host, port)
         check_role(self._core.config.router, role)
@@ -238,9 +269,9 @@ class BrokerLife:
         tls = tls_of(ssl_context, certificate, key, key_password, client_ca, require_client_certificate, protocol)
         if not allow_insecure:
             check_exposure(host, port, tls, asks=self._core.authentication.is_required)
-        with self._life:
+        with self._lifecycle_lock:
             if not self._running:
-                raise IllegalStateError(f"the broker {self._name!r} is not running: start it before it listens")
+                raise IllegalStateError(f"the broker {self._name!r} is not running: call start() before listen()")
             listener = self._sockets().listen(host, port, tls, websocket, None if role == NORMAL else role)
             self._listeners.append(listener)
             if isinstance(tls, ServerCertificates):
@@ -248,87 +279,102 @@ class BrokerLife:
             return listener
 
     def _sockets(self) -> SocketReactor:
-        with self._life:
-            if not self._running:  # as who was just dialling finds it
+        with self._lifecycle_lock:
+            if not self._running:  # a connector can race with stop()
                 raise IllegalStateError(f"the broker {self._name!r} is stopped")
             if self._reactor is None:
-                caps = self._core.config.caps
+                limits = self._core.config.caps
                 self._reactor = SocketReactor(
                     self._driver,
                     self._users_file.refresh,
-                    pending=PendingConnections(caps.max_opening, caps.max_opening_per_host),
-                    handshake_timeout=caps.handshake_timeout,
-                    stall_timeout=caps.stall_timeout,
+                    pending=PendingConnections(limits.max_opening, limits.max_opening_per_host),
+                    handshake_timeout=limits.handshake_timeout,
+                    stall_timeout=limits.stall_timeout,
                 )
             self._reactor.start()
             return self._reactor
 
-    def _listen_as(self, wanted: ListenerConfig) -> None:
-        """As a section of the configuration says, in which files are named from where it stands."""
-        given = {each.name: getattr(wanted, each.name) for each in fields(wanted)}
+    def _open_listener(self, listener: ListenerConfig) -> None:
+        """Open a configured listener, resolving its paths against the configuration file."""
+        arguments = {field.name: getattr(listener, field.name) for field in fields(listener)}
         for name in ("certificate", "key", "client_ca"):
-            if given[name] is not None:
-                given[name] = self._place(given[name])
-        self.listen(**given)
+            if arguments[name] is not None:
+                arguments[name] = self._resolve_path(arguments[name])
+        self.listen(**arguments)
 
-    def _place(self, path: str) -> str:
+    def _resolve_path(self, path: str) -> str:
         return os.path.join(self._directory, path)
 
     def reload(self) -> None:
-        """Read the file of users and the certificates of the listeners anew, as happens by itself when they change.
+        """Reload the users file and TLS certificates now. Open connections are not affected.
 
-        ``ValueError`` says what is wrong with one; then that one stays as it was. Connections that are there stay.
+        Raises:
+            ValueError: A file is invalid. Its previous contents stay in use, and the other files are reloaded.
         """
-        wrong = []
-        with self._life:
-            for reload in (self._users_file.reload, *(each.reload for each in self._certificates)):
+        errors = []
+        with self._lifecycle_lock:
+            for reload in (self._users_file.reload, *(certificates.reload for certificates in self._certificates)):
                 try:
                     reload()
                 except ValueError as error:
-                    wrong.append(str(error))
-        if wrong:
-            raise ValueError("; ".join(wrong))
+                    errors.append(str(error))
+        if errors:
+            raise ValueError("; ".join(errors))
 
     @property
     def listeners(self) -> tuple[Listener, ...]:
-        """Those that are open, in the order of their making."""
+        """The open listeners, in creation order."""
         return tuple(listener for listener in self._listeners if not listener.closed)
 
     # Routers.
 
     @property
     def router(self) -> Router:
-        """This router of a network; :class:`~jmsish.errors.UnsupportedFeatureError` where the broker is none."""
+        """The router's view of its network.
+
+        Raises:
+            UnsupportedFeatureError: The broker is not configured as a router.
+        """
         if isinstance(self._core, RouterNode):
             return Router(self._driver, self._core)
-        raise UnsupportedFeatureError(f"the broker {self._name!r} is no router: its configuration has no [router]")
+        raise UnsupportedFeatureError(f"the broker {self._name!r} is not a router: set id and mode in [router]")
 
     def connector(self, url: str, *, role: str = NORMAL, name: str | None = None) -> Connector:
-        """A connection that this router makes, and makes again when it is lost, until it is closed.
+        """Open an outgoing connection from this router, and reconnect it whenever it is lost.
 
-        ``role`` is ``"inter-router"`` between interiors, ``"edge"`` for the uplink of an edge, and ``"normal"`` to a
-        broker that link routes lead to. ``ValueError`` for a role that this router cannot have.
+        Args:
+            url: An ``amqp://``, ``amqps://`` or ``vm://`` URL, with credentials if needed.
+            role: ``"inter-router"`` between interior routers, ``"edge"`` for an edge router's uplink, or
+                ``"normal"`` for the broker behind a link route.
+            name: The name that link routes refer to. By default, one is generated.
+
+        Returns:
+            The connector, which may still be connecting.
+
+        Raises:
+            ValueError: The URL or name is invalid, or the role does not suit the router's mode.
+            UnsupportedFeatureError: The broker is not configured as a router.
         """
         return self.router.connect(url, role, name)
 
     @property
     def _broker(self) -> Broker:
-        """What holds queues; a router does not."""
+        """The core, for operations that a router does not support."""
         if isinstance(self._core, Broker):
             return self._core
         raise UnsupportedFeatureError(
             f"the router {self._core.router!r} holds no queues and no exchanges: its addresses are wherever somebody "
-            "receives from them, or at the brokers of its link routes"
+            "or use a link route to a broker"
         )
 
-    # What is live now.
+    # Inspection.
 
     def connections(self) -> list[ConnectionView]:
-        """The connections that are open, as they are at this moment."""
+        """Return a snapshot of each open connection."""
         return self._call(self._core.connections)
 
     def _explained(self) -> int:
-        """About how many blocks of memory its connections, links, queues and messages are made of."""
+        """Estimate the memory blocks used by connections, links, queues and messages."""
         return self._call(self._core.estimated_blocks)
 
     def _call(self, function: Callable[[], _T]) -> _T:
@@ -337,90 +383,85 @@ class BrokerLife:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.url} {'running' if self._running else 'not running'}>"
 
-
-def _free_name() -> str:
-    """The next name of its own that no broker of this process has."""
-    taken = registry.running()
-    return next(name for number in _numbers if (name := f"broker-{number}") not in taken)
-
-
-def _check_name(name: str) -> str:
-    if not isinstance(name, str):
-        raise TypeError(f"the name of a broker is a str, not {type(name).__name__}")
-    if not name:
-        raise ValueError("the name of a broker is empty")
-    return name
-
-
-def _read_config(config: Config | None) -> Mapping[str, Any] | None:
-    if isinstance(config, (str, os.PathLike)):
-        try:
-            found: dict[str, Any] = tomllib.loads(Path(config).read_text(encoding="utf-8-sig"))
-        except ValueError as error:  # not UTF-8, or not TOML
-            raise ValueError(f"{os.fspath(config)}: {error}") from error
-        return found
-    return config
-
-
-class EmbeddedBroker(BrokerLife):
-    """A broker in this process, reached by ``broker.url`` (``vm://NAME``) and by what it listens on.
-
-    ::
-
-        with jmsish.EmbeddedBroker() as broker:
-            with jmsish.connect(broker.url) as connection:
-                ...
-            assert broker.queue("orders").depth == 0
-
-    ``config`` says what queues, users and limits there are; ``clock`` is a callable that gives seconds since the epoch,
-    such as a :class:`~jmsish.testing.VirtualClock`: it drives what happens to messages and transactions. ``profile``
-    is the name of another broker (``"rabbitmq"``, ``"servicebus"``, ``"artemis"`` …) whose limits and refusals this one
-    then has, for tests (docs/profiles.md). Everything may be called by any thread.
-
-    ``authenticator`` is asked (mechanism, initial response) for who comes in by OAUTHBEARER or XOAUTH2, and by PLAIN
-    where there are no ``users``, and answers a user name, or ``None`` to refuse. It runs in a thread of its own, so it
-    may take its time; :func:`jmsish.broker.read_bearer` takes the response apart.
-    """
-
     # Queues.
 
     def queue(self, name: Name) -> QueueView:
-        """A live view of a queue that exists; :class:`~jmsish.errors.InvalidDestinationError` for others."""
-        text = name_of(name)
-        return QueueView(self._driver, self._call(lambda: self._broker.queue(text)))
+        """Return a live view of a queue.
+
+        Args:
+            name: The queue or its name.
+
+        Raises:
+            InvalidDestinationError: The queue does not exist.
+        """
+        node_name = name_of(name)
+        return QueueView(self._driver, self._call(lambda: self._broker.queue(node_name)))
 
     def queues(self) -> list[QueueView]:
-        """Views of all queues, temporary ones included."""
+        """Return live views of all queues, including temporary and subscription queues."""
         return [QueueView(self._driver, view) for view in self._call(self._broker.queues)]
 
-    def declare_queue(self, name: str, **settings: Any) -> QueueView:
-        """Make a queue with these settings, or give them to the one that exists.
+    def declare_queue(self, name: str, **settings: Unpack[QueueOptions]) -> QueueView:
+        """Create a queue, or replace the settings of an existing one.
 
-        ``durable``, ``max_delivery_attempts`` (0: no limit), ``dead_letter``, ``expiry_address``, ``redelivery_delay``,
-        ``max_messages``, ``max_octets``, ``overflow`` (``"reject"``, ``"drop-head"``, ``"block"``).
+        Args:
+            name: The queue name.
+            **settings: See :class:`~jmsish.broker.QueueSettings`. Omitted settings take their defaults, even if the
+                queue exists.
+
+        Returns:
+            A live view of the queue.
+
+        Raises:
+            ValueError: The name is reserved, or a setting is unknown or out of range.
+            TypeError: A setting has the wrong type.
+            ResourceAllocationError: The broker already has ``max_queues`` queues.
         """
         return QueueView(self._driver, self._call(lambda: self._broker.declare_queue(name, **settings)))
 
     def delete_queue(self, name: Name) -> None:
-        """Delete a queue and what it holds; its consumers are detached."""
-        text = name_of(name)
-        self._call(lambda: self._broker.delete_queue(text))
+        """Delete a queue and its messages, and detach its consumers.
+
+        Args:
+            name: The queue or its name.
+
+        Raises:
+            InvalidDestinationError: The queue does not exist.
+        """
+        node_name = name_of(name)
+        self._call(lambda: self._broker.delete_queue(node_name))
 
     def redirect(self, source: Name, target: Name) -> None:
-        """Pair two queues: from now on what is sent to ``source`` goes into ``target``, and the other way round.
+        """Atomically pair two queues, so that messages sent to either one go to the other.
 
-        Who receives goes on receiving from the queue it has. It is one step: a message sent before is in one queue, a
-        message sent after in the other. ``InvalidDestinationError`` for an unknown queue, ``ValueError`` for a queue
-        with itself and for temporary ones and those of subscriptions, ``IllegalStateError`` where one is paired.
+        Existing messages and consumers stay where they are.
+
+        Args:
+            source: One queue or its name.
+            target: The other queue or its name.
+
+        Raises:
+            InvalidDestinationError: A queue does not exist.
+            ValueError: The queues are the same, or one is a temporary or subscription queue.
+            IllegalStateError: A queue is already redirected.
         """
         pair = name_of(source), name_of(target)
         self._call(lambda: self._broker.redirect(*pair))
 
     def end_redirect(self, source: Name) -> int:
-        """End the pair of a queue, as deleting one of the two does: each queue is given its own messages back.
+        """End a redirect and move messages back to the queue they were sent to.
 
-        Returns how many went back. What a consumer holds stays in the queue it was taken from. ``IllegalStateError``
-        where the queue is in no pair.
+        Messages held by a consumer are not moved. Deleting either queue also ends a redirect.
+
+        Args:
+            source: Either queue of the pair, or its name.
+
+        Returns:
+            The number of messages moved.
+
+        Raises:
+            InvalidDestinationError: The queue does not exist.
+            IllegalStateError: The queue is not redirected.
         """
         name = name_of(source)
         return self._call(lambda: self._broker.end_redirect(name))
@@ -428,49 +469,77 @@ class EmbeddedBroker(BrokerLife):
     # Exchanges and subscriptions.
 
     def exchange(self, name: Name) -> ExchangeView:
-        """A live view of an exchange that exists; :class:`~jmsish.errors.InvalidDestinationError` for others.
+        """Return a live view of an exchange.
 
-        ``amq.direct``, ``amq.topic``, ``amq.fanout`` and ``amq.match`` (headers) always do. The keys of ``amq.topic``
-        are the topics that have no exchange of their own. In the nameless exchange, ``""``, every queue is bound by its
-        own name.
+        ``amq.direct``, ``amq.topic``, ``amq.fanout`` and ``amq.match`` (headers) always exist. A topic without its
+        own exchange is a key of ``amq.topic``. The nameless exchange, ``""``, binds every queue by its name.
+
+        Args:
+            name: The exchange or its name.
+
+        Raises:
+            InvalidDestinationError: The exchange does not exist.
         """
-        text = name_of(name)
-        return self._view(self._call(lambda: self._broker.exchange(text)))
+        node_name = name_of(name)
+        return self._view(self._call(lambda: self._broker.exchange(node_name)))
 
     def exchanges(self) -> list[ExchangeView]:
-        """Views of all exchanges, temporary topics included."""
+        """Return live views of all exchanges, including temporary topics."""
         return [self._view(view) for view in self._call(self._broker.exchanges)]
 
-    def declare_exchange(self, name: str, type: str, **settings: Any) -> ExchangeView:
-        """Make an exchange of the type ``"direct"``, ``"topic"``, ``"fanout"`` or ``"headers"``, or find the one that
-        is there and give it these settings; ``ValueError`` where it has another type.
+    def declare_exchange(self, name: str, type: str, **settings: Unpack[ExchangeOptions]) -> ExchangeView:
+        """Create an exchange, or change the given settings of an existing one.
 
-        ``durable``, ``auto_delete`` (with its last binding and link), ``alternate`` (the exchange that gets what goes
-        nowhere), ``unroutable`` (``"discard"``, ``"reject"``, ``"release"``; by default a direct exchange rejects and
-        the others discard), ``sequence`` (messages are numbered), ``initial_value`` (a new binding gets the last one).
+        Messages sent to the topic of the same name then go to this exchange, with their subject as the routing key.
 
-        A topic of exactly that name is then this exchange, and its messages are told apart by their subjects.
+        Args:
+            name: The exchange name.
+            type: ``"direct"``, ``"topic"``, ``"fanout"`` or ``"headers"``.
+            **settings: See :class:`~jmsish.broker.ExchangeSettings`.
+
+        Returns:
+            A live view of the exchange.
+
+        Raises:
+            ValueError: The name, type or a setting is invalid, or the exchange exists with another type.
+            TypeError: A setting has the wrong type.
+            InvalidDestinationError: The alternate exchange does not exist.
         """
         return self._view(self._call(lambda: self._broker.declare_exchange(name, type, **settings)))
 
     def delete_exchange(self, name: Name, *, timeout: float | None = None) -> None:
-        """Delete an exchange, its bindings and its subscriptions; their producers and consumers are detached.
+        """Delete an exchange with its bindings and subscriptions, and detach its producers and consumers.
 
-        ``ValueError`` for those that are always there, and for the alternate of another. Where somebody else holds it
-        frozen this waits, at most ``timeout`` seconds (:class:`~jmsish.errors.FreezeTimeoutError`).
+        Args:
+            name: The exchange or its name.
+            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+
+        Raises:
+            InvalidDestinationError: The exchange does not exist.
+            ValueError: The exchange is predeclared or is another exchange's alternate.
+            FreezeTimeoutError: The timeout expired.
         """
         exchange = self.exchange(name)._view.exchange
-        name, who = exchange.name, owner()
-        if self._call(lambda: self._broker.freezes.is_held_by(exchange, who)):
+        name, caller = exchange.name, owner()
+        if self._call(lambda: self._broker.freezes.is_held_by(exchange, caller)):
             self._call(lambda: self._broker.delete_exchange(name))
         else:
             freezes = self._broker.freezes
             change(self._driver, freezes, exchange, lambda: self._broker.delete_exchange(name), timeout)
 
     def freeze(self, *names: Name, timeout: float | None = None, max_hold: float | None = None) -> Freeze:
-        """Hold several exchanges still for a block: see :class:`~jmsish.freezing.Freeze`.
+        """Prepare a freeze of several exchanges. They are acquired in name order, which avoids deadlock.
 
-        They are taken in the order of their names, so that two who want the same do not wait for each other.
+        Args:
+            *names: The exchanges or their names.
+            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+            max_hold: Seconds after which the broker ends the freeze. None means 30.
+
+        Returns:
+            A :class:`~jmsish.freezing.Freeze` to enter with ``with`` or ``async with``.
+
+        Raises:
+            ValueError: No exchange was given, or a duration is out of range.
         """
         return Freeze(self._driver, self._broker.freezes, names, timeout, max_hold)
 
@@ -478,18 +547,45 @@ class EmbeddedBroker(BrokerLife):
         return ExchangeView(self._driver, view, self._broker.freezes)
 
     def subscriptions(self) -> list[SubscriptionView]:
-        """The subscriptions to topics, as they are at this moment; what they hold is in the queue they name."""
+        """Return a snapshot of each topic subscription."""
         return self._call(self._broker.subscriptions)
 
     # Policy.
 
     @property
     def policy(self) -> Policy:
-        """Who may come in and what they may do, while it runs: see :class:`~jmsish.embedded.Policy`."""
+        """The access policy, which can be inspected and changed while the broker runs."""
         return Policy(self._driver, self._core)
 
-    # What is live now.
+    # Transactions.
 
     def transactions(self) -> list[TransactionView]:
-        """The transactions that are open, as they are at this moment."""
+        """Return a snapshot of each open transaction."""
         return self._call(self._broker.transactions)
+
+
+def _free_name() -> str:
+    """Generate a name that no running broker in this process has."""
+    taken = registry.running()
+    return next(name for number in _numbers if (name := f"broker-{number}") not in taken)
+
+
+def _check_name(name: str) -> str:
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a broker must be a str, not {type(name).__name__}")
+    if not name:
+        raise ValueError("the name of a broker must not be empty")
+    return name
+
+
+def _read_config(config: Config | None) -> Mapping[str, Any] | None:
+    if not isinstance(config, (str, os.PathLike)):
+        return config
+    path = os.fspath(config)
+    if "\n" in path and not os.path.exists(path):  # a "file not found" error would quote any passwords in it
+        raise ValueError("config must be a mapping or the path of a TOML file, not the file's contents")
+    try:
+        parsed: dict[str, Any] = tomllib.loads(read_text(path, legacy=False))
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from None  # the original error holds the file's contents
+    return parsed

@@ -1,4 +1,4 @@
-"""An embedded router as a program sees it: what it reaches, who its neighbours are, and what it dials."""
+"""Thread-safe views of an embedded router and its connectors."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ _T = TypeVar("_T")
 
 
 def check_role(router: RouterConfig, role: object) -> None:
-    """What a listener may be; ``ValueError`` says what would be right."""
+    """Raise ValueError unless this node may have a listener with the role."""
     if role not in ROLES:
         raise ValueError(f"unknown role {role!r}: {near_miss(str(role), ROLES)}")
     if role != NORMAL and router.mode != INTERIOR:
-        raise ValueError(f"role={role!r} is a door of an interior router, and this is none")
+        raise ValueError(f"listener role {role!r} requires an interior router")
 
 
 class Connector:
-    """A connection that a router makes: ``name``, ``url``, ``role``, ``is_up``, ``error``, ``close()``."""
+    """An outgoing connection that a router keeps open; see :meth:`EmbeddedBroker.connector`."""
 
     __slots__ = ("_connector", "_driver")
 
@@ -40,29 +40,31 @@ class Connector:
 
     @property
     def name(self) -> str:
+        """The name that link routes refer to."""
         return self._connector.name
 
     @property
     def url(self) -> str:
-        """Whom it dials, without a password."""
+        """The peer's URL, without credentials."""
         return self._connector.redacted_url
 
     @property
     def role(self) -> str:
+        """``"normal"``, ``"inter-router"`` or ``"edge"``."""
         return self._connector.role
 
     @property
     def is_up(self) -> bool:
-        """Whether the peer has let it in."""
+        """Whether the peer has accepted the connection."""
         return self._connector.is_up
 
     @property
     def error(self) -> str:
-        """Why it is not up; empty while it is, and before it was tried."""
+        """The reason the connection is down. Empty while it is up and before the first attempt."""
         return self._connector.error
 
     def close(self) -> None:
-        """End the connection, and dial no more. Twice is silent."""
+        """Close the connection and stop reconnecting. Further calls do nothing."""
         self._driver.call(self._connector.close)
 
     def __repr__(self) -> str:
@@ -70,7 +72,7 @@ class Connector:
 
 
 class Router:
-    """One router of a network: ``id``, ``mode``, and what it knows of the others at this moment."""
+    """A router's live view of its network; see :attr:`EmbeddedBroker.router`."""
 
     __slots__ = ("_driver", "_node")
 
@@ -80,6 +82,7 @@ class Router:
 
     @property
     def id(self) -> str:
+        """The router's id."""
         return self._node.router
 
     @property
@@ -89,88 +92,129 @@ class Router:
 
     @property
     def neighbours(self) -> list[str]:
-        """The ids of the routers that it is connected to."""
-        return self._call(lambda: sorted(each.neighbour.router for each in self._node.neighbours if each.neighbour))
+        """The ids of directly connected routers, sorted."""
+        return self._call(
+            lambda: sorted(connection.neighbour.router for connection in self._node.neighbours if connection.neighbour)
+        )
 
     @property
     def routers(self) -> dict[str, int]:
-        """All routers of the network by their ids, and how many hops away each is."""
+        """The hop count to each known router, by id."""
         return self._call(lambda: self._node.routing_table.keys(ROUTER))
 
     @property
     def addresses(self) -> dict[str, int]:
-        """All addresses with a receiver, and how many hops away the nearest is."""
+        """The hop count to the nearest receiver of each address."""
         return self._call(lambda: self._node.routing_table.keys(ADDRESS))
 
     @property
     def joins(self) -> list[Join]:
-        """How all routers of the network are joined: of each two neighbours their role, and which dials which."""
+        """The connections between all routers in the network, with their roles and directions."""
         return self._call(lambda: views.joins(self._node))
 
     def neighbour(self, id: str) -> NeighbourView | None:
-        """A neighbour, with the routers behind it; ``up`` is false for one that a connector has lost."""
-        return self._call(lambda: next((each for each in views.neighbours(self._node) if each.router == id), None))
+        """Look up a neighbouring router.
+
+        Args:
+            id: Its router id.
+
+        Returns:
+            A snapshot, or None if it is unknown. ``up`` is false if a connector has lost its connection to it.
+        """
+        return self._call(lambda: next((view for view in views.neighbours(self._node) if view.router == id), None))
 
     def address(self, name: str) -> AddressView | None:
-        """What is known here of an address: hops, who receives and sends here, and how many messages went by.
+        """Look up the routing state and counters of an address.
 
-        None where nobody receives from it anywhere, and nobody sends to it here.
+        Args:
+            name: The address.
+
+        Returns:
+            A snapshot, or None if the address has no receiver in the network and no sender on this router.
         """
         return self._call(lambda: views.address(self._node, name))
 
     @property
     def links(self) -> list[LinkView]:
-        """The links of this router, those to its neighbours included, with credit and counters."""
+        """Snapshots of this router's links, including those to its neighbours."""
         return self._call(lambda: list(views.links(self._node)))
 
     @property
     def link_routes(self) -> list[tuple[str, str, int]]:
-        """The link routes whose brokers can be reached: prefix, router and connector, hops."""
+        """The reachable link routes, as (prefix, ``router/connector``, hop count)."""
         return self._call(lambda: sorted(self._node.link_routes.open_routes()))
 
     @property
     def connectors(self) -> list[Connector]:
-        """What it dials."""
-        return self._call(lambda: [Connector(self._driver, each) for each in self._node.connectors.values()])
+        """The router's connectors."""
+        return self._call(lambda: [Connector(self._driver, connector) for connector in self._node.connectors.values()])
 
     def reaches(self, address: str) -> bool:
-        """Whether a sender that attached here to this address now would get credit."""
+        """Return whether a sender attached here to ``address`` would get credit now."""
         return self._call(lambda: self._node.reaches(address))
 
     def wait_for_address(self, address: str, timeout: float | None = 10.0) -> None:
-        """Wait until this router :meth:`reaches` an address; ``OperationTimeoutError`` after ``timeout`` seconds."""
+        """Wait until this router knows of a receiver for an address.
+
+        Args:
+            address: The address.
+            timeout: Longest wait, in seconds. None has no limit.
+
+        Raises:
+            OperationTimeoutError: The timeout expired.
+        """
         self._wait([ADDRESS + address], f"the address {address!r}", timeout)
 
     def wait_for_routers(self, *ids: str, timeout: float | None = 10.0) -> None:
-        """Wait until this router knows these routers; ``OperationTimeoutError`` after ``timeout`` seconds."""
-        self._wait([ROUTER + each for each in ids], f"the routers {', '.join(ids)}", timeout)
+        """Wait until this router has a route to each of the given routers.
+
+        Args:
+            *ids: The router ids.
+            timeout: Longest wait, in seconds. None has no limit.
+
+        Raises:
+            OperationTimeoutError: The timeout expired.
+        """
+        self._wait([ROUTER + router_id for router_id in ids], f"the routers {', '.join(ids)}", timeout)
 
     def wait_for_link_route(self, address: str, timeout: float | None = 10.0) -> None:
-        """Wait until an address leads to a broker that is up; ``OperationTimeoutError`` after ``timeout`` seconds."""
+        """Wait until a link route leads from an address to a connected broker.
+
+        Args:
+            address: An address with the route's prefix.
+            timeout: Longest wait, in seconds. None has no limit.
+
+        Raises:
+            OperationTimeoutError: The timeout expired.
+        """
         self._wait_until(
             lambda: self._node.link_routes.is_open(self._node.link_routes.broker_for(address)),
             f"a route for {address!r}",
             timeout,
         )
 
-    def _wait(self, keys: list[str], what: str, timeout: float | None) -> None:
-        self._wait_until(lambda: all(self._node.routing_table.distance(key) is not None for key in keys), what, timeout)
+    def _wait(self, keys: list[str], description: str, timeout: float | None) -> None:
+        self._wait_until(
+            lambda: all(self._node.routing_table.distance(key) is not None for key in keys), description, timeout
+        )
 
-    def _wait_until(self, is_so: Callable[[], bool], what: str, timeout: float | None) -> None:
-        done: Future[None] = self._call(lambda: self._node.expect(is_so))
+    def _wait_until(self, condition: Callable[[], bool], description: str, timeout: float | None) -> None:
+        done: Future[None] = self._call(lambda: self._node.expect(condition))
         try:
             done.result(timeout)
         except (FutureTimeoutError, TimeoutError):
             done.cancel()
-            raise OperationTimeoutError(f"the router {self.id!r} did not find {what} within {timeout:g} s") from None
+            raise OperationTimeoutError(
+                f"the router {self.id!r} did not find {description} within {timeout:g} s"
+            ) from None
 
     def connect(self, url: str, role: str = NORMAL, name: str | None = None) -> Connector:
         """See :meth:`EmbeddedBroker.connector`."""
-        fault = connector_error(url, role, self._node.config.router)
-        if fault is None and name is not None:
-            fault = connector_name_error(name)
-        if fault is not None:
-            raise ValueError(fault)
+        error = connector_error(url, role, self._node.config.router)
+        if error is None and name is not None:
+            error = connector_name_error(name)
+        if error is not None:
+            raise ValueError(error)
         connector = self._call(lambda: self._node.connector(name or self._node.free_name(), url, role))
         return Connector(self._driver, connector)
 

@@ -188,4 +188,8 @@ class ConfigTable:
 
 def _describe(key: str, value: object) -> str:
     """Show a value in an error, or only its type if it may hold a secret, as a misplaced table of users does."""
-    return type(value).__name__ if key in ("url", "key", "key_password") or isinstance(value, Mapping) else repr(value)
+    return (
+        type(value).__name__
+        if key in ("url", "key", "key_password") or isinstance(value, (Mapping, bytes))
+        else repr(value)
+    )

@@ -133,8 +133,8 @@ def redact_url(url: str) -> str:
 
     That is the text before the last ``@``, the options, and a port that is not a number.
     """
-    scheme, separator, rest = url.partition("//")
-    redacted = f"{scheme}{separator}{rest.rpartition('@')[2]}" if separator else url.rpartition("@")[2]
+    scheme = re.match(r"[A-Za-z0-9+.-]*:?//", url)
+    redacted = (scheme[0] if scheme and "@" in url else "") + url.rpartition("@")[2]
     redacted = re.split(r"[?#]", redacted, maxsplit=1)[0]
     return re.sub(r"(//(?:\[[^\]]*\]|[^/:]+)):(?!\d{1,5}(?:/|$)).*", r"\1:…", redacted, flags=re.DOTALL)
 

@@ -105,7 +105,7 @@ def test_every_error_is_found_and_named_by_its_place() -> None:
         "'polcy' in the configuration", "[policy] max_message_size", "[policy] transaction_timeout",
         "[policy] auto_create", "'passwort' in [users.alice]", "password in [users.alice]", "[users.bob]",
         "[queues.q]: max_messages", "[queues.q]: overflow", "'durables' of [queues.q]", "[queues.$management]",
-        "[exchanges.a/b]: the name", "[exchanges.a/b]: the type", "[exchanges.a/b]: durable",
+        "[exchanges.a/b]: invalid", "[exchanges.a/b]: the type", "[exchanges.a/b]: durable",
         "[exchanges.amq.topic]: its type", "[[bindings]] 1: there is no queue 'r'", "'quue' in [[bindings]] 2",
         "[[bindings]] 2 needs the key 'exchange'", "[[bindings]] 2 needs the key 'queue'", "[[listeners]] 1 host",
         "[[listeners]] 1 port", "[[listeners]] 2 must be a table",

@@ -126,8 +126,8 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     (vhost(groups={"": {}}), "[vhosts.shop]: a group needs a name, not ''"),
     (staff(users=[""]), f"{AT} users contains an empty name"),
     ({"users": {"": {"password": "x"}}}, "[users]: a user needs a name, not ''"),
-    (staff(sources=["${USER}.*"]), f"{AT} sources: '${{USER}}.*': there is no ${{USER}}, only ${{user}}"),
-    (staff(target_pattern=["${usr}.#"]), f"{AT} target_pattern: '${{usr}}.#': there is no ${{usr}}, only ${{user}}"),
+    (staff(sources=["${USER}.*"]), f"{AT} sources: '${{USER}}.*': unknown placeholder ${{USER}}; only ${{user}}"),
+    (staff(target_pattern=["${usr}.#"]), f"{AT} target_pattern: '${{usr}}.#': unknown placeholder ${{usr}}; only ${{user}}"),
 ]  # fmt: skip
 
 
