@@ -108,9 +108,11 @@ class Router:
         return self._call(lambda: self._node.routing_table.keys(ADDRESS))
 
     @property
-    def joins(self) -> list[Join]:
+    def topology(self) -> list[Join]:
         """The connections between all routers in the network, with their roles and directions."""
         return self._call(lambda: views.joins(self._node))
+
+    joins = topology  # the name in 0.1.0
 
     def neighbour(self, id: str) -> NeighbourView | None:
         """Look up a neighbouring router.

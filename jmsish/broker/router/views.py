@@ -30,6 +30,16 @@ class Join:
     dialler: str
     dialled: str
 
+    @property
+    def initiator(self) -> str:
+        """The id of the router that opened the connection (``dialler``)."""
+        return self.dialler
+
+    @property
+    def acceptor(self) -> str:
+        """The id of the router that accepted the connection (``dialled``)."""
+        return self.dialled
+
 
 @dataclass(frozen=True, slots=True)
 class NeighbourView:

@@ -112,3 +112,19 @@ def test_wait_for_depth_fails_on_a_deleted_queue(broker):
 def test_wait_for_depth_validates_arguments(broker, depth, timeout, error):
     with pytest.raises(error):
         broker.declare_queue("q").wait_for_depth(depth, timeout)
+
+
+def test_policy_and_configuration_aliases(broker):
+    assert broker.policy.permissions_for("alice") == broker.policy.grant("alice")
+    assert isinstance(broker.policy.permissions_for("alice"), jmsish.broker.Permissions)
+    assert BrokerConfig.from_mapping({"limits": {"max_links": 3}}).limits.max_links == 3
+
+
+def test_router_topology_aliases():
+    with (
+        jmsish.EmbeddedBroker(config={"router": {"id": "A", "mode": "interior"}}) as first,
+        jmsish.EmbeddedBroker(config={"router": {"id": "B", "mode": "interior"}}) as second,
+    ):
+        first.connector(second.url, role="inter-router")
+        second.router.wait_for_routers("A")
+        assert [(link.initiator, link.acceptor) for link in second.router.topology] == [("A", "B")]
