@@ -20,7 +20,11 @@ def websocket_of(protocol: object, origins: object) -> Callable[[], ServerWebSoc
     """Return a factory for each client's WebSocket layer, or None for plain AMQP."""
     if protocol not in PROTOCOLS:
         raise ValueError(f"protocol must be one of {', '.join(PROTOCOLS)}, not {protocol!r}")
-    if isinstance(origins, str) or not isinstance(origins, Sequence) or not all(isinstance(o, str) for o in origins):
+    if (
+        isinstance(origins, str)
+        or not isinstance(origins, Sequence)
+        or not all(isinstance(item, str) for item in origins)
+    ):
         raise TypeError(f"origins must be a list of strings, not {origins!r}")
     if protocol == "amqp":
         if origins:

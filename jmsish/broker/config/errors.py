@@ -48,12 +48,12 @@ class ErrorCollector:
         self.messages.append(message)
 
     @contextmanager
-    def collect(self, where: str = "") -> Iterator[None]:
-        """Record a validation error raised in the block, prefixed with ``where`` if given."""
+    def collect(self, location: str = "") -> Iterator[None]:
+        """Record a validation error raised in the block, prefixed with ``location`` if given."""
         try:
             yield
         except (ValueError, TypeError, InvalidSelectorError) as error:
-            self.add(f"{where}: {error}" if where else str(error))
+            self.add(f"{location}: {error}" if location else str(error))
 
     def raise_if_any(self) -> None:
         """Raise ConfigurationError if any errors were recorded."""
@@ -66,16 +66,16 @@ class ConfigTable:
 
     __slots__ = ("errors", "values", "location")
 
-    def __init__(self, value: object, where: str, faults: ErrorCollector) -> None:
-        self.location = where
-        self.errors = faults
+    def __init__(self, value: object, location: str, errors: ErrorCollector) -> None:
+        self.location = location
+        self.errors = errors
         self.values: Mapping[str, Any] = {}
         if not isinstance(value, Mapping):
-            faults.add(f"{where} must be a table, not {type(value).__name__}")
+            errors.add(f"{location} must be a table, not {type(value).__name__}")
             return
         for key in value:
             if not isinstance(key, str):
-                faults.add(f"{where}: a name must be a string, not {key!r}")
+                errors.add(f"{location}: a name must be a string, not {key!r}")
         self.values = {key: value[key] for key in value if isinstance(key, str)}
 
     def __contains__(self, key: str) -> bool:

@@ -36,7 +36,8 @@ class Exchange:
     """A direct, topic, fanout or headers exchange."""
 
     __slots__ = (
-        "alternate", "alternate_of", "deleted", "dropped", "gate", "registry", "last", "name", "octets", "owner",
+        "alternate", "alternate_of", "deleted", "dropped", "gate", "registry", "last", "name", "owner",
+        "received_bytes",
         "publishers", "rejected", "released", "routed", "sequence", "settings", "simple", "table", "type", "unroutable",
     )  # fmt: skip
     kind: Final = EXCHANGE
@@ -58,7 +59,7 @@ class Exchange:
         """Receives messages that reach no queue."""
         self.alternate_of: dict[Exchange, None] = {}
         """The exchanges that use this one as their alternate."""
-        self.routed = self.dropped = self.rejected = self.released = self.octets = 0
+        self.routed = self.dropped = self.rejected = self.released = self.received_bytes = 0
         self.sequence = 0
         """The last sequence number assigned."""
         self.last: tuple[str, Arrival] | None = None
@@ -105,7 +106,7 @@ class Exchange:
         if match is None:
             match = table.match(key, payload)
         if match.is_static and self.simple:
-            self.octets += len(payload)
+            self.received_bytes += len(payload)
             self.routed += 1
             match.hits += 1
             return match.targets
@@ -114,7 +115,7 @@ class Exchange:
             traversal.follow(self)
             routed = traversal.end()
         else:
-            self.octets += len(payload)
+            self.received_bytes += len(payload)
             match.hits += 1
             routed = match.select(payload, count, origin) if match.filtered else match.targets
         if routed.queues:
@@ -317,7 +318,7 @@ class NamelessExchange(Exchange):
     def route(
         self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None
     ) -> TargetQueues:
-        self.octets += len(payload)
+        self.received_bytes += len(payload)
         queue = self.registry.queues.get(key)
         if queue is None:
             self.count_unroutable(unroutable or self.unroutable)

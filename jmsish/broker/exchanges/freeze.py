@@ -196,13 +196,13 @@ class Freeze(Waiter):
 class TimeoutTimer:
     """A timer that runs a callback."""
 
-    __slots__ = ("_give_up",)
+    __slots__ = ("_on_timeout",)
 
     def __init__(self, on_timeout: Callable[[], None]) -> None:
-        self._give_up = on_timeout
+        self._on_timeout = on_timeout
 
     def on_time(self, now: float) -> None:
-        self._give_up()
+        self._on_timeout()
 
 
 class OwnerCheck:

@@ -141,7 +141,7 @@ class Traversal:
         size = len(self._message[0])
         for hop in self._seen.values():
             exchange = hop.exchange
-            exchange.octets += size
+            exchange.received_bytes += size
             if exchange is not self._start:
                 exchange.count_forwarded(hop.reached)
         for binding in self._matched:

@@ -29,14 +29,14 @@ class BindingTable:
 
     __slots__ = ("_flush_on_evict", "_targets", "_unflushed", "cache", "size")
 
-    def __init__(self, uncounted: list[Match] | None = None) -> None:
+    def __init__(self, unflushed: list[Match] | None = None) -> None:
         self._targets: PersistentMap[PersistentMap[ActiveBinding]] = PersistentMap()
         self.size = 0
         self.cache: dict[Any, Match] = {}
         """Recent matches, by routing key for direct and topic tables."""
         self._flush_on_evict: list[Match] = []
         """Cached matches whose hits must be flushed on eviction."""
-        self._unflushed: list[Match] = [] if uncounted is None else uncounted
+        self._unflushed: list[Match] = [] if unflushed is None else unflushed
         """Evicted matches with unflushed hits, shared with successor tables. Each new match flushes two, which
         bounds both the list and the work per step.
         """
@@ -106,9 +106,9 @@ class BindingTable:
         return match
 
     def _cache_match(self, key: Any, match: Match, cacheable: bool) -> Match:
-        uncounted = self._unflushed
-        for _ in range(min(2, len(uncounted))):
-            uncounted.pop().flush_hits()
+        unflushed = self._unflushed
+        for _ in range(min(2, len(unflushed))):
+            unflushed.pop().flush_hits()
         if cacheable:
             if len(self.cache) >= MAX_CACHED_MATCHES:
                 self.retire()
@@ -116,7 +116,7 @@ class BindingTable:
             if not match.skips_flush:
                 self._flush_on_evict.append(match)
         elif not match.skips_flush:
-            uncounted.append(match)
+            unflushed.append(match)
         return match
 
     def retire(self) -> None:
@@ -145,8 +145,8 @@ class DirectTable(BindingTable):
 
     __slots__ = ("_keys",)
 
-    def __init__(self, uncounted: list[Match] | None = None) -> None:
-        super().__init__(uncounted)
+    def __init__(self, unflushed: list[Match] | None = None) -> None:
+        super().__init__(unflushed)
         self._keys: PersistentMap[_Bindings] = PersistentMap()
 
     def for_key(self, key: str) -> list[ActiveBinding]:
@@ -174,8 +174,8 @@ class TopicTable(BindingTable):
 
     __slots__ = ("_root",)
 
-    def __init__(self, uncounted: list[Match] | None = None) -> None:
-        super().__init__(uncounted)
+    def __init__(self, unflushed: list[Match] | None = None) -> None:
+        super().__init__(unflushed)
         self._root: Node[ActiveBinding] = Node()
 
     def _index_into(self, table: TopicTable, binding: ActiveBinding, add: bool) -> None:
@@ -219,8 +219,8 @@ class HeadersTable(BindingTable):
 
     __slots__ = ("_any", "_every", "_names", "_read")
 
-    def __init__(self, uncounted: list[Match] | None = None) -> None:
-        super().__init__(uncounted)
+    def __init__(self, unflushed: list[Match] | None = None) -> None:
+        super().__init__(unflushed)
         self._every: PersistentMap[PersistentMap[_Bindings]] = PersistentMap()
         self._any: PersistentMap[_Bindings] = PersistentMap()
         self._names: PersistentMap[int] = PersistentMap()

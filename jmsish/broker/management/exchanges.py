@@ -34,7 +34,7 @@ _MAX_SLASHES: Final = 32
 """Limit on the slashes tried when splitting a binding identity into queue and key."""
 _TYPE: Final = "exchange_type"
 _CHANGEABLE: Final = ("alternate", "unroutable")
-_COUNTERS: Final = ("received", "routed", "dropped", "rejected", "released", "octets")
+_COUNTERS: Final = ("received", "routed", "dropped", "rejected", "released")
 _BROKER_J_TYPES: Final = {
     "org.apache.qpid.DirectExchange": DIRECT, "org.apache.qpid.TopicExchange": TOPIC,
     "org.apache.qpid.FanoutExchange": FANOUT, "org.apache.qpid.HeadersExchange": HEADERS,
@@ -54,8 +54,8 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
         "CREATE", "READ", "UPDATE", "DELETE", "BIND", "UNBIND", "REBIND", "FREEZE", "THAW", "CANCEL", "bind", "unbind",
     )  # fmt: skip
     attributes = (
-        "name", "identity", "type", _TYPE, "temporary", *EXCHANGE_SETTING_NAMES, "bindings", *_COUNTERS, "frozen",
-        "waiting", "bytes",
+        "name", "identity", "type", _TYPE, "temporary", *EXCHANGE_SETTING_NAMES, "bindings", *_COUNTERS, "octets",
+        "frozen", "waiting", "bytes",
     )  # fmt: skip
     settings = frozenset({"type", _TYPE, *EXCHANGE_SETTING_NAMES, *_BROKER_J_SETTINGS})
 
@@ -121,7 +121,7 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
         attributes.update((name, getattr(entity.settings, name)) for name in EXCHANGE_SETTING_NAMES)
         attributes["unroutable"] = entity.unroutable
         attributes["bindings"] = entity.table.size
-        attributes["bytes"] = entity.octets
+        attributes["bytes"] = attributes["octets"] = entity.received_bytes
         attributes.update((name, getattr(entity, name)) for name in _COUNTERS)
         return {**attributes, "frozen": entity.gate.hold is not None, "waiting": entity.gate.waiting}
 

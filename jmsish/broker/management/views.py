@@ -153,7 +153,7 @@ class ExchangeView:
 
     @property
     def octets(self) -> int:
-        return self._exchange.octets
+        return self._exchange.received_bytes
 
     @property
     def settings(self) -> ExchangeSettings:
