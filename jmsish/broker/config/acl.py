@@ -28,10 +28,6 @@ from jmsish.broker.common.topic_trie import (
     with_item,
     words_of,
 )
-from jmsish.broker.config.remote_hosts import (
-    INSIDE,
-    host_said,
-)
 
 USER: Final = "${user}"
 _PLACEHOLDER: Final = re.compile(r"\$\{[^}]*\}")
@@ -139,6 +135,3 @@ def _pattern_predicate(patterns: Iterable[str], user: str) -> AddressPredicate:
         return bool(find_matches(root, address))
 
     return is_allowed
-
-
-__all__ = ["INSIDE", "host_said"]

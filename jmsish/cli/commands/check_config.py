@@ -11,7 +11,7 @@ from typing import Any
 from jmsish._textio import read_text
 from jmsish.broker import Broker, ConfigurationError
 from jmsish.broker.common.topic_trie import ANY, ONE, words_of
-from jmsish.broker.config.acl import INSIDE, host_said
+from jmsish.broker.config.remote_hosts import INSIDE, host_said
 from jmsish.broker.config.settings import DEFAULT, IMPLIED_GROUP, RIGHTS, GroupSettings, VhostSettings
 from jmsish.broker.config.users_file import parse_users
 from jmsish.broker.security.admission import Denied

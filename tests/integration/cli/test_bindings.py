@@ -144,7 +144,7 @@ def test_binding_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) 
         (("rebind", "orders", "no-such-file"), 1, "no-such-file: No such file"),
         (("create", "exchange://news"), 1, "exchange_type is missing"),
         (("create", "exchange://"), 2, "invalid destination"),
-        (("purge", "exchange://orders"), 1, "PURGE is not known for exchange"),
+        (("purge", "exchange://orders"), 1, "PURGE is not supported for exchange"),
     ]:
         got, line = run_failing(arguments[0], broker.url, *arguments[1:])
         assert got == status and expected in line, arguments

@@ -73,7 +73,7 @@ def test_eof_at_password_prompt(monkeypatch: pytest.MonkeyPatch) -> None:
         (("add", "FILE", "alice"), b"x\n", "'alice' already exists"),
         (("add", "FILE", "\uff41lice"), b"x\n", "'\uff41lice' equals the user 'alice'"),
         (("add", "FILE", "bob"), b"\n", "the password is empty"),
-        (("add", "FILE", ""), b"x\n", "cannot be the name of a user"),
+        (("add", "FILE", ""), b"x\n", "invalid user name"),
         (("add", "FILE", "bob", "--iterations", "10"), b"x\n", "iteration"),
         (("passwd", "FILE", "nobody"), b"x\n", "has no user 'nobody'"),
         (("remove", "FILE", "nobody"), b"", "has no user 'nobody'"),

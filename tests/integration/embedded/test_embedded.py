@@ -202,7 +202,7 @@ def test_a_configuration_from_a_file(tmp_path: Path) -> None:
             assert len(broker.connections()) == 1
 
 
-@pytest.mark.parametrize("content", [b"[queues", b"\xff\xfe"])
+@pytest.mark.parametrize("content", [b"[queues", b"\xff\x80"])
 def test_a_file_that_is_no_configuration(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "broker.toml"
     file.write_bytes(content)

@@ -360,7 +360,7 @@ def test_counters_on_the_way(wiring: Wiring) -> None:
     assert [(each.received, each.routed, each.dropped, each.rejected) for each in (outer, inner, idle)] == [
         (1, 1, 0, 0), (1, 1, 0, 0), (1, 0, 1, 0),
     ]  # fmt: skip
-    assert inner.octets == 5
+    assert inner.received_bytes == 5
 
 
 def test_each_exchange_on_the_way_has_its_own_alternate(wiring: Wiring) -> None:

@@ -335,7 +335,7 @@ def test_received_is_the_sum_of_what_became_of_it(wiring: Wiring, type: str) -> 
         exchange.route("k", b"12", 0, None, outcome)
     by_type = (1, 2) if type == "direct" else (2, 1)
     assert (exchange.dropped, exchange.rejected) == by_type
-    assert (exchange.received, exchange.routed, exchange.released, exchange.octets) == (9, 4, 2, 25)
+    assert (exchange.received, exchange.routed, exchange.released, exchange.received_bytes) == (9, 4, 2, 25)
 
 
 @pytest.mark.parametrize("type", TYPES)

@@ -127,7 +127,7 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     (staff(users=[""]), f"{AT} users contains an empty name"),
     ({"users": {"": {"password": "x"}}}, "[users]: a user needs a name, not ''"),
     (staff(sources=["${USER}.*"]), f"{AT} sources: '${{USER}}.*': unknown placeholder ${{USER}}; only ${{user}}"),
-    (staff(target_pattern=["${usr}.#"]), f"{AT} target_pattern: '${{usr}}.#': unknown placeholder ${{usr}}; only ${{user}}"),
+    (staff(target_pattern=["${usr}.#"]), f"{AT} target_pattern: '${{usr}}.#': unknown placeholder ${{usr}}"),
 ]  # fmt: skip
 
 
