@@ -24,7 +24,7 @@ def message_of_stream(given: Any) -> BytesMessage:
     if not isinstance(given, BytesMessage):
         what = "a " + type(given).__name__ if isinstance(given, Message) else f"a body of type {type(given).__name__}"
         raise TypeError(f"a stream is the body of a BytesMessage, and cannot be sent with {what}")
-    if given._octets():
+    if given._buffer():
         raise ValueError("the message has a body already; the stream would be a second one")
     return given
 

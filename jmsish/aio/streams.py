@@ -87,7 +87,7 @@ def open_body(session: Session, message: BytesMessage) -> BodyFile:
     """The body of a received message as a file."""
     body = getattr(message._source, "arriving", None)
     if body is None:
-        return BodyFile(session, BytesIO(message._octets()))
+        return BodyFile(session, BytesIO(message._buffer()))
     body.open()
     return BodyFile(session, body)
 

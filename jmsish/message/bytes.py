@@ -42,7 +42,7 @@ class BytesMessage(SequentialMessage):
     @property
     def data(self) -> bytes:
         """The whole body. It can be read in either mode and set in write mode."""
-        return bytes(self._octets())
+        return bytes(self._buffer())
 
     @data.setter
     def data(self, value: bytes) -> None:
@@ -64,7 +64,7 @@ class BytesMessage(SequentialMessage):
     def body_length(self) -> int:
         """The size of the body in bytes. Raises ``MessageNotReadableError`` in write mode."""
         self._check_readable()
-        return len(self._octets())
+        return len(self._buffer())
 
     def open(self) -> Any:
         """Open the body as a binary file.
@@ -80,7 +80,7 @@ class BytesMessage(SequentialMessage):
         """
         if self._owner is not None:
             return self._owner.open(self)
-        return BytesIO(self._octets())
+        return BytesIO(self._buffer())
 
     def clear_body(self) -> None:
         """Empty the body and switch to write mode. Headers and properties are kept."""
@@ -94,7 +94,7 @@ class BytesMessage(SequentialMessage):
         self.reset()
         return body
 
-    def _octets(self) -> bytes | bytearray:
+    def _buffer(self) -> bytes | bytearray:
         value = self._body
         if value is UNREAD:
             section, value = self._read_body()
@@ -109,19 +109,19 @@ class BytesMessage(SequentialMessage):
     def _load(self) -> None:
         source = self._source
         if source is not None and source.body_section() not in (0, DATA):
-            self._octets()
+            self._buffer()
 
     def _has_body(self) -> bool:
-        return bool(self._octets())
+        return bool(self._buffer())
 
     def _outgoing_body(self) -> tuple[int, Any]:
-        return DATA, bytes(self._octets())
+        return DATA, bytes(self._buffer())
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
     def _take(self, size: int) -> bytes:
         self._check_readable()
-        data, start = self._octets(), self._position
+        data, start = self._buffer(), self._position
         if start + size > len(data):
             raise MessageEOFError(f"cannot read {size} bytes: only {len(data) - start} left")
         self._position = start + size
@@ -197,7 +197,7 @@ class BytesMessage(SequentialMessage):
         """
         self._check_readable()
         size, view = parse_read_target(into)
-        remaining = len(self._octets()) - self._position
+        remaining = len(self._buffer()) - self._position
         chunk = self._take(remaining if size is None else min(size, remaining))
         if view is None:
             return chunk

@@ -61,6 +61,6 @@ def open_body(session: Session, message: BytesMessage) -> io.RawIOBase | io.Byte
     """The body of a received message as a file."""
     body = getattr(message._source, "arriving", None)
     if body is None:
-        return io.BytesIO(message._octets())
+        return io.BytesIO(message._buffer())
     body.open()
     return BodyFile(session, body)

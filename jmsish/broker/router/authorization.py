@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS, Refusal
 from jmsish.broker.config.router import ADDRESS_LIMIT
 from jmsish.codec.message import USER_ID
-from jmsish.codec.message.sections import SectionWalk, bare_offset, check_order, property_at
+from jmsish.codec.message.sections import SectionValidator, bare_offset, check_order, property_at
 
 if TYPE_CHECKING:
     from jmsish.broker.router.interfaces import LinkHost
@@ -57,9 +57,9 @@ def _reject_malformed(field_name: str) -> Iterator[None]:
         raise Refusal(DECODE_ERROR, f"cannot read the message's {field_name!r} field: {error}") from None
 
 
-def create_section_validator(connection: LinkHost) -> SectionWalk | None:
+def create_section_validator(connection: LinkHost) -> SectionValidator | None:
     """Return a validator for the sections of a streamed message, or None if the user-id is not checked."""
-    return SectionWalk() if checks_user_id(connection) else None
+    return SectionValidator() if checks_user_id(connection) else None
 
 
 def check_length(address: str) -> None:

@@ -30,7 +30,7 @@ from jmsish.engine.native.transfers import STREAM_FRAME, IncomingStream, Outgoin
 
 if TYPE_CHECKING:
     from jmsish.broker.router.egress import Egress
-    from jmsish.codec.message.sections import SectionWalk
+    from jmsish.codec.message.sections import SectionValidator
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.session import EngineSession
 
@@ -47,7 +47,7 @@ class Upstream(Protocol):
     def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
 
-    def section_validator(self) -> SectionWalk | None:
+    def section_validator(self) -> SectionValidator | None:
         """Return a validator for the sections of a streamed message, or None if none is needed."""
 
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
@@ -124,7 +124,7 @@ class ForwardedMessage:
         """Whether all copies have been given the last chunk of a streamed message."""
         self.incoming: IncomingStream | None = None
         self._remainder = _EMPTY
-        self._validator: SectionWalk | None = None
+        self._validator: SectionValidator | None = None
         delivery.context = self
         if not delivery.complete:
             self._validator = sender.section_validator()

@@ -36,7 +36,7 @@ from jmsish.engine.native.transfers import IncomingStream
 if TYPE_CHECKING:
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.interfaces import LinkHost
-    from jmsish.codec.message.sections import SectionWalk
+    from jmsish.codec.message.sections import SectionValidator
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
@@ -205,7 +205,7 @@ class Branch:
             delivery.link.session.disposition(delivery, state, settled)
             ingress.connection.touched()
 
-    def section_validator(self) -> SectionWalk | None:
+    def section_validator(self) -> SectionValidator | None:
         return create_section_validator(self.ingress.connection)
 
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:

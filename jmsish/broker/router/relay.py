@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from jmsish.broker.router.interfaces import LinkHost
-    from jmsish.codec.message.sections import SectionWalk
+    from jmsish.codec.message.sections import SectionValidator
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -223,7 +223,7 @@ class RelayIn:
         if isinstance(message, DirectForward) or (isinstance(message, ForwardedMessage) and not message.finished):
             message.settle()
 
-    def section_validator(self) -> SectionWalk | None:
+    def section_validator(self) -> SectionValidator | None:
         return create_section_validator(self.connection) if self._checks_user_id else None
 
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:

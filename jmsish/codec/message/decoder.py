@@ -153,7 +153,7 @@ class ReceivedMessage:
         return fields + [None] * (PROPERTY_COUNT - len(fields))
 
     def application_properties(self) -> dict[str, Any]:
-        data = self.application_property_octets()
+        data = self.encoded_application_properties()
         if not data:
             return {}
         properties, _ = decode(data, section_at(data, 0)[1])
@@ -161,7 +161,7 @@ class ReceivedMessage:
             raise DecodeError("the application properties are not a map with string keys", self.bare)
         return properties
 
-    def application_property_octets(self) -> bytes:
+    def encoded_application_properties(self) -> bytes:
         """Return the encoded application-properties section, or empty bytes if it is absent or null."""
         payload, pos, end = self.payload, self.bare, self.body_offset()
         while pos < end:

@@ -213,7 +213,7 @@ def _symbol_or_null(value: str | None) -> bytes:
 def _encode_application_properties(message: Message) -> bytes:
     source = message._source
     if source is not None and message._locked_properties:
-        return source.application_property_octets()
+        return source.encoded_application_properties()
     return _application_property_section(message._properties)
 
 

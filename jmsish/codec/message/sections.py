@@ -574,7 +574,7 @@ _MAX_SECTION_HEAD: Final = 1024
 """The most bytes buffered while waiting for a section's descriptor and size. Real descriptors are far shorter."""
 
 
-class SectionWalk:
+class SectionValidator:
     """Applies :func:`check_sections` incrementally to a message that arrives in chunks."""
 
     __slots__ = ("_buffer", "_count", "_last", "_remaining", "_size")

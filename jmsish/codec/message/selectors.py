@@ -48,7 +48,7 @@ _unpack_long = Struct(">q").unpack_from
 _unpack_int = Struct(">i").unpack_from
 _INT_MAX = (1 << 31) - 1
 
-MOST_PROPERTIES = 1 << 18
+MAX_SCANNED_BYTES = 1 << 18
 """The largest application-properties section that is scanned, in bytes. A message with a larger one does not match,
 because scanning it would delay other clients.
 """
@@ -160,9 +160,9 @@ def _properties_at(payload: bytes) -> tuple[int, int, int]:
         raise DecodeError("the application properties are not a map", pos)
     if end > size or count & 1:
         raise DecodeError("the application properties have an invalid size or count", pos)
-    if end - pos > MOST_PROPERTIES:
+    if end - pos > MAX_SCANNED_BYTES:
         raise DecodeError(
-            f"cannot scan {end - pos} bytes of application properties: the limit is {MOST_PROPERTIES}", pos
+            f"cannot scan {end - pos} bytes of application properties: the limit is {MAX_SCANNED_BYTES}", pos
         )
     return pos, end, count
 

@@ -166,7 +166,7 @@ async def test_m02_m29_rule_179_a_message_is_sent_on_by_any_session(face: Face) 
         octets = ReceivedMessage(client.take("out")[0])
     was = ReceivedMessage(payload)
     assert octets.body_octets() == was.body_octets()
-    assert octets.application_property_octets() == was.application_property_octets()
+    assert octets.encoded_application_properties() == was.encoded_application_properties()
     assert octets.message_annotations() == {
         "x-opt-jms-msg-type": 5, "x-opt-jms-dest": 0, "x-opt-jms-reply-to": 0, "x-opt-qpid-tracestate": {"span": 1},
     }  # fmt: skip

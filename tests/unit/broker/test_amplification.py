@@ -25,7 +25,7 @@ from jmsish.broker.queues.parser import MAX_PREFIX_BYTES
 from jmsish.broker.server.broker import DEAD_LETTERS_PER_STEP, SCANS_PER_STEP
 from jmsish.codec import encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import message_annotations_at, split_header
-from jmsish.codec.message.selectors import MOST_PROPERTIES
+from jmsish.codec.message.selectors import MAX_SCANNED_BYTES
 from jmsish.codec.transactions import ACCEPTED, CONTROL_LIMIT, AmqpError, Modified, Rejected, Target
 from jmsish.types import Described, Int, Symbol, ULong
 from tests.support.broker.world import Peer, Receiver, Sender, World, in_transaction, message
@@ -275,8 +275,8 @@ def properties_of(octets: int) -> bytes:
 def test_a_message_with_too_many_properties_is_selected_by_nobody() -> None:
     world = World()
     sender = world.connect().sender()
-    sender.send_octets(properties_of(MOST_PROPERTIES + 1000) + message("large"))
-    sender.send_octets(properties_of(MOST_PROPERTIES - 1000) + message("small"))
+    sender.send_octets(properties_of(MAX_SCANNED_BYTES + 1000) + message("large"))
+    sender.send_octets(properties_of(MAX_SCANNED_BYTES - 1000) + message("small"))
     receiver = world.connect().receiver(filter=selector("zzz IS NULL"), credit=10)
     assert [delivery.payload[-5:] for delivery in receiver.take()] == [b"small"]
     assert world.queue().available == 1

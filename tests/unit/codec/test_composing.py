@@ -252,7 +252,7 @@ def test_a_received_message_goes_on_with_the_octets_of_its_body_and_properties()
     message = message_from(ReceivedMessage(FORWARDED), Queue("old"))
     received = ReceivedMessage(sent(message, destination=Queue("new"), message_id="ID:new"))
     assert received.body_octets() == section(DATA, b"\xe9")
-    assert received.application_property_octets() == section(0x74, {"a": UInt(1), "odd name": Timestamp(2)})
+    assert received.encoded_application_properties() == section(0x74, {"a": UInt(1), "odd name": Timestamp(2)})
     assert received.header() == Header(durable=True)
     assert received.properties() == [
         "ID:new", None, "new", "kind", "back", "corr", "text/plain; charset=latin-1", "identity", None, NOW, "group", 5,

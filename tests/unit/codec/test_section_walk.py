@@ -8,7 +8,7 @@ import pytest
 
 from jmsish.codec import encode_described
 from jmsish.codec.decoder import DecodeError
-from jmsish.codec.message.sections import FOLLOWERS, SectionWalk, check_order, check_sections
+from jmsish.codec.message.sections import FOLLOWERS, SectionValidator, check_order, check_sections
 
 SECTIONS = {
     0x70: encode_described(0x70, b"\x45"),
@@ -24,7 +24,7 @@ SECTIONS = {
 
 
 def walks(octets: bytes, size: int) -> bool:
-    walk = SectionWalk()
+    walk = SectionValidator()
     try:
         for start in range(0, len(octets), size):
             walk.feed(octets[start : start + size])
