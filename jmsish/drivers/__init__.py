@@ -1,4 +1,8 @@
-"""Drivers: who moves bytes and time. All sockets, threads, locks and clocks of jmsish are in here."""
+"""The sockets, threads and clocks that run the sans-I/O client and broker.
+
+``client`` and ``server`` are independent of each other, and both build on ``transports``. A "leaf lock" in these
+modules is one under which no other lock is taken.
+"""
 
 import os
 

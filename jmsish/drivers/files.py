@@ -1,4 +1,4 @@
-"""Files that others may change while we run: noticed when looked at, and written so that nobody reads half of one."""
+"""Change detection, atomic replacement and locking for users files and certificates."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ LOCK_TIMEOUT = 10.0
 
 
 class Watched:
-    """Some files, and whether they are others than when it was last asked."""
+    """Detects changes to a set of files by comparing their metadata."""
 
     def __init__(self, *paths: str | None) -> None:
         self.paths = tuple(path for path in paths if path is not None)
         self._seen = self._signatures()
 
     def changed(self) -> bool:
-        """Whether any of them was written, replaced or removed since the last call."""
+        """Return whether any file was written, replaced or removed since the last call."""
         seen = self._signatures()
         if seen == self._seen:
             return False
@@ -43,10 +43,9 @@ def _signature(path: str) -> tuple[int, int, int] | None:
 
 
 def replace_file(path: str, text: str, *, mode: int = 0o600) -> None:
-    """Write a whole file: who reads it meanwhile, or after a crash, has the old one or the new one.
+    """Replace a file atomically, so that neither a reader nor a crash exposes partial content.
 
-    The mode is ``mode``; the owner of a file that was there stays, where we may give files away. What is reached by a
-    symbolic link is replaced where it is, and the link stays.
+    Symbolic links are followed. On POSIX the file gets ``mode``, and keeps its owner if permissions allow.
     """
     path = os.path.realpath(path)
     directory = os.path.dirname(os.path.abspath(path))
@@ -71,9 +70,9 @@ def replace_file(path: str, text: str, *, mode: int = 0o600) -> None:
 
 @contextlib.contextmanager
 def alone_with(path: str) -> Iterator[None]:
-    """Nobody else who asks for it changes a file of this directory meanwhile, so that no change is lost.
+    """Exclude other processes that update the same file, following symbolic links.
 
-    What is reached by a symbolic link is changed where it is, and is alone there.
+    Updates replace the file, so the lock is on its directory. Without ``flock``, a ``.lock`` file is used.
     """
     path = os.path.realpath(path)
     with contextlib.ExitStack() as cleanup:

@@ -1,8 +1,7 @@
-"""After a fork: in the child, every broker and every connection is the parent's.
+"""Disables inherited brokers and connections in a forked child.
 
-A child has one thread, the one that forked, and a copy of everything as it was just then: locks held by threads that it
-does not have, brokers in the middle of a step, and the very sockets of its parent. So nothing of all this may go on in
-it: not a word may be said on a socket, by nobody's end, and no lock may be waited for.
+The child shares the parent's sockets, and may inherit locks and half-updated state from threads that it does not
+have. It must neither write to those sockets nor wait for those locks.
 """
 
 from __future__ import annotations
@@ -15,22 +14,22 @@ from typing import Protocol
 
 
 class ForkAware(Protocol):
-    """What has to be told that it is in a child now. No lock that was there before the fork may be taken."""
+    """An object to disable after a fork. ``disown`` must not acquire any inherited lock."""
 
     def disown(self) -> None: ...
 
 
 brokers: weakref.WeakSet[ForkAware] = weakref.WeakSet()
-"""Brokers, their drivers and their threads."""
+"""Brokers, their drivers and their reactors."""
 
 clients: weakref.WeakSet[ForkAware] = weakref.WeakSet()
-"""Connections of clients that have begun. They come after the brokers, who would serve the end of one in memory."""
+"""Client drivers. They are disabled last, because closing a ``vm://`` pipe would run a broker that is still enabled."""
 
 
 def _disown_all() -> None:
     probe = logging.Logger("probe")  # logging.disable has no public getter
     before = max((level for level in range(logging.CRITICAL + 1) if not probe.isEnabledFor(level)), default=0)
-    # What is said of a connection that ends is not true here, and the terminal may be locked by a thread of the parent.
+    # Records about lost connections would be misleading, and a parent thread may have left stderr locked.
     logging.disable(logging.CRITICAL)
     try:
         for owner in (*brokers, *clients):
@@ -40,7 +39,7 @@ def _disown_all() -> None:
 
 
 def in_child(action: Callable[[], None]) -> None:
-    """Have something called in a child after a fork, in the order of these calls."""
+    """Register a function to run in the child after a fork. Functions run in registration order."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=action)
 

@@ -1,13 +1,11 @@
-"""The frame trace of ``JMSISH_TRACE``: what passes between client and broker, on the logger ``jmsish.frames``.
+"""Logs AMQP frames to the ``jmsish.frames`` logger.
 
-``JMSISH_TRACE=frm`` gives a line for each frame, ``JMSISH_TRACE=raw`` its octets below it. Where nobody has set up
-logging, the lines go to standard error.
+``JMSISH_TRACE=frm`` logs one line per frame; ``JMSISH_TRACE=raw`` adds a hex dump. If logging is not configured, the
+lines go to standard error.
 
-Theory of operation.  The owner of an engine, who must not wait, puts what it saw into a queue and goes on; a thread of
-the trace reads it in the same order, makes the lines, and logs them with the time at which it was seen. So neither a
-slow terminal nor a logging handler that itself sends messages holds up a connection, and the lines of two ends in one
-process stand in the order of events. :func:`flush` waits until all has been told; at the end of the program it is done
-by itself.
+Connections only queue their bytes with a timestamp; a background thread decodes and logs them. A slow terminal, or a
+log handler that itself sends messages, therefore cannot stall a connection, and the frames of a client and a broker
+in one process appear in order. A trace enabled by the environment variable is flushed at exit.
 """
 
 from __future__ import annotations
@@ -31,19 +29,19 @@ log = logging.getLogger("jmsish.frames")
 VARIABLE = "JMSISH_TRACE"
 MODES = ("frm", "raw")
 FLUSH_TIMEOUT = 5.0
-"""Seconds that the end of the program waits for the last lines."""
+"""Seconds to wait for queued frames to be logged."""
 
 
 FORK_TIMEOUT = 1.0
-"""Seconds that a fork waits for what was seen to be told."""
+"""The same limit before a fork."""
 
 
 _traces: weakref.WeakSet[_Trace] = weakref.WeakSet()
-"""All there are: a connection goes on with the one it began with."""
+"""Includes ended traces, because a connection keeps the trace it started with."""
 
 
 class _Trace:
-    """Tells what it is given, in a thread of its own."""
+    """A queue of captured bytes and the thread that logs them."""
 
     def __init__(self, raw: bool) -> None:
         self._raw = raw
@@ -55,14 +53,14 @@ class _Trace:
         self._queue: Mailbox[tuple[Any, ...]] = Mailbox()
         self._start_lock = threading.Lock()
         self._log_lock = threading.Lock()
-        """Held over each telling, and over a fork: a child would wait for ever for a terminal just written to."""
+        """Held while logging and across a fork, so that a child does not inherit a locked output stream."""
         self._forking_thread = 0
-        """The thread that holds it over a fork."""
+        """The thread that holds ``_log_lock`` across a fork."""
         self._pid = 0
-        """In which the thread runs: a fork leaves it behind."""
+        """The process in which the logging thread runs, or 0."""
 
     def create_observer(self, name: str) -> Saw:
-        """The eyes for one engine."""
+        """Return the callback that captures one connection's bytes."""
         readers = {"->": FrameReader(), "<-": FrameReader()}
 
         def observe(direction: str, payload: bytes) -> None:
@@ -80,17 +78,17 @@ class _Trace:
                     self._thread, self._pid = thread, os.getpid()
 
     def flush(self, timeout: float) -> None:
-        """Wait until what was seen so far is told."""
+        """Wait until everything queued so far has been logged."""
         if self._pid == os.getpid():
             done = threading.Event()
             self._queue.put((done,))
             done.wait(timeout)
 
     def stop(self, timeout: float) -> None:
-        """Tell what was seen so far, and end the thread; it begins again with what is seen after that."""
+        """Log the queued frames and stop the thread. New frames restart it."""
         with self._start_lock:
             thread, process, self._pid = self._thread, self._pid, 0
-            queue, self._queue = self._queue, Mailbox()  # the next thread reads none of what is this one's
+            queue, self._queue = self._queue, Mailbox()  # the next thread gets its own queue
         if thread is not None and process == os.getpid():
             queue.put(())
             thread.join(timeout)
@@ -106,39 +104,38 @@ class _Trace:
                     for line in reader.feed(payload):
                         log_frame(name, direction, line, at, self._raw)
                 except Exception:
-                    pass  # a logging handler of the program's fails, so there is nobody to tell
+                    pass  # a log handler failed, so there is nowhere to report it
 
     def before_fork(self) -> None:
-        """Tell what was seen, and nothing until the fork is over; a terminal that takes nothing is not waited for."""
+        """Flush, and pause logging until the fork is over. Gives up on a blocked output stream."""
         if threading.current_thread() is self._thread:
-            return  # a logging handler forks: what it writes to is its own affair
+            return  # a log handler is forking; waiting for it would deadlock
         self.flush(FORK_TIMEOUT)
         if self._log_lock.acquire(timeout=FORK_TIMEOUT):
             self._forking_thread = threading.get_ident()
 
     def after_fork(self) -> None:
-        """In the parent."""
+        """Resume logging in the parent."""
         if self._forking_thread == threading.get_ident():
             self._forking_thread = 0
             self._log_lock.release()
 
     def disown(self) -> None:
-        """In the child: its own lines are told by a thread of its own. Who held a lock, or was reading, is not here."""
+        """Reset in a forked child, which starts its own thread when needed."""
         self._reset()
         self._thread, self._pid = None, 0
 
     def shut_down(self, timeout: float) -> None:
-        """Tell what was seen so far, and nothing more.
+        """Flush, and block further logging.
 
-        A daemon thread that is stopped for good while it writes to a terminal leaves it locked, and a program that then
-        ends cannot write its own last words there.
+        A daemon thread stopped in the middle of a write would leave the stream locked during interpreter shutdown.
         """
         self.flush(timeout)
         self._log_lock.acquire(timeout=timeout)
 
 
 def log_frame(name: str, direction: str, line: FrameLine, at: float, raw: bool) -> None:
-    """Log one frame, as of the time ``at``."""
+    """Log one frame with the timestamp ``at``."""
     extra = {"connection": name, "direction": direction, "channel": line.channel, "performative": line.performative}
     text = f"{name} {direction} {line}"
     if raw:
@@ -149,7 +146,7 @@ def log_frame(name: str, direction: str, line: FrameLine, at: float, raw: bool) 
 
 
 def hex_dump(payload: bytes) -> list[str]:
-    """Octets as lines of sixteen: offset, hexadecimal, ASCII."""
+    """Format bytes in rows of sixteen: offset, hexadecimal and ASCII."""
     rows = []
     for start in range(0, len(payload), 16):
         row = payload[start : start + 16]
@@ -181,9 +178,13 @@ if hasattr(os, "register_at_fork"):
 
 
 def begin(mode: str = "frm") -> None:
-    """Trace the frames of the connections that are made from now on, at both ends in this process.
+    """Trace all client and broker connections that this process creates from now on.
 
-    Raises `ValueError` for a mode that is neither ``frm`` nor ``raw``.
+    Args:
+        mode: ``"frm"`` for one line per frame, or ``"raw"`` to add a hex dump.
+
+    Raises:
+        ValueError: The mode is unknown.
     """
     global _current
     if mode not in MODES:
@@ -198,26 +199,29 @@ def begin(mode: str = "frm") -> None:
 
 
 def end() -> None:
-    """Trace no further connections; returns when what was seen so far is told."""
+    """Stop tracing new connections, and wait until the queued frames have been logged."""
     watch(None)
     if _current is not None:
         _current.stop(FLUSH_TIMEOUT)
 
 
 def flush(timeout: float = FLUSH_TIMEOUT) -> None:
-    """Wait until every frame seen so far has been logged, at most ``timeout`` seconds."""
+    """Wait until all frames captured so far have been logged.
+
+    Args:
+        timeout: Longest wait, in seconds.
+    """
     if _current is not None:
         _current.flush(timeout)
 
 
 def _shut_down() -> None:
-    """At the end of the program."""
     if _current is not None:
         _current.shut_down(FLUSH_TIMEOUT)
 
 
 def follow_environment() -> None:
-    """Begin if the variable says so; a word in it that is no kind of trace is told in a warning."""
+    """Start tracing if ``JMSISH_TRACE`` names a mode. An unknown mode is logged as a warning."""
     words = [word.strip().lower() for word in os.environ.get(VARIABLE, "").split(",") if word.strip()]
     known = [word for word in words if word in MODES]
     if len(known) < len(words):

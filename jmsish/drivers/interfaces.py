@@ -1,7 +1,4 @@
-"""What a driver knows of the client it drives: bytes in, bytes out, a deadline, and calls to make outside.
-
-What a driver knows of the broker it drives: bytes in, bytes out, deadlines, and questions to ask outside.
-"""
+"""The interfaces through which drivers run the sans-I/O broker and client."""
 
 from __future__ import annotations
 
@@ -17,23 +14,23 @@ from jmsish.sasl.negotiation import Question, Verdict
 
 
 class ServerConnection(Protocol):
-    """One connection inside the broker: bytes in, bytes out, deadline out."""
+    """The broker's state machine for one connection."""
 
     @property
     def closed(self) -> bool:
-        """Nothing more will be read or written."""
+        """Whether the connection has ended."""
 
     @property
     def is_open(self) -> bool:
-        """Its peer has said who it is, and opened."""
+        """Whether the peer has authenticated and sent its open frame."""
 
     @property
     def is_busy(self) -> bool:
-        """What it brings is only kept, behind something that is worked off in portions: it should not bring more."""
+        """Whether input is on hold behind a long-running job. The driver should pass no more."""
 
     @property
     def unsent(self) -> int:
-        """Octets of output that were not taken."""
+        """Bytes of output that the driver has not collected."""
 
     def receive(self, data: bytes) -> None: ...
 
@@ -48,26 +45,26 @@ class ServerConnection(Protocol):
 
 
 class Login(Protocol):
-    """Whom a question was asked for."""
+    """A connection's authentication exchange."""
 
     @property
     def crowd(self) -> str:
-        """Those who wait for their turn together: a host."""
+        """The peer's host, used to share the worker threads fairly."""
 
     def answered(self, answer: bytes | Verdict) -> None: ...
 
 
 class BrokerCore(Protocol):
-    """What the driver needs of a broker."""
+    """A sans-I/O broker. All access requires the broker lock."""
 
     questions: list[tuple[Any, Question]]
-    """Connections, and what is to be asked for them with no lock held."""
+    """Authentication steps, with their connections, that the driver must run outside the lock."""
 
     dials: list[Any]
-    """What is to be dialled, for the dialler that was given to the driver."""
+    """Requests for outbound connections."""
 
     high_water: int
-    """Octets that nobody has read of a connection, above which it is given no more."""
+    """Unread bytes in an outlet above which the driver pauses it."""
 
     def accept(
         self,
@@ -84,19 +81,19 @@ class BrokerCore(Protocol):
 
     @property
     def unfinished(self) -> bool:
-        """A step left something for the next, so that others have their turn between."""
+        """Whether a long-running job needs another ``step``."""
 
     def tick(self, now: float) -> float | None: ...
 
     def interrupted(self) -> None:
-        """The program was interrupted in the middle of any of these, or of what was called as the owner."""
+        """Recover after an interrupt, such as Ctrl-C, cut a call into the broker short."""
 
     def close(self) -> None: ...
 
 
 @runtime_checkable
 class SteppedClock(Protocol):
-    """A clock that stands still until it is moved, and says so to those who asked (``jmsish.testing.VirtualClock``)."""
+    """A manually advanced clock that notifies its subscribers, such as ``jmsish.testing.VirtualClock``."""
 
     def __call__(self) -> float: ...
 
@@ -106,10 +103,9 @@ class SteppedClock(Protocol):
 
 
 def as_stepped_clock(clock: Callable[[], float]) -> SteppedClock | None:
-    """The clock, where it is one that is moved.
+    """Return the clock if it is a ``SteppedClock``, otherwise None.
 
-    A plain function, such as ``time.time``, is not asked whether it has the methods: that is a fifth of what the start
-    of a broker costs.
+    Plain functions skip the protocol check, which would take a fifth of a broker's start-up time.
     """
     if isinstance(clock, (BuiltinFunctionType, FunctionType)):
         return None
@@ -119,34 +115,34 @@ def as_stepped_clock(clock: Callable[[], float]) -> SteppedClock | None:
 T = TypeVar("T")
 
 Steps = Generator["tuple[Future[Any], float | None]", Any, T]
-"""A procedure: yields what it waits for and until when (monotonic seconds), returns its result."""
+"""A client operation: a generator that yields ``(future, deadline)`` pairs and is resumed with each result."""
 
 
 class ClientCore(Protocol):
-    """A sans-I/O client connection; every member is used by its owner only."""
+    """A sans-I/O client connection. The driver serializes access to it."""
 
     now: float
     shift: float
-    """By how much ``now`` is ahead of monotonic time: as far as a test's clock was moved."""
+    """Seconds by which a virtual clock has moved ``now`` ahead of monotonic time."""
     calls: list[tuple[Callable[..., Any], tuple[Any, ...]]]
     failure: JMSError | None
     exception_listener: Callable[[JMSError], Any] | None
 
     @property
     def offline(self) -> bool:
-        """The connection is lost and is being made again: `reconnect` is to be run."""
+        """Whether the connection was lost and the driver must run ``reconnect``."""
 
     @property
     def dialling(self) -> Any:
-        """A future that `reconnect` waits for, and that the driver makes come true: by a connection to its `place`."""
+        """The future that ``reconnect`` yields to request a new transport. It names the broker to connect to."""
 
     @property
     def leaving(self) -> Any:
-        """A future that `reconnect` waits for between two attempts: nothing is read meanwhile."""
+        """The future that ``reconnect`` yields to pause between attempts."""
 
     @property
     def output_size(self) -> int:
-        """Octets waiting to be written."""
+        """Bytes waiting to be written."""
 
     def receive(self, data: bytes) -> None: ...
 
@@ -159,7 +155,7 @@ class ClientCore(Protocol):
     def fail(self, error: JMSError) -> None: ...
 
     def lose(self, error: JMSError) -> None:
-        """The wire is gone: the end, or the beginning of another connection."""
+        """Handle the loss of the transport: fail, or go offline if failover is configured."""
 
     @property
     def peer(self) -> str:
@@ -170,4 +166,4 @@ class ClientCore(Protocol):
     def reconnect(self) -> Steps[None]: ...
 
     def join(self, target: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
-        """The wire leads to `place` from now on, where an engine speaks that is made for a container id, or none."""
+        """Continue on a new transport to ``target``. ``make_engine`` takes a container id, which may be empty."""

@@ -1,13 +1,4 @@
-"""Waking a thread that waits for sockets: a pair of sockets, one to write a byte to, one to wait for.
-
-Telling of a fault, and of threads that cannot begin: neither ends what has to go on.
-
-Looking again before falling asleep.
-
-A peer nearby answers a small question in less time than it takes to fall asleep and be woken (some 20 µs each, more on
-an idle virtual machine).  So who waits looks again for a moment first, as long as that has paid; where it has not, only
-every sixteenth time, so that waiting for slower answers costs no CPU.
-"""
+"""Helpers for starting, waking and waiting in threads."""
 
 from __future__ import annotations
 
@@ -23,13 +14,16 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 SPIN_SECONDS = 40e-6 if (os.cpu_count() or 1) > 1 else 0.0
-"""Seconds: about what being put to sleep and woken costs. On a single processor the peer could not work meanwhile."""
+"""Roughly the cost of sleeping and being woken. With one CPU, spinning would only keep the peer from running."""
 
 RETRY_INTERVAL = 16
 
 
 class SpinWait:
-    """One waiter's memory of whether it paid."""
+    """Polls briefly before a thread sleeps, because a nearby peer often responds faster than a thread wakes.
+
+    After an unsuccessful spin it spins only once in ``RETRY_INTERVAL`` waits, so slow peers cost almost no CPU time.
+    """
 
     __slots__ = ("_misses",)
 
@@ -37,7 +31,7 @@ class SpinWait:
         self._misses = 0
 
     def poll(self, ready: Callable[[int], list[T]]) -> list[T]:
-        """What `ready(0)` gives now or within a moment; empty when it is time to sleep."""
+        """Call ``ready(0)`` until it returns events. An empty result means that the caller should block."""
         events = ready(0)
         if events or (self._misses and self._misses % RETRY_INTERVAL):
             self._misses = 0 if events else self._misses + 1
@@ -50,19 +44,15 @@ class SpinWait:
 
 
 def log_exception(log: logging.Logger, text: str, *args: object) -> None:
-    """Log the exception that is being handled. A handler of the program's that fails itself ends no thread of ours, and
-    leaves nothing half done."""
+    """Log the current exception. A failing log handler is ignored, so that it cannot kill the calling thread."""
     try:
         log.exception(text, *args)
     except Exception:
-        pass  # there is nobody left to tell
+        pass  # there is nowhere left to report this
 
 
 def start_daemon(log: logging.Logger, target: Callable[..., object], name: str, *args: Any) -> threading.Thread | None:
-    """A daemon thread that has begun; None, which is told, where the system has none left.
-
-    Who needs it tries again when there is the next thing to do.
-    """
+    """Start a daemon thread. If the system is out of threads, log that and return None, so the caller can retry."""
     thread = threading.Thread(target=target, args=args, name=name, daemon=True)
     try:
         thread.start()
@@ -73,7 +63,7 @@ def start_daemon(log: logging.Logger, target: Callable[..., object], name: str, 
 
 
 class Wakeup:
-    """Readable from :meth:`set` until :meth:`clear`: a file descriptor to wait for beside others."""
+    """A socket pair that wakes a selector. It is readable from ``set`` until ``clear``."""
 
     __slots__ = ("_reader", "_writer")
 
@@ -87,30 +77,30 @@ class Wakeup:
 
     @property
     def written(self) -> int:
-        """The descriptor that is written to, for ``signal.set_wakeup_fd``."""
+        """The write end, for ``signal.set_wakeup_fd``."""
         return self._writer.fileno()
 
     def readable(self) -> None:
-        """For a selector that calls what it finds: it was set."""
+        """Handle the selector's read event."""
         self.clear()
 
     def writable(self) -> None:
-        """Never waited for."""
+        """Do nothing: a wake-up is never watched for writing."""
 
     def set(self) -> None:
         try:
             self._writer.send(b"\0")
         except BlockingIOError:
-            pass  # full of wake-ups that nobody has cleared yet: it is readable
+            pass  # full, and therefore already readable
         except OSError:
-            pass  # closed: nobody waits any more
+            pass  # closed
 
     def clear(self) -> None:
         try:
             while len(self._reader.recv(4096)) == 4096:
                 pass
         except OSError:
-            pass  # nothing there, or closed
+            pass  # empty or closed
 
     def close(self) -> None:
         self._reader.close()

@@ -1,10 +1,4 @@
-"""Time as a client's connection has it: monotonic seconds, and besides those by which a test's clock was moved.
-
-So what is waited for is over when the time was waited for, as ever, and also when the clock was moved past it. Sockets
-and heartbeats know nothing of that: a day in a millisecond is no silence of the peer.
-
-One deadline, one thread that waits for it, and none before there is a deadline; or somebody who waits anyway.
-"""
+"""A timer with one deadline, which can be moved earlier."""
 
 from __future__ import annotations
 
@@ -18,23 +12,22 @@ from jmsish.drivers.threads import log_exception, start_daemon
 
 _log = logging.getLogger("jmsish.drivers")
 
-#: A day: longer than this no condition waits at once (``threading.TIMEOUT_MAX`` is shorter than some deadlines).
+# Some deadlines exceed threading.TIMEOUT_MAX.
 _MAX_WAIT = 86400.0
 
 
 class Alarm:
-    """Calls ``ring`` (a bound method, held weakly) in a thread of its own when the time set has come.
+    """Calls a weakly held bound method at a deadline, in a daemon thread started on first use.
 
-    The thread is a daemon, started by the first :meth:`set`; it waits on a condition, without polling. Its lock is a
-    leaf: ``ring`` is called with no lock held, so :meth:`set` may be called under any lock. It is the lock that is
-    entered, not the condition: an interrupt at the end of that one's ``__enter__`` would leave it taken.
+    The callback runs with no lock held, so ``set`` is safe under any lock. Methods enter the lock rather than the
+    condition, because an interrupt inside ``Condition.__enter__`` could leak it.
     """
 
     def __init__(self, callback: Callable[[], None], name: str) -> None:
-        self.at = float("inf")  #: by ``time.monotonic``; read without the lock by the owner, who alone makes it earlier
+        self.at = float("inf")  # time.monotonic seconds; the owner, which alone lowers it, may read it without the lock
         self._callback = weakref.WeakMethod(callback)
         self._name = name
-        # Re-entrant, because the collector may run the owner's finalizer, which stops us, in a thread that holds it.
+        # Re-entrant, because garbage collection may run the owner's finalizer, and so `stop`, under this lock.
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._thread: threading.Thread | None = None
@@ -42,17 +35,17 @@ class Alarm:
         self._stopped = False
 
     def delegate(self, wake: Callable[[], None]) -> None:
-        """Somebody waits anyway, and calls :meth:`has_come` when it is time: this needs no thread any more.
+        """Replace the alarm's thread with an event loop that calls ``take_due``.
 
-        ``wake`` is called by whoever sets an earlier time, under any lock and ours: it only signals.
+        ``wake`` is called whenever the deadline moves earlier. It runs under locks and must not block.
         """
         with self._lock:
             self._wake = wake
-            self._changed.notify()  # who has waited goes
+            self._changed.notify()  # let the thread exit
             wake()
 
     def take_due(self) -> bool:
-        """Whether it is time, by the clock; then nothing is set any more."""
+        """Clear the deadline and return True if it has passed."""
         if self.at > monotonic():
             return False
         with self._lock:
@@ -60,7 +53,7 @@ class Alarm:
         return True
 
     def set(self, at: float) -> None:
-        """Ring at this time, if nothing earlier is set."""
+        """Set the deadline unless an earlier one is set."""
         with self._lock:
             if self._stopped or at >= self.at:
                 return
@@ -75,20 +68,20 @@ class Alarm:
                 self._changed.notify()
 
     def stop(self) -> None:
-        """Ring no more, and end the thread."""
+        """Disable the alarm and let its thread exit."""
         with self._lock:
             self._stopped = True
             self._changed.notify()
 
     def disown(self) -> None:
-        """After a fork, in the child: whoever held the lock is not there, nor the thread."""
+        """Disable the alarm in a forked child, replacing the inherited lock."""
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._stopped = True
         self._thread = None
 
     def join(self, timeout: float) -> None:
-        """Wait until the thread has ended."""
+        """Wait up to ``timeout`` seconds for the thread to exit."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join(timeout)
@@ -102,10 +95,10 @@ class Alarm:
                 callback()
             except Exception:
                 log_exception(_log, "%s failed", self._name)
-            del callback  # the owner must not live on in this frame while we wait
+            del callback  # do not keep the owner alive while waiting
 
     def _wait(self) -> bool:
-        """True when it is time to ring, false when it is time to go."""
+        """Wait for the deadline. Return False if the thread should exit instead."""
         with self._lock:
             while not self._stopped and self._wake is None:
                 remaining = self.at - monotonic()

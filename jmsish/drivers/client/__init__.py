@@ -1,0 +1,1 @@
+"""Threaded and asyncio drivers for a client connection."""

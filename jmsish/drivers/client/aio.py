@@ -1,9 +1,9 @@
-"""The driver of an asyncio client: the event loop owns the core, so there is no lock.
+"""Runs a client connection on an asyncio event loop. Only the loop uses the core, so there is no lock.
 
-A procedure is stepped in place as long as what it waits for is there already (over `vm://` it mostly is), and only then
-by a task.  A task that is cancelled in the middle of a procedure waits for the procedure's end and is cancelled then,
-because half a commit helps nobody; only a receive, and a send that waits for credit, are cancelled at once.  They take
-nothing with them: a message leaves the buffer in the very step in which the receiver gets it.
+An operation runs inline until it has to wait, which over ``vm://`` it often never does. Cancelling the caller
+normally takes effect after the operation ends, so that a commit is never left half done. Operations marked
+cancellable, such as a receive or a send waiting for credit, stop at once. That loses no message, because a message
+leaves the buffer in the same step that returns it.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ T = TypeVar("T")
 log = logging.getLogger("jmsish.client")
 
 TICK = 1.0
-"""Seconds between two looks at the clock: the finest deadline a core sets by itself is a second away (D12)."""
+"""Longest time between timer checks, in seconds. The core's shortest own timer, the DUPS_OK delay, is one second."""
 
 Wait = Callable[["Future[Any]", "float | None"], Awaitable[Any]]
 
 Connect = Callable[["LoopDriver", ConnectionTarget], Awaitable[Callable[[str], Engine]]]
-"""Connects a driver to a broker, within its `connect_timeout`, has it join that wire, and says how to make the engine.
+"""Connects within ``connect_timeout``, attaches the transport to the driver and returns an engine factory.
 
-Raises `ConnectionLostError` that says why not.
+Raises ``ConnectionLostError`` on failure.
 """
 
 
@@ -60,7 +60,7 @@ class LoopDriver(BaseDriver):
         self._tasks: set[asyncio.Task[Any]] = set()
         self._writers: list[Future[None]] = []
         self._timed_waiters: dict[Callable[[], None], float] = {}
-        """Those who wait until a moment, where a clock may come to it by being moved."""
+        """Wake-up functions and their deadlines, for waits that a virtual clock can expire."""
         self._stopped = False
         self._left_open = False  # the driver, not the application, closed the connection
         self._closing = asyncio.Lock()
@@ -68,33 +68,33 @@ class LoopDriver(BaseDriver):
         _advance(self._shutdown_hook)
         shutdown.open_drivers.add(self)
 
-    # -- connecting ------------------------------------------------------------------------------------------------
+    # Connecting.
 
     def attach_pipe(self, pipe: PipeEnd) -> None:
         self.attach(AsyncPipe(pipe, self))
 
     async def connect_socket(self, host: str, port: int, *, timeout: float | None) -> None:
-        """Connect by TCP, with nothing around.  Raises `ConnectionLostError` naming host, port and cause."""
+        """Connect over plain TCP. Raises ``ConnectionLostError`` naming the address and cause."""
         address = address_text(host, port)
         connecting = self.loop.create_connection(lambda: AsyncSocket(self, address), host, port)
         _, transport = await await_connect(connecting, address, timeout)
         self.attach(transport)
 
     def attach(self, transport: AsyncTransport) -> None:
-        """Go on over a wire that is ready for AMQP."""
+        """Start using a transport whose handshakes are complete."""
         self.transport = transport
-        if self._reconnecting is None:  # else the core joins it first
+        if self._reconnecting is None:  # otherwise `_dial` does this, once the core has its new engine
             transport.on_attached()
             self.tick()
 
-    # -- running the core ------------------------------------------------------------------------------------------
+    # Running operations.
 
     def call(self, function: Callable[..., T], *args: Any) -> T:
         self.core.now = self.time()
         return function(*args)
 
     async def run(self, steps: Steps[T], cancellable: bool = False, wait: Wait | None = None) -> T:
-        """Run a procedure to its end; see the module's theory for what cancelling does."""
+        """Run an operation and return its result. The module docstring explains cancellation."""
         try:
             self.core.now = self.time()
             future, deadline = steps.send(None)
@@ -142,8 +142,12 @@ class LoopDriver(BaseDriver):
             self.flush_soon()
 
     async def wait(self, future: Future[T], deadline: float | None) -> T:
-        """The future's result.  Raises `OperationTimeoutError` when `deadline` passes first, and, of a connection that
-        has ended for good, `ConnectionLostError`: no answer comes any more."""
+        """Wait for a future and return its result.
+
+        Raises:
+            OperationTimeoutError: The deadline has passed.
+            ConnectionLostError: The driver is stopped, so no response can arrive.
+        """
         if not future.done():
             if self._stopped:
                 peer = self.transport.peer if self.transport is not None else "the broker"
@@ -170,13 +174,13 @@ class LoopDriver(BaseDriver):
                 raise OperationTimeoutError("no answer from the broker within the time allowed")
         return future.result()
 
-    # -- bytes -----------------------------------------------------------------------------------------------------
+    # Input and output.
 
     def receive(self, data: bytes) -> None:
         self.core.now = self._last_read = self.time()
         try:
             self.core.receive(data)
-        except BaseException as failure:  # what is half taken in is followed by nothing, and nobody may wait for it
+        except BaseException as failure:  # the stream cannot continue after partly processed input
             text = f"what the broker said could not be taken in: {failure!r}"
             self.core.fail(ConnectionLostError(text, scope="connection"))
             raise
@@ -187,13 +191,13 @@ class LoopDriver(BaseDriver):
 
     @property
     def is_stale(self) -> bool:
-        """Whether the wire has not been listened to for a while; see `refresh`."""
+        """Whether the loop has had no recent chance to read; see ``refresh``."""
         return self.time() - self._last_read > COALESCE_SECONDS
 
     async def refresh(self) -> None:
-        """Before a message is handed over: hear what the wire says, so that no loss goes unnoticed for long.
+        """Let the loop read before a buffered message is delivered, so that a lost connection is noticed promptly.
 
-        Three turns of the loop: to look at the socket, to read it, and to be told of its end.
+        This takes three iterations: to poll the socket, to read it and to report the loss.
         """
         if self.is_stale:
             self._last_read = self.time()
@@ -212,7 +216,7 @@ class LoopDriver(BaseDriver):
             self.callbacks.take(self.core.calls)
 
     def flush(self) -> None:
-        """Write what the core has to say, as far as the wire takes it."""
+        """Write the core's output until the transport pauses."""
         while self.transport is not None and not self.transport.paused:
             data = self.core.take_output()
             if not data:
@@ -227,7 +231,7 @@ class LoopDriver(BaseDriver):
             self.callbacks.take(self.core.calls)
 
     def flush_soon(self) -> None:
-        """Write soon: once for all that is said in this turn of the loop."""
+        """Schedule one write for all output of this loop iteration, or write now if there is a lot of it."""
         if self.core.output_size >= COALESCE_BYTES:
             self.flush()
         elif not self._flushing and (self.core.output_size or self.core.calls):
@@ -235,23 +239,23 @@ class LoopDriver(BaseDriver):
             self.loop.call_soon(self._flush_now)
 
     def linger(self) -> None:
-        """Something was said that can wait for what follows: in a loop that is the end of this turn anyway."""
+        """Schedule a write of transactional output. Unlike threads, the loop needs no extra batching for it."""
         self.flush_soon()
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the peer has to take octets before more are written."""
+        """Whether the transport's write buffer is full."""
         return self.transport is not None and self.transport.paused
 
     async def drain(self, deadline: float | None) -> None:
-        """Wait until the wire takes octets again.  Raises `OperationTimeoutError` when `deadline` passes first."""
+        """Wait until the transport accepts writes again. Raises ``OperationTimeoutError`` at the deadline."""
         while self.is_blocked:
             writer: Future[None] = Future()
             self._writers.append(writer)
             await self.wait(writer, deadline)
 
     def on_writable(self) -> None:
-        """The wire takes octets again, or has ended."""
+        """Wake the tasks in ``drain``. Also called when the transport ends."""
         writers, self._writers = self._writers, []
         for writer in writers:
             writer.set_result(None)
@@ -260,15 +264,15 @@ class LoopDriver(BaseDriver):
         self._flushing = False
         self.flush()
 
-    # -- connecting again ------------------------------------------------------------------------------------------
+    # Reconnecting.
 
     def start_reconnect(self) -> None:
-        """Have a connection that was lost made again, by a task."""
+        """Start the reconnect task unless it is running."""
         if self._reconnecting is None and not self._stopped:
             self._reconnecting = self.loop.create_task(self._reconnect(), name="jmsish reconnect")
 
     async def _reconnect(self) -> None:
-        """Until the connection stands again, or has failed.  What the old one had to say last is said, if it can be."""
+        """Flush the old transport if possible, then reconnect until the connection is restored or has failed."""
         self.flush()
         self._retire()
         steps = self.core.reconnect()
@@ -306,7 +310,7 @@ class LoopDriver(BaseDriver):
         assert self._connect is not None
         self._retire()
         make_engine = await self._connect(self, target)
-        if self._stopped:  # a cancellation that came too late to prevent it (`asyncio.wait_for` up to Python 3.11)
+        if self._stopped:  # up to Python 3.11, asyncio.wait_for can swallow a late cancellation
             self._retire()
             raise asyncio.CancelledError
         self.core.now = self.time()
@@ -315,17 +319,17 @@ class LoopDriver(BaseDriver):
             self.transport.on_attached()
 
     def _retire(self) -> None:
-        """The wire was lost."""
+        """Close the transport and ignore its remaining events."""
         transport, self.transport = self.transport, None
         if transport is not None:
             transport.retired = True
             transport.close()
             self.on_writable()
 
-    # -- time and callbacks ----------------------------------------------------------------------------------------
+    # Timers, callbacks and shutdown.
 
     def tick(self) -> None:
-        """Let the core see the clock, and come again at its deadline; see to a connection that is to be made again."""
+        """Run the core's timers, start reconnecting if necessary, and schedule the next tick."""
         if self._stopped:
             return
         if self._timer is not None:
@@ -339,7 +343,7 @@ class LoopDriver(BaseDriver):
         self._timer = self.loop.call_later(delay, self.tick)
 
     def time_passed(self) -> None:
-        """Whoever waits looks at the time, and so does the core: in the loop, whichever thread moved the clock."""
+        """Recheck all deadlines in the loop. Any thread may advance the virtual clock."""
         if self.loop is _running_loop():
             self._on_clock_advanced()
         else:
@@ -355,20 +359,20 @@ class LoopDriver(BaseDriver):
         self.tick()
 
     async def finish_callbacks(self) -> None:
-        """Wait until the callbacks for what has happened so far have returned."""
+        """Wait until all queued application callbacks have returned."""
         if self.core.calls:
             self.callbacks.take(self.core.calls)
         await self.callbacks.finish()
 
     def cut(self) -> None:
-        """Break the wire without a word to the peer, as a failing network would."""
+        """Drop the transport without a close handshake, to simulate a network failure."""
         if self.transport is not None:
             self.transport.cut()
 
     def abandon(self) -> bool:
-        """Nobody can use the connection any more: have the loop end it; whether it was still open.
+        """Have the loop close the connection. Return whether the application had left it open.
 
-        Called by a finalizer, in the middle of anything in any thread.
+        Finalizers call this from any thread, so it must not block.
         """
         transport = self.transport
         if self._stopped or (transport is None and not self.core.offline) or self.core.failure is not None:
@@ -431,7 +435,7 @@ class LoopDriver(BaseDriver):
             await self.closed()
 
     def stop(self) -> None:
-        """Close the wire.  Silent when it was done before."""
+        """Close the transport and cancel the timers. Idempotent."""
         if not self._stopped:
             self._stopped = True
             self._unfollow()
@@ -445,7 +449,7 @@ class LoopDriver(BaseDriver):
                 self.transport.close()
 
     async def closed(self) -> None:
-        """Wait until the loop has closed the wire: a broker of this program that is stopped next would wait for it."""
+        """Wait for the socket to close. Otherwise, stopping an embedded broker next would block waiting for it."""
         if self.transport is not None:
             await self.transport.closed()
 
@@ -464,7 +468,7 @@ def _running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 async def _wait_uncancellable(task: asyncio.Task[Any]) -> None:
-    """Wait for the task's end, however often we are cancelled meanwhile."""
+    """Wait for a task to finish, ignoring any cancellation of the caller."""
     while not task.done():
         try:
             await asyncio.wait([task])

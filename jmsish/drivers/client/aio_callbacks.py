@@ -1,4 +1,4 @@
-"""The application's callbacks of an asyncio connection; apart from `callbacks.py`, so that threads need no asyncio."""
+"""Runs an asyncio connection's application callbacks. Separate from ``callbacks``, which must not import asyncio."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from jmsish.drivers.threads import log_exception
 log = logging.getLogger("jmsish.client")
 
 _CURRENT_CALL: Final[ContextVar[object]] = ContextVar("jmsish_callback", default=None)
-"""The call in which the running code was begun; tasks have it from the task that made them."""
+"""Identifies the running callback. Tasks that the callback creates inherit the value."""
 
 
 class CallbackTask:
-    """A task that lives while there is something to call, coroutine functions included."""
+    """Runs plain and async callbacks in order, in a task that exists only while some are queued."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -28,20 +28,20 @@ class CallbackTask:
         self._task: asyncio.Task[None] | None = None
         self._calling: Callable[..., Any] | None = None
         self._call: object = None
-        """Which call it is."""
+        """A unique token for the running callback."""
 
     @property
     def calling(self) -> Callable[..., Any] | None:
-        """What the caller of this property runs in, if it runs in one of the calls."""
+        """The running callback if the caller is inside it, otherwise None."""
         return self._calling if self._task is not None and asyncio.current_task() is self._task else None
 
     @property
     def _is_inside(self) -> bool:
-        """Whether the caller is one of the calls, or a task that it has begun and may be waiting for."""
+        """Whether the caller is the running callback, or a task that it created and may be awaiting."""
         return self._call is not None and _CURRENT_CALL.get() is self._call
 
     def take(self, calls: list[Call]) -> None:
-        """Take over what is to be called."""
+        """Move ``calls`` to the queue, leaving the list empty."""
         self._calls.extend(calls)
         calls.clear()
         self._ensure_task()
@@ -52,7 +52,7 @@ class CallbackTask:
         return self._task
 
     async def finish(self) -> None:
-        """Wait until all that was taken so far has returned; in one of the calls itself, do not wait."""
+        """Wait until all queued callbacks have returned. Inside a callback, return at once."""
         while not self._is_inside and (self._calls or self._call is not None):
             await asyncio.wait([self._ensure_task()])
 
@@ -79,7 +79,7 @@ class CallbackTask:
 
 
 def is_cancelled() -> bool:
-    """Whether it is this task that somebody cancelled, and not just something it awaited (Python 3.10 does not say)."""
+    """Return whether the current task itself was cancelled, not just something it awaited. Always true on 3.10."""
     task = asyncio.current_task()
     cancelling = getattr(task, "cancelling", None)
     return cancelling is None or cancelling() > 0

@@ -1,4 +1,4 @@
-"""What an asyncio client writes to and hears from: a pipe into an embedded broker, or a socket."""
+"""Transports for the asyncio client: the in-memory pipe, plain TCP, and TCP with a proxy, TLS or WebSocket."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ from jmsish.options import Proxy
 T = TypeVar("T")
 
 CLOSE_WAIT = 0.1
-"""Seconds that a peer has to answer the end of TLS, and to take what we said last, before nobody waits for it."""
+"""Seconds to wait for a closing socket to send its remaining output."""
 
 
 class AsyncTransport(Protocol):
-    """What the driver writes to."""
+    """A non-blocking byte stream that pushes its input to the driver."""
 
     peer: str
     retired: bool
-    """It was lost, and another one has taken its place: what still comes of it is nobody's."""
+    """Set when the driver has discarded this transport. Further input is ignored."""
     paused: bool
-    """It has more to write than it should keep: nothing is given to it until it has written some."""
+    """Set while the write buffer is full."""
 
     def on_attached(self) -> None:
-        """The driver goes on over this wire from now on: tell it what the peer has said before."""
+        """Pass on any input that arrived before the driver attached this transport."""
 
     def write(self, data: bytes) -> None: ...
 
     def close(self) -> None: ...
 
     async def closed(self) -> None:
-        """Wait until it is closed, or for a moment."""
+        """Wait briefly for ``close`` to complete."""
 
     def abandon(self) -> None:
-        """Close it without a loop: the loop is closed."""
+        """Release the transport after its event loop has closed."""
 
     def cut(self) -> None: ...
 
@@ -64,7 +64,7 @@ class TransportOwner(Protocol):
 
 
 class AsyncPipe:
-    """An in-memory pipe, read in the loop."""
+    """Adapts a ``vm://`` pipe to the event loop."""
 
     paused = False
     retired = False
@@ -77,12 +77,12 @@ class AsyncPipe:
         pipe.set_reader(self._signal)
 
     def _signal(self) -> None:
-        """Octets have arrived; may be called in any thread, and in our own send, which looks by itself."""
+        """Schedule a read, from any thread. Not needed during ``write``, which reads afterwards."""
         if not self._sending:
             try:
                 self._driver.loop.call_soon_threadsafe(self.read)
             except RuntimeError:
-                pass  # the loop is closed: nobody reads any more
+                pass  # the event loop is closed
 
     def on_attached(self) -> None:
         self.read()
@@ -108,14 +108,14 @@ class AsyncPipe:
     def close(self) -> None:
         self.abandon()
         if not self.retired:
-            self._driver.receive_eof(None)  # as of a socket: nobody waits for what does not come any more
+            self._driver.receive_eof(None)  # fail pending operations, as a closing socket does
 
     async def closed(self) -> None:
-        """It is, at once."""
+        """Return at once: a pipe closes synchronously."""
 
     def abandon(self) -> None:
         self._pipe.set_reader(None)
-        self._pipe.close()  # a pipe may be closed by anybody at any time
+        self._pipe.close()  # thread-safe
 
     def cut(self) -> None:
         self._pipe.close()
@@ -123,13 +123,13 @@ class AsyncPipe:
 
 
 class AsyncSocket(asyncio.Protocol):
-    """A TCP connection as asyncio gives it."""
+    """A plain TCP connection."""
 
     retired = False
 
     def __init__(self, driver: TransportOwner, peer: str) -> None:
         self.peer = peer
-        self._early: list[bytes | Exception | None] = []  # octets, and behind them the end, for this reason
+        self._early: list[bytes | Exception | None] = []  # input before `attach`; an exception or None marks the end
         self.paused = False
         self._driver = driver
         self._transport: asyncio.Transport | None = None
@@ -150,7 +150,6 @@ class AsyncSocket(asyncio.Protocol):
         self._driver.flush()
 
     def _end(self, error: Exception | None) -> None:
-        """Nothing more comes."""
         if self._driver.transport is not self:
             self._early.append(error)
         elif not self.retired:
@@ -182,7 +181,7 @@ class AsyncSocket(asyncio.Protocol):
     def write(self, data: bytes) -> None:
         if self._transport is None:
             raise ConnectionLostError(f"the connection to {self.peer} is closed")
-        if not self._transport.is_closing():  # else it is over, and `connection_lost` is about to say why
+        if not self._transport.is_closing():  # otherwise `connection_lost` is about to report the cause
             self._transport.write(data)
 
     def close(self) -> None:
@@ -194,7 +193,7 @@ class AsyncSocket(asyncio.Protocol):
             await asyncio.wait([self._lost], timeout=CLOSE_WAIT)
 
     def abandon(self) -> None:
-        """The transport closes its socket when it goes."""
+        """Drop the asyncio transport, whose finalizer closes the socket."""
         self._transport = None
 
     def cut(self) -> None:
@@ -203,7 +202,7 @@ class AsyncSocket(asyncio.Protocol):
 
 
 class LayeredSocket(AsyncSocket):
-    """A connection whose octets pass a proxy's answer first, and the layers after it."""
+    """A TCP connection with a proxy, TLS or WebSocket. It shares its codecs and errors with the threaded client."""
 
     def __init__(self, driver: TransportOwner, peer: str) -> None:
         super().__init__(driver, peer)
@@ -213,12 +212,12 @@ class LayeredSocket(AsyncSocket):
 
     @property
     def stage(self) -> str:
-        """The handshake that is under way; empty before the first."""
+        """The name of the current handshake, or an empty string before the first."""
         if self._layer is not None:
             return handshake_stage(self._layer)
         return "the proxy" if self._tunnel is not None else ""
 
-    # -- the handshakes, one after the other -----------------------------------------------------------------------
+    # Handshakes.
 
     async def tunnel(self, tunnel: ProxyTunnel) -> None:
         self._tunnel = tunnel
@@ -239,7 +238,7 @@ class LayeredSocket(AsyncSocket):
         await self._handshake
 
     def _end_handshake(self, failure: str | None, cause: Exception | None = None) -> None:
-        """The handshake under way has ended, well or with a failure."""
+        """Complete the current handshake, successfully if ``failure`` is None."""
         if self._handshake is None or self._handshake.done():
             return
         if failure is None:
@@ -249,7 +248,7 @@ class LayeredSocket(AsyncSocket):
             error.__cause__ = cause
             self._handshake.set_exception(error)
 
-    # -- octets ----------------------------------------------------------------------------------------------------
+    # Input and output.
 
     def data_received(self, data: bytes) -> None:
         if self._tunnel is not None:
@@ -293,7 +292,6 @@ class LayeredSocket(AsyncSocket):
         super().connection_lost(error)
 
     def _write_layer_output(self, layer: Layer) -> None:
-        """What a layer has to say, by itself or for the driver."""
         if self._transport is not None and layer.has_output and not self._transport.is_closing():
             self._transport.write(layer.take())
 
@@ -319,10 +317,10 @@ class LayeredSocket(AsyncSocket):
 async def await_connect(
     connecting: Awaitable[T], address: str, timeout: float | None, get_stage: Callable[[], str] = str
 ) -> T:
-    """The end of connecting. Raises `ConnectionLostError` naming the place, how far it got (`step`), and the cause."""
+    """Await a connect attempt. Raises ``ConnectionLostError`` naming the address, stage and cause."""
     try:
         return await asyncio.wait_for(connecting, timeout)
-    except (OSError, asyncio.TimeoutError, UnicodeError) as error:  # on Python 3.10 a time-out is no OSError
+    except (OSError, asyncio.TimeoutError, UnicodeError) as error:  # asyncio.TimeoutError is separate on Python 3.10
         cause = TimeoutError() if isinstance(error, asyncio.TimeoutError) else error
         stage = get_stage()
         reason = (
@@ -344,9 +342,10 @@ async def connect_layered(
     websocket: WebSocketCodec | None = None,
     proxy: Proxy | None = None,
 ) -> None:
-    """Connect by proxy, TLS and WebSocket, as far as they are given, in that order, and go on over what there is then.
+    """Connect, complete the requested proxy, TLS and WebSocket handshakes, and attach the transport.
 
-    Raises `ConnectionLostError` naming host, port, what was being done and the cause.
+    Raises:
+        ConnectionLostError: The attempt failed. The text names the address, the stage and the cause.
     """
     address = address_text(host, port)
     transport = LayeredSocket(driver, address)

@@ -1,4 +1,4 @@
-"""The application's callbacks (completions, the exception listener): one by one, in order, outside all locks."""
+"""Runs completion, exception and event callbacks one at a time, in order, with no lock held."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Call = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
 def user_callback(call: Any) -> Any:
-    """The callable that the application gave, where ours stands around it: that is the one it knows."""
+    """Unwrap a completion to the application's own callable, for log messages."""
     return getattr(getattr(call, "__self__", None), "callback", call)
 
 
@@ -27,7 +27,7 @@ def reject_coroutine(result: object) -> None:
 
 
 class CallbackThread:
-    """A thread that makes the calls of one blocking connection; it begins with the first."""
+    """The callback thread of one connection, started on first use."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -38,31 +38,31 @@ class CallbackThread:
 
     @property
     def calling(self) -> Callable[..., Any] | None:
-        """What the caller of this property runs in, if it runs in one of the calls."""
+        """The running callback if the caller is inside it, otherwise None."""
         return self._calling if threading.current_thread() is self._thread else None
 
     def take(self, calls: list[Call]) -> None:
-        """Take over what is to be called.  The owner of the connection calls this, one at a time."""
+        """Move ``calls`` to the queue, leaving the list empty. Requires the connection lock."""
         if self._thread is None:
             self._thread = start_daemon(log, self._run, self._name)
             if self._thread is None:
-                return  # they stay where they are until the next is taken
+                return  # leave them in the list for the next attempt
         for call in calls:
             self._calls.put(call)
         calls.clear()
 
     def finish(self, timeout: float | None) -> None:
-        """Wait until all that was taken so far has returned; in one of the calls itself, do not wait."""
+        """Wait until all queued callbacks have returned. Inside a callback, return at once."""
         thread = self._thread
         if thread is None or threading.current_thread() is thread or not thread.is_alive():
-            return  # also in a child made by fork, where it is not there
+            return  # this includes a forked child, which has no such thread
         returned = threading.Event()
         self._calls.put(returned)
-        if not self._stopped:  # else nobody may see it any more, and all calls have returned
+        if not self._stopped:  # a stopped thread has run all callbacks and may never see the event
             returned.wait(timeout)
 
     def end(self) -> None:
-        """No further calls.  Waits for nothing."""
+        """Let the thread exit after the queued callbacks. Does not block."""
         self._calls.put(None)
 
     def _run(self) -> None:
@@ -73,12 +73,12 @@ class CallbackThread:
             self._calling, args = call
             try:
                 reject_coroutine(self._calling(*args))
-            except BaseException:  # a SystemExit too: it would end the callbacks of the whole connection
+            except BaseException:  # even SystemExit must not stop later callbacks
                 log_exception(log, "a callback of the application failed: %r", user_callback(self._calling))
             finally:
                 self._calling = None
         self._stopped = True
-        while not self._calls.empty():  # who came to wait meanwhile
+        while not self._calls.empty():  # release late callers of `finish`
             late = self._calls.get()
             if isinstance(late, threading.Event):
                 late.set()

@@ -1,26 +1,20 @@
-"""The driver of a blocking client: who waits, reads; who has something to say, writes.
+"""Runs a client connection in the application's own threads, so that a message needs no thread switch.
 
-Theory of operation.  One lock, `lock`, is the ownership of the connection's core; it is never held over I/O or user
-code.  There is no I/O thread in the way of a message:
+``lock`` guards the sans-I/O core. It is never held during I/O or application code.
 
-* A thread that has something to say runs the core under the lock, takes the output and writes it itself.  The flag
-  `_sending` (written under the lock) lets one thread write at a time, which keeps the order of the octets; another one
-  leaves its output in the core and returns, because the writer looks again after each write.
-* Whoever reads, and the standby reader, does not wait to write while there is something to read: the peer may wait for
-  that (`InputFirst`).  What is left of the write goes before what is written next.
-* A thread that waits for a future takes the mark `_reader` and reads the transport itself, feeds the core, and wakes
-  those whose future came true by it.  Other waiting threads sleep on a lock of their own.  When the reader has what it
-  wants, it wakes one of them to read on: one, never all.
-* The standby reader (`_stand_by`, a daemon thread) reads when no application thread has read for `QUIET` seconds.  It
-  keeps the heartbeats, hears of closes, and writes what nobody flushed.  It steps back when an application thread
-  becomes active, because two active readers would fight for the interpreter lock.
-* A connection that is lost and made again (`core.offline`) has no wire.  The standby reader dials, and is the one that
-  reads until all is restored; the others sleep.  A thread that is still at the old wire finds that it is not the wire
-  of the connection any more, and leaves what it read or wrote there alone.
+**Writing.** A thread writes its own output. ``_sending`` admits one writer at a time, which preserves byte order.
+Other threads leave their output in the core, and the writer checks for it after each write.
 
-Measured, with the structures that were not taken, in `docs/design.md`.
+**Reading.** A thread that waits for a future becomes the reader, feeds the core, and wakes the threads whose futures
+are done. Other waiters sleep on private locks. When the reader is finished, it wakes exactly one successor. A reader
+never blocks on a write while input is pending, because the peer may be blocked in the same way.
 
-The standby reader of a blocking client: it reads when nobody else does, and connects again after a loss.
+**Standby thread.** A daemon thread reads when no application thread has done so for ``STANDBY_DELAY`` seconds. It
+keeps heartbeats going, notices closes and flushes leftover output. It yields to application threads, because two
+active readers would compete for the GIL.
+
+**Reconnecting.** While ``core.offline`` is set, only the standby thread connects and reads. A thread still using the
+old transport notices the replacement and discards its result.
 """
 
 from __future__ import annotations
@@ -49,29 +43,30 @@ log = logging.getLogger("jmsish.client")
 T = TypeVar("T")
 
 Connect = Callable[[ConnectionTarget], tuple[Transport, Callable[[str], Engine]]]
-"""Connects to a broker, within its `connect_timeout`: the way there, and how the engine for it is made.
+"""Connects within ``connect_timeout`` and returns the transport and an engine factory.
 
-Raises `ConnectionLostError` that says why not.
+Raises ``ConnectionLostError`` on failure.
 """
 
 Wait = Callable[["Future[Any]", "float | None"], Any]
-"""Waits for a future."""
 
 STANDBY_DELAY = 0.010
-"""Seconds without an application thread reading after which the standby reader reads."""
+"""Seconds without a read by an application thread before the standby thread takes over."""
 
 
 TICK = 0.5
-"""Seconds between two looks of the core at the clock: half of the shortest deadline that it sets by itself (D12)."""
+"""Longest time between timer checks, in seconds: half the core's shortest own timer, the DUPS_OK delay."""
 
 
 def _linger_limit(transport: Transport) -> int:
-    """How much output is worth a write of its own.  In memory the writer itself runs the broker: all of it may wait."""
+    """Return how much transactional output to buffer. Early writes gain nothing on a pipe, whose writer runs the
+    broker.
+    """
     return COALESCE_BYTES if isinstance(transport, PipeEnd) else LINGER_BYTES
 
 
 class _Stopped(Exception):
-    """The driver is stopped while it connects."""
+    """The driver was stopped or abandoned while reconnecting."""
 
 
 class ThreadedDriver(BaseDriver):
@@ -83,22 +78,20 @@ class ThreadedDriver(BaseDriver):
         self._connect = connect
         self.lock = threading.Lock()
         self._sending = False
-        self._blocked = False  # the transport keeps octets that the peer did not take in time
-        self._reader = 0  # the thread that reads
+        self._blocked = False  # the transport holds the remainder of a blocked send
+        self._reader = 0  # id of the reading thread, or 0
         self._reader_future: Future[Any] | None = None
-        self._standby_reading = False  # the standby reader is blocked in recv
-        self._standby_parked = False  # the standby reader sleeps until an application thread has read
-        self._has_transport = (
-            True  # there is a wire, though it may have been cut: no pause before an attempt to connect again
-        )
-        self._waits = 0  # how many waits of application threads have ended
+        self._standby_reading = False
+        self._standby_parked = False  # in its long sleep; see `_sleep`
+        self._has_transport = True  # false between reconnect attempts; a broken transport still counts
+        self._waits = 0  # number of completed waits
         self._last_read = self.time()
         self._last_flush = 0.0
         self._linger_bytes = _linger_limit(transport)
         self._tick_at = 0.0
         self._waiters: dict[threading.Lock, Future[Any]] = {}
-        self._deferred: list[Callable[[], None]] = []  # what finalizers have left to be done
-        self._io_error: JMSError | None = None  # a write failed, for this reason: nothing more is written
+        self._deferred: list[Callable[[], None]] = []
+        self._io_error: JMSError | None = None  # once set, nothing more is written
         self._stopped = False
         self._abandoned = False  # the standby thread must close the connection
         self._unflushed_warning = threading.Lock()  # taken by the thread that logs it
@@ -108,19 +101,19 @@ class ThreadedDriver(BaseDriver):
         self._standby = threading.Thread(target=self._run_standby, name=f"jmsish standby {transport.peer}", daemon=True)
 
     def start(self) -> None:
-        """Begin to read in the background.  `ResourceAllocationError` where the system has no thread for that."""
+        """Start the standby thread. Raises ``ResourceAllocationError`` if the system is out of threads."""
         clients.add(self)
         shutdown.open_drivers.add(self)
         try:
             self._standby.start()
-        except RuntimeError as error:  # the system has none left
+        except RuntimeError as error:
             self.stop()
             raise ResourceAllocationError(f"no thread for the connection to {self.transport.peer}: {error}") from error
 
-    # -- what applications do --------------------------------------------------------------------------------------
+    # Running operations.
 
     def call(self, function: Callable[..., T], *args: Any) -> T:
-        """Run `function` as the owner of the core; what it has to say leaves when somebody flushes."""
+        """Run ``function`` under the lock and wake the threads whose futures it completed. Does not flush."""
         try:
             return self.step(function, *args)
         finally:
@@ -128,7 +121,7 @@ class ThreadedDriver(BaseDriver):
                 self._wake()
 
     def step(self, function: Callable[..., T], *args: Any) -> T:
-        """As `call`, for what makes nobody's future come true."""
+        """Run ``function`` under the lock. Cheaper than ``call``, for functions that complete no future."""
         with self.lock:
             self.core.now = self.time()
             try:
@@ -140,7 +133,7 @@ class ThreadedDriver(BaseDriver):
                 raise
 
     def run(self, steps: Steps[T], wait: Wait | None = None) -> T:
-        """Run a procedure to its end in this thread."""
+        """Run an operation in this thread and return its result."""
         wait = wait or self.wait
         result: Any = None
         error: BaseException | None = None
@@ -167,17 +160,17 @@ class ThreadedDriver(BaseDriver):
         return return_value  # type: ignore[no-any-return]
 
     def _after_failure(self) -> None:
-        """What a failed procedure still had to say is left to the standby reader, which must not sleep over it."""
+        """Have the standby thread flush what a failed operation left behind."""
         self._wake_standby()
         self._last_read = 0.0
 
     def _interrupted(self) -> None:
-        """The program was interrupted (Ctrl-C) amid a step of the core, whose other half is not done.  Lock held."""
+        """Fail the connection after an interrupt, such as Ctrl-C, left the core half updated. Requires the lock."""
         self.core.fail(ConnectionLostError("the program was interrupted amid a step", scope="connection"))
         self._wake()
 
     def wait(self, future: Future[T], deadline: float | None) -> T:
-        """The future's result.  Raises `OperationTimeoutError` when `deadline` passes first."""
+        """Wait for a future and return its result. Raises ``OperationTimeoutError`` at the deadline."""
         self.flush(deadline)
         try:
             while not future.done():
@@ -190,7 +183,7 @@ class ThreadedDriver(BaseDriver):
                 elif self._read(until, now, future) == b"" and not (
                     future.done() or (self.core.offline and self._reconnecting_elsewhere())
                 ):
-                    # Nothing comes any more; the core, if it was interrupted amid its failure, may not have said so.
+                    # End of input, but an interrupt may have kept the core from failing the future.
                     text = f"connection to {self.transport.peer} has ended"
                     raise self.core.failure or ConnectionLostError(text, scope="connection")
         finally:
@@ -204,9 +197,9 @@ class ThreadedDriver(BaseDriver):
         return future.result()
 
     def _hand_off_reading(self) -> None:
-        """Wake one of those who wait, to read on; the standby reader where there is none.
+        """Wake one waiter to become the reader, or else the standby thread.
 
-        Called without the lock, after our own reading has ended: who found us reading is among the waiters by now.
+        No lock is needed: this thread has stopped reading, so any thread that saw it read is already registered.
         """
         for signal in list(self._waiters):
             release(signal)
@@ -215,7 +208,7 @@ class ThreadedDriver(BaseDriver):
             self._wake_standby()
 
     def _wait_for_reader(self, future: Future[Any], deadline: float | None, now: float) -> None:
-        """Sleep until the reader woke us: our future is done, or it is our turn to read."""
+        """Sleep until the future is done, the deadline passes, or this thread should become the reader."""
         signal = threading.Lock()
         signal.acquire()
         try:
@@ -228,9 +221,9 @@ class ThreadedDriver(BaseDriver):
             self._waiters.pop(signal, None)
 
     def _read(self, deadline: float | None, now: float, future: Future[Any] | None = None) -> bytes | None:
-        """Read once, for whoever waits for `future`, and feed the core; nothing if somebody else reads by now.
+        """Read once and feed the core. Return None if nothing arrived or another thread is the reader.
 
-        What ends a read is spelled out here, because an interrupt may come at the entry of every function.
+        The cleanup is inline because ``KeyboardInterrupt`` can be raised on entry to any Python function.
         """
         thread_id = threading.get_ident()
         data: bytes | None = None
@@ -251,7 +244,7 @@ class ThreadedDriver(BaseDriver):
                 try:
                     self.flush(deadline, yield_to_input=True)
                 except OperationTimeoutError:
-                    pass  # whoever waits looks at the time
+                    pass  # the caller checks the deadline
             data = self._recv(transport, 0 if self.core.offline and self._reconnecting_elsewhere() else remaining)
         finally:
             try:
@@ -271,7 +264,7 @@ class ThreadedDriver(BaseDriver):
         return data
 
     def _time_left(self, deadline: float | None, now: float) -> float:
-        """How long to read; lets the core look at the clock when it is time to.  Lock held."""
+        """Run the core's timers if they are due, and return the read timeout. Requires the lock."""
         if now >= self._tick_at:
             self._run_deferred()
             due = self.core.tick(now)
@@ -279,13 +272,13 @@ class ThreadedDriver(BaseDriver):
         return max((self._tick_at if deadline is None else min(self._tick_at, deadline)) - now, 0)
 
     def _on_receive_error(self, raised: BaseException) -> None:
-        """A fault of ours, or an interrupt, came while the core took in what was read: nothing can follow it."""
+        """Fail the connection, because the stream cannot continue after partly processed input."""
         text = f"what the broker said could not be taken in: {raised!r}"
         self.core.fail(ConnectionLostError(text, scope="connection"))
         self._wake()
 
     def _recv(self, transport: Transport, timeout: float) -> bytes | None:
-        """What was read; None when nothing came, empty at the end, which a failed write is too."""
+        """Return data, None on timeout, or ``b""`` at end of input. After a failed write, only drain buffered input."""
         try:
             if self._io_error is None:
                 return transport.recv(timeout) if timeout > 0 else transport.recv_nowait()
@@ -300,22 +293,22 @@ class ThreadedDriver(BaseDriver):
         try:
             return transport.recv_nowait() or b""
         except LayerError as lost:
-            self._io_error = ConnectionLostError(str(lost), scope="connection")  # why no write could succeed
+            self._io_error = ConnectionLostError(str(lost), scope="connection")  # more informative than the write error
             return b""
         except (ConnectionLostError, OSError):
             return b""
 
     def _feed(self, data: bytes | None) -> None:
-        """Give the core what was read (None: nothing came; empty: the end) and wake those it concerns.  Lock held."""
+        """Pass a result of ``_recv`` to the core and wake the affected threads. Requires the lock."""
         core = self.core
         core.now = self.time()
-        if threading.get_ident() != self._standby.ident:  # who reads on at once, without a rest
+        if threading.get_ident() != self._standby.ident:  # the standby thread must not yield to its own reads
             self._last_read = core.now
         if data:
             core.receive(data)
         elif data is None:
             if self.transport.read_data:
-                self._interrupted()  # with octets in the hand, which are lost now
+                self._interrupted()  # an interrupt discarded bytes that had been read
         else:
             if self._io_error is not None:
                 core.lose(self._io_error)
@@ -327,7 +320,7 @@ class ThreadedDriver(BaseDriver):
             self.callbacks.take(core.calls)
 
     def _wake(self) -> None:
-        """Wake the threads whose futures are done, the one that reads included.  Lock held."""
+        """Wake every thread whose future is done, including the reader. Requires the lock."""
         if self._waiters:
             for signal, future in list(self._waiters.items()):
                 if future.done():
@@ -335,15 +328,15 @@ class ThreadedDriver(BaseDriver):
         if self._reader_future is not None and self._reader_future.done():
             self.transport.interrupt()
 
-    # -- writing ---------------------------------------------------------------------------------------------------
+    # Writing.
 
     def flush(self, deadline: float | None = None, yield_to_input: bool = False) -> None:
-        """Write what the core has to say, unless another thread is writing: that one then writes ours too.
+        """Write the core's output, or leave it to the thread that is already writing.
 
-        ``listening`` is for a thread that is to read, and so does not wait to write while there is something to read:
-        the peer may take nothing until it is rid of that.
+        A thread that is about to read passes ``yield_to_input``, so that it does not block while input is pending.
 
-        Raises `OperationTimeoutError` when the peer has not taken all of it at the deadline; who writes next goes on.
+        Raises:
+            OperationTimeoutError: The deadline has passed. The next flush continues the write.
         """
         lock, core, transport = self.lock, self.core, self.transport
         is_writer = False
@@ -384,23 +377,23 @@ class ThreadedDriver(BaseDriver):
                 raise
 
     def _on_write_error(self, error: BaseException) -> None:
-        """A write failed, or was interrupted: how much of it has left is not known, so nothing can follow it.
+        """End the connection after a failed or interrupted write, of which an unknown amount was sent.
 
-        The reason may still be there to read (a close frame), else it is this failure.
+        Remaining input is read first, because a close frame may explain the failure.
         """
         if isinstance(error, JMSError):
             self._io_error = error
         else:
             text = f"connection to {self.transport.peer} lost while writing: {str(error) or type(error).__name__}"
             self._io_error = ConnectionLostError(text, scope="connection")
-        # `_sending` stays true: nobody writes any more.  Whoever reads, or else we, reads to the end.
+        # `_sending` stays set to prevent further writes. Drain the input unless another thread is reading.
         while self.core.failure is None and not self.core.offline and not self._reader:
             self.poll()
         if self._reader != threading.get_ident():
             self.transport.interrupt()
 
     def flush_soon(self, deadline: float | None = None) -> None:
-        """Something was said that nobody waits for: write it now, or soon if we write often anyway."""
+        """Write output that needs no response: at once after a quiet period, otherwise in batches."""
         if self.time() - self._last_flush > COALESCE_SECONDS or self.core.output_size >= COALESCE_BYTES:
             self.flush(deadline)
             self.poll()
@@ -408,10 +401,10 @@ class ThreadedDriver(BaseDriver):
             self._wake_standby()
 
     def linger(self, deadline: float | None = None) -> None:
-        """Something was said that can wait for what follows (a commit): write it when it fills a packet.
+        """Write transactional output once it fills a packet.
 
-        So the broker works on the first part of a transaction while the application makes the rest.  The standby reader
-        writes what is left at the latest.
+        The broker can then start on a transaction while the application produces the rest. The commit or the standby
+        thread flushes the remainder.
         """
         if self.core.output_size >= self._linger_bytes:
             self.flush(deadline)
@@ -419,12 +412,12 @@ class ThreadedDriver(BaseDriver):
             self._wake_standby()
 
     def refresh(self) -> None:
-        """Before a message is handed over: hear what the wire says, so that no loss goes unnoticed for long."""
+        """Read before a buffered message is delivered, so that a lost connection is noticed promptly."""
         if self.time() - self._last_read > COALESCE_SECONDS:
             self.poll()
 
     def poll(self) -> None:
-        """Take in what has arrived, without waiting."""
+        """Process available input without waiting for more."""
         if self._reader:
             return
         now = self.time()
@@ -437,7 +430,7 @@ class ThreadedDriver(BaseDriver):
             self.flush()
 
     def time_passed(self) -> None:
-        """Whoever waits looks at the time, and so does the core."""
+        """Make the core and all waiters recheck their deadlines."""
         with self.lock:
             self._update_shift()
             self._tick_at = 0.0
@@ -449,10 +442,10 @@ class ThreadedDriver(BaseDriver):
         with suppress(JMSError):
             self.flush(self.time())
 
-    # -- standing by -----------------------------------------------------------------------------------------------
+    # The standby thread.
 
     def _run_standby(self) -> None:
-        """The standby reader's life: to the close, or to the loss of the connection, which leaves nothing to read."""
+        """Serve the connection in the background until it closes or fails."""
         try:
             while not self._stopped and self.core.failure is None:
                 if self._abandoned:
@@ -487,18 +480,18 @@ class ThreadedDriver(BaseDriver):
             self.transport.close()
 
     def _sleep(self) -> None:
-        """Sleep a moment; longer while one application thread sits in its read, which wakes us when it leaves."""
+        """Sleep briefly, or longer while an application thread stays in one read. That thread wakes this one."""
         waits = self._waits
         if self._standby_signal.acquire(timeout=STANDBY_DELAY) or waits != self._waits:
             return
         self._standby_parked = True
-        # Said before looking: who stops reading, or says something, first does so and then looks at the flag.
+        # Set the flag, then check. Other threads change the state and then read the flag, so no wake-up is lost.
         if self._reader and not self.core.output_size and not self._stopped:
             self._standby_signal.acquire(timeout=TICK)
         self._standby_parked = False
 
     def _wake_standby(self) -> None:
-        """Have the standby reader look after the output soon, if it sleeps longer than a moment."""
+        """Wake the standby thread from a read or a long sleep, so that it flushes soon."""
         if self._standby_reading:
             self._last_read = self.time()
             self.transport.interrupt()
@@ -507,20 +500,19 @@ class ThreadedDriver(BaseDriver):
             release(self._standby_signal)
 
     def _yield_to_waiter(self) -> None:
-        """Once the standby reader has woken somebody, that thread reads on."""
+        """Hand reading over to a waiting application thread, if there is one."""
         waiting = [signal for signal, future in list(self._waiters.items()) if not future.done()]
         if waiting:
             release(waiting[0])
             self._last_read = self.time()
 
-    # -- connecting again ------------------------------------------------------------------------------------------
+    # Reconnecting.
 
     def _reconnecting_elsewhere(self) -> bool:
-        """The connection is being made again, and it is not this thread that does it."""
         return self.core.offline and threading.get_ident() != self._standby.ident
 
     def _reconnect(self) -> None:
-        """Until the connection stands again, or has failed.  What the old one had to say last is said, if it can be."""
+        """Flush the old transport if possible, then reconnect until the connection is restored or has failed."""
         with suppress(JMSError):
             self.flush(self.time())
         self._close_transport()
@@ -536,7 +528,7 @@ class ThreadedDriver(BaseDriver):
         if future is self.core.dialling:
             return self._dial()
         if future is self.core.leaving and self._has_transport:
-            # A pause: an attempt has failed, and nobody listens on its wire. What it has to say last is said.
+            # The failed attempt's transport is not read during the pause, so flush and close it.
             with suppress(JMSError):
                 self.flush(self.time())
             self._close_transport()
@@ -557,7 +549,7 @@ class ThreadedDriver(BaseDriver):
         self._dispatch_callbacks()
         target = self.core.dialling.place
         assert self._connect is not None
-        self._close_transport()  # of an attempt before this one
+        self._close_transport()  # left over from the previous attempt
         transport, make_engine = self._connect(target)
         with self.lock:
             if self._stopped or self._abandoned:
@@ -581,23 +573,23 @@ class ThreadedDriver(BaseDriver):
             if self.core.calls:
                 self.callbacks.take(self.core.calls)
 
-    # -- user code -------------------------------------------------------------------------------------------------
+    # Callbacks and shutdown.
 
     def finish_callbacks(self, timeout: float | None) -> None:
-        """Wait until the callbacks for what has happened so far have returned."""
+        """Wait until all queued application callbacks have returned."""
         with self.lock:
             if self.core.calls:
                 self.callbacks.take(self.core.calls)
         self.callbacks.finish(timeout)
 
     def cut(self) -> None:
-        """Break the wire without a word to the peer, as a failing network would."""
+        """Drop the transport without an AMQP close, to simulate a network failure."""
         self.transport.close()
 
     def abandon(self) -> bool:
-        """Nobody can use the connection any more: have the standby reader end it; whether it was still open.
+        """Have the standby thread close the connection. Return whether it was still open.
 
-        Called by a finalizer, in the middle of anything in any thread: takes no lock, and waits for nothing.
+        Finalizers call this at arbitrary points in any thread, so it takes no lock and does not block.
         """
         if self._stopped or self.core.failure is not None:
             return False
@@ -630,24 +622,24 @@ class ThreadedDriver(BaseDriver):
             shutdown.warn_unflushed(self.core.peer, reason)
 
     def disown(self) -> None:
-        """After a fork, in the child: the connection is the parent's, and so are the threads that held the lock."""
+        """Fail the connection in a forked child without disturbing the parent's use of it."""
         self.lock = threading.Lock()
         self._stopped = True
         self._waiters.clear()
         self._reader = 0
-        self._sending = True  # nothing is written any more
+        self._sending = True  # prevent all writes
         self.core.exception_listener = None
         if self.core.failure is None:
             text = f"the connection to {self.transport.peer} belongs to the process that made it, not to its child"
-            with suppress(Exception):  # a thread that is not here may have left the core in the middle of a step
+            with suppress(Exception):  # a parent thread may have left the core half updated
                 self.core.fail(ConnectionLostError(text, scope="connection"))
         self.core.calls.clear()
         self.transport.close()
 
     def defer(self, function: Callable[[], None]) -> None:
-        """Have `function`, which waits for nothing, called by an owner of the core: now, if nobody owns it.
+        """Run a non-blocking function under the lock: now if the lock is free, otherwise at the next timer check.
 
-        For what a finalizer has to say, which is called in the middle of anything, under our lock too.
+        This is for finalizers, which may run while their own thread holds the lock.
         """
         self._deferred.append(function)
         self._tick_at = 0.0
@@ -665,7 +657,7 @@ class ThreadedDriver(BaseDriver):
             self._wake()
 
     def stop(self) -> None:
-        """Close the transport and end the threads.  Silent when it was done before."""
+        """Close the transport and stop the threads. Idempotent."""
         with self.lock:
             if self._stopped:
                 return

@@ -1,0 +1,1 @@
+"""The broker driver, its listeners, and fair scheduling between connections."""

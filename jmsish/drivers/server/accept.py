@@ -1,25 +1,4 @@
-"""The lobby: connections that were accepted and have not opened yet, about whose peers nothing is known.
-
-Each costs a descriptor and some memory, for as long as its times allow, so their number is bounded: of one host, whose
-next one is closed as soon as it is accepted, and in all. When all places are taken the newcomer gets that of the guest
-who has waited longest among those of the host that has the most: who means it opens within milliseconds, so a flood
-turns its own connections away, and whoever comes meanwhile has as long as the flood takes to fill the lobby once.
-
-No clock and no socket: time is an argument.
-
-The door: connections that were accepted and have not opened have their turns one by one.
-
-The handshakes of one cost some 0.3 ms, with TLS 1 or 2: hundreds that come at once would hold up everybody who is in
-for as long as that takes together. So those at the door are watched by a selector of their own, which the selector of
-the I/O thread sees as one thing that is readable; and when that thread has heard all who are in (and the listening
-sockets, of each of which it accepts one), it hears a few of them. Of one host they are called in the order in which
-they were found to have something, each once before it is called again; so nobody at the door is passed over either.
-And the hosts take turns: whoever comes from another one than a thousand others does not wait for them.
-
-A selector that cannot be watched by another one (that of Windows) has no door: who is there counts as one who is in.
-
-File descriptors: a socket takes one, and most systems give a program a thousand unless it asks for more.
-"""
+"""Limits and fair scheduling for pending connections: those accepted by TCP but not yet opened by AMQP."""
 
 from __future__ import annotations
 
@@ -31,15 +10,14 @@ from importlib.util import find_spec
 from typing import Generic, Protocol, TypeVar
 
 DESCRIPTOR_TARGET = 1 << 16
-"""More than a broker lets in; some systems call their hard limit infinite and then give no more than a few ten
-thousand."""
+"""More descriptors than a broker needs. Some systems report an infinite hard limit but grant only tens of thousands."""
 
 
 def raise_limit(requested: int = DESCRIPTOR_TARGET) -> int:
-    """Have the system allow this process as many descriptors as it may; how many that are, 0 where nobody knows.
+    """Raise the process's file descriptor limit and return the new limit, or 0 if it is unknown.
 
-    For a program that is a broker. One that only has a broker inside keeps its limit: it may be in its interest, as
-    ``select`` cannot look at descriptors above 1023.
+    Only a standalone broker does this. An application that embeds one may depend on the usual limit, because
+    ``select`` cannot watch descriptors above 1023.
     """
     limit = 0
     if sys.platform != "win32" and find_spec("resource"):
@@ -55,41 +33,47 @@ def raise_limit(requested: int = DESCRIPTOR_TARGET) -> int:
 
 
 _POLL_INTERVAL = 64
-"""After so many turns it is looked again who has something: that may be somebody of another host. (With two thousand
-at the door a look takes a millisecond.)"""
+"""Pending connections served before polling again for other hosts. Polling 2,000 sockets takes about 1 ms."""
 
 
 class Selectable(Protocol):
-    """A socket of the I/O thread."""
+    """A socket handler run by the I/O thread."""
 
     def fileno(self) -> int: ...
 
     def readable(self) -> None:
-        """It has input, an end, or somebody to be accepted."""
+        """Handle input, end of input, or an incoming connection."""
 
     def writable(self) -> None:
-        """It takes output again."""
+        """Resume writing."""
 
     def close(self) -> None:
-        """A fault has met it."""
+        """Close the socket. Also called after a handler raises."""
 
 
 class PendingSocket(Selectable, Protocol):
-    """One who may be at the door."""
+    """The handler of a pending connection."""
 
     @property
     def host(self) -> str:
-        """Those who wait for their turn together: a host."""
+        """The peer's host, used for fair scheduling."""
 
 
 class PrioritySelector:
-    """Which sockets are watched, inside and at the door. Used by the I/O thread alone."""
+    """A selector that serves open connections before pending ones. Used only by the I/O thread.
+
+    A handshake costs about 0.3 ms, or 1 to 2 ms with TLS, so a burst of them would delay established clients.
+    Pending sockets therefore have their own selector, nested in the main one, and only a few are served per loop
+    iteration. Hosts are served round-robin, and one host's sockets in the order they became ready.
+
+    Where selectors cannot be nested, as on Windows, all sockets have equal priority.
+    """
 
     def __init__(self) -> None:
         self._main = selectors.DefaultSelector()
         self._pending = selectors.DefaultSelector()
-        self._ready: dict[str, dict[PendingSocket, int]] = {}  # whose turn is next comes first
-        self._served = 0  # since it was looked who has something
+        self._ready: dict[str, dict[PendingSocket, int]] = {}  # by host, in serving order
+        self._served = 0  # since the last poll
         if hasattr(self._pending, "fileno"):
             self._main.register(self._pending, selectors.EVENT_READ, self)
         else:
@@ -97,11 +81,11 @@ class PrioritySelector:
             self._pending = self._main
 
     def select(self, timeout: float | None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Who is in and has something, for so many seconds at most; the door itself where somebody waits at it."""
+        """Wait up to ``timeout`` seconds. Ready pending sockets appear as one key whose data is this object."""
         return self._main.select(timeout)
 
     def ready_pending(self) -> Iterator[tuple[Selectable, int]]:
-        """Those at the door who have something, with what they have; who is taken from here has had its turn."""
+        """Yield ready pending sockets and their events. The next call continues where the caller stopped."""
         ready = self._ready
         if not ready or self._served >= _POLL_INTERVAL:
             self._poll_pending()
@@ -112,7 +96,7 @@ class PrioritySelector:
             mask = connections.pop(connection)
             if connections:
                 ready[host] = connections
-            if self._selector_of(connection) is self._pending:  # neither gone nor in since
+            if self._selector_of(connection) is self._pending:  # not closed or promoted in the meantime
                 self._served += 1
                 yield connection, mask
 
@@ -122,7 +106,7 @@ class PrioritySelector:
             self._ready.setdefault(key.data.host, {}).setdefault(key.data, mask)
 
     def watch(self, selectable: Selectable, events: int, *, pending: bool) -> None:
-        """Watch for these events, 0 for none; where it is watched already it stays inside or at the door."""
+        """Set the events to wait for; 0 unregisters. ``pending`` applies only to a new registration."""
         selector = self._selector_of(selectable)
         if selector is None:
             if events:
@@ -133,13 +117,12 @@ class PrioritySelector:
             selector.modify(selectable, events, selectable)
 
     def promote(self, selectable: Selectable) -> None:
-        """It counts as one of those inside from now on."""
+        """Move a socket to the main selector once its connection has opened."""
         if self._selector_of(selectable) is self._pending and self._pending is not self._main:
             events = self._pending.unregister(selectable).events
             self._main.register(selectable, events, selectable)
 
     def _selector_of(self, selectable: Selectable) -> selectors.BaseSelector | None:
-        """The selector that watches it."""
         if selectable.fileno() >= 0:
             for selector in (self._main, self._pending):
                 if selectable in selector.get_map():
@@ -158,7 +141,11 @@ MAX_PENDING_PER_HOST = 2048
 
 
 class PendingConnections(Generic[G]):
-    """Guests by their hosts; 0 for either number is no limit."""
+    """Bounds the number of pending connections, in total and per host. A limit of 0 means unlimited.
+
+    At the per-host limit, the new connection is rejected. At the total limit, it replaces the oldest connection of
+    the busiest host. Real clients open within milliseconds, so a flood mostly evicts its own connections.
+    """
 
     def __init__(self, limit: int = MAX_PENDING, limit_per_host: int = MAX_PENDING_PER_HOST) -> None:
         self._limit = limit
@@ -173,11 +160,10 @@ class PendingConnections(Generic[G]):
         return connection in self._connections
 
     def count_for(self, host: str) -> int:
-        """How many of its connections wait here."""
         return len(self._hosts.get(host, ()))
 
     def choose_eviction(self, host: str) -> G | None | bool:
-        """Who has to go if a guest of ``host`` is to come in: somebody, ``None`` if nobody, ``False``: the newcomer."""
+        """Return the connection to close in favour of a new one, None if there is room, or False to reject it."""
         if self._limit_per_host and self.count_for(host) >= self._limit_per_host:
             return False
         if not self._limit or len(self._connections) < self._limit:
@@ -190,7 +176,7 @@ class PendingConnections(Generic[G]):
         self._hosts.setdefault(host, {})[connection] = None
 
     def discard(self, connection: G) -> None:
-        """It has opened, or is gone; twice is silent."""
+        """Remove a connection that has opened or closed, if present."""
         record = self._connections.pop(connection, None)
         if record is not None:
             same_host = self._hosts[record[0]]
@@ -199,7 +185,7 @@ class PendingConnections(Generic[G]):
                 del self._hosts[record[0]]
 
     def accepted_before(self, cutoff: float) -> Iterator[G]:
-        """Those who have been here since ``moment`` or longer, the first first."""
+        """Yield the connections accepted at or before ``cutoff``, oldest first."""
         for connection, (_, accepted_at) in list(self._connections.items()):
             if accepted_at > cutoff:
                 return

@@ -1,8 +1,6 @@
-"""Questions of a broker that take their time, or run code of the program: asked by threads of their own.
+"""Worker threads for the broker's blocking tasks: authentication and outbound connects.
 
-The broker's lock is not held meanwhile, nor any other, so a directory server that does not answer keeps waiting whoever
-wants to log in, and nobody else. The threads are daemons, begun when there is something to ask, few at a time, and gone
-when there has been nothing for a while.
+Tasks run with no lock held, so a slow directory server delays logins but not established connections.
 """
 
 from __future__ import annotations
@@ -21,13 +19,12 @@ from jmsish.sasl.negotiation import Question
 
 _log = logging.getLogger("jmsish.broker")
 
-#: So many questions are asked at a time; further ones wait.
 _MAX_THREADS = 8
 
-#: And so many of one who asks, so that others find somebody free.
+# Fewer than _MAX_THREADS, so that one host cannot occupy every thread.
 _MAX_PER_HOST = 6
 
-#: A thread that has had nothing to ask for so many seconds ends.
+# Seconds after which an idle thread exits.
 _IDLE_TIMEOUT = 10.0
 
 
@@ -35,38 +32,37 @@ Task = Callable[[], None]
 
 
 class WorkerPool:
-    """Runs what it is given, each with no lock held.
+    """A pool of daemon threads, started on demand.
 
-    Each question is somebody's, and all who ask have their turns: one host that asks for a thousand logins at once
-    would have those of all others wait behind them.
+    Hosts are served round-robin, so a flood of logins from one host does not delay the others.
     """
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._waiting: dict[str, deque[Task]] = {}  # whose turn is next comes first
-        self._count = 0  # of all that wait
-        self._running: dict[str, int] = {}  # of whose questions so many are being asked
+        self._waiting: dict[str, deque[Task]] = {}  # by host, in serving order
+        self._count = 0  # total number of waiting tasks
+        self._running: dict[str, int] = {}  # by host
         self._changed = threading.Condition()
         self._idle = 0
         self._threads = 0
         self._stopped = False
 
     def submit(self, task: Task, host: str = "") -> None:
-        """Have it called, soon; may be called under any lock."""
+        """Queue a task. Safe to call while holding any other lock."""
         with self._changed:
             if self._stopped:
                 return
             self._waiting.setdefault(host, deque()).append(task)
             self._count += 1
             if self._idle:
-                self._changed.notify()  # who is woken sees whose turn it is: this one's, though many others wait
+                self._changed.notify()  # this task may be runnable even if older ones are at their host's limit
             if self._idle < self._count and self._threads < _MAX_THREADS:
                 self._threads += 1
                 if start_daemon(_log, self._run, f"jmsish-broker-{self._name}-asks") is None:
                     self._threads -= 1
 
     def stop(self) -> None:
-        """Ask nothing further. What is being asked runs to its end, which nobody waits for."""
+        """Discard waiting tasks. Running tasks continue and are not waited for."""
         with self._changed:
             self._stopped = True
             self._waiting.clear()
@@ -78,14 +74,14 @@ class WorkerPool:
             host, task = found
             try:
                 task()
-            except BaseException:  # one that ended would be missed: there are only so many
+            except BaseException:  # even SystemExit must not shrink the pool
                 log_exception(_log, "a question of the broker %r failed", self._name)
             with self._changed:
                 self._running[host] -= 1
                 if not self._running[host]:
                     del self._running[host]
                 if self._count:
-                    self._changed.notify()  # one more of theirs may be asked
+                    self._changed.notify()  # the host is below its limit again
 
     def _wait_for_task(self) -> tuple[str, Task] | None:
         with self._changed:
@@ -102,7 +98,7 @@ class WorkerPool:
             return None
 
     def _take_task(self) -> tuple[str, Task] | None:
-        """The next question of the next who may ask, who is the last in the row then."""
+        """Take a task from the first host below its limit, and move that host to the back."""
         for host, tasks in self._waiting.items():
             if self._running.get(host, 0) < _MAX_PER_HOST:
                 del self._waiting[host]
@@ -116,17 +112,17 @@ class WorkerPool:
 
 
 class BlockingTasks:
-    """The errands of one broker. ``call`` runs something as its owner."""
+    """Runs a broker's blocking requests in a pool. ``call`` runs a function under the broker lock."""
 
     def __init__(self, name: str, call: Callable[[Callable[[], None]], None]) -> None:
         self._call = call
         self._pool = WorkerPool(name)
         self.stop = self._pool.stop
         self.dial: Callable[[Any], None] = _reject_dial
-        """Called with what the broker wants dialled."""
+        """Handles a request for an outbound connection."""
 
     def submit_from(self, broker: BrokerCore) -> None:
-        """Take over what there is, under the broker's lock."""
+        """Move the broker's queued requests to the pool. Requires the broker lock."""
         tasks, dials = broker.questions, broker.dials
         for connection, task in tasks:
             self._pool.submit(partial(self._authenticate, connection, task), connection.login.crowd)
@@ -136,25 +132,23 @@ class BlockingTasks:
         dials.clear()
 
     def _authenticate(self, connection: ServerConnection, task: Question) -> None:
-        """By a thread of :class:`Asking`: ask with nothing held, then tell the connection."""
+        """Run an authentication step in a worker thread and pass its result to the connection."""
         if connection.closed:
-            return  # It went while others were asked: what a flood leaves behind costs nothing further.
+            return  # skip logins that were abandoned while queued
         try:
             result = task()
-        except BaseException as error:  # also what would end a program: it ends this attempt, and no thread
-            # Its text may hold what was asked, a token for one: only where it was raised is told.
+        except BaseException as error:  # even SystemExit fails only this login
+            # The error's text may contain credentials, so log only its type and location.
             _log.error("who wants to log in could not be judged: %s", _error_location(error))
             result = trouble(error)
         self._call(lambda: connection.login.answered(result))
 
 
 def _reject_dial(dial: Any) -> None:
-    """What is wanted dialled where no dialler was given."""
     dial.connector.failed("this broker dials nobody")
 
 
 def _error_location(error: BaseException) -> str:
-    """The kind of an error, and where it was raised."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next

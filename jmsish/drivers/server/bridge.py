@@ -1,9 +1,7 @@
-"""Spans: a connection between two brokers of one process, from one driver straight to the other.
+"""In-memory connections between two brokers in the same process.
 
-Theory of operation.  Each end is an outlet of one driver, whose octets are fed to the other. To feed a driver is to run
-its broker, which has something to say to the first one, and so on: on the stack that would grow with the conversation.
-So an end that is woken while its thread is moving octets already is put in that thread's line, and moved when its turn
-comes. Who moves octets for others does so for a while only; then they are left to the drivers' own threads.
+Feeding one broker produces output for the other, and so on. To keep this exchange from recursing, each thread queues
+the transfers it triggers and runs them in a loop.
 """
 
 from __future__ import annotations
@@ -17,12 +15,12 @@ from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.scheduler import ConnectionEntry
 from jmsish.drivers.transports.base import LOW_WATER
 
-#: Ends are moved so often by one thread before it goes back to what it came from.
+# After this many transfers the calling thread leaves further work to the drivers' own threads.
 _MAX_INLINE_TRANSFERS = 256
 
 
 class _Trampoline(threading.local):
-    """The ends that wait for this thread to move them."""
+    """The current thread's queue of bridge ends with data to transfer."""
 
     def __init__(self) -> None:
         self.waiting: deque[BridgeEnd] = deque()
@@ -33,7 +31,7 @@ _trampoline = _Trampoline()
 
 
 class BridgeEnd:
-    """What one driver writes to, an :class:`~jmsish.drivers.transports.base.Outlet`, and the other is fed from."""
+    """One direction of a bridge: an ``Outlet`` of the source driver that feeds the target driver."""
 
     __slots__ = (
         "_chunks",
@@ -58,14 +56,14 @@ class BridgeEnd:
         self._source: tuple[BrokerDriver, ConnectionEntry] | None = None
         self._chunks: deque[bytes] = deque()
         self._ended = False
-        self._transfer_lock = threading.Lock()  # held while octets are handed over, so that they stay in order
+        self._transfer_lock = threading.Lock()  # keeps the bytes in order
 
     def join(self, source: tuple[BrokerDriver, ConnectionEntry], entry: ConnectionEntry) -> None:
-        """Whose outlet it is, and the lane that it leads to: both are there."""
+        """Attach the source and target connections, once both exist."""
         self._source, self._target = source, entry
         self.wake()
 
-    # The outlet.
+    # Outlet interface.
 
     def deliver(self, data: bytes) -> None:
         self.delivered += len(data)
@@ -91,7 +89,7 @@ class BridgeEnd:
             trampoline.running = False
 
     def _transfer(self, pump: Callable[[BrokerDriver], None]) -> None:
-        """Hand over what there is, unless another thread is at it, which then looks again."""
+        """Pass buffered data to the target. If another thread is doing so, it checks again when it finishes."""
         moved = False
         while (self._chunks or self._ended) and self._target is not None and self._transfer_lock.acquire(False):
             try:
@@ -107,11 +105,11 @@ class BridgeEnd:
         entry = self._target
         if entry is None:
             return False
-        ended = self._ended  # looked at first: nothing is delivered after it
+        ended = self._ended  # read first, because no data follows the end
         data = b"".join([self._chunks.popleft() for _ in range(len(self._chunks))])
         if data:
             self.consumed += len(data)
-            # Looked at after consumed is written, as the driver looks at consumed after it has written held.
+            # Write `consumed`, then read `paused`. The driver does the reverse, so no resume is missed.
             if self.paused and self._source is not None and self.delivered - self.consumed <= LOW_WATER:
                 driver, source = self._source
                 driver.enqueue(source, None)
@@ -126,9 +124,10 @@ class BridgeEnd:
 
 
 def connect_drivers(local: BrokerDriver, factory: Callable[[], ServerConnection | None], remote: BrokerDriver) -> None:
-    """Join a connection that ``near`` has dialled, and now makes, with one that ``far`` accepts.
+    """Bridge an outbound connection of ``local``, created by ``factory``, to a new inbound one of ``remote``.
 
-    Raises :class:`~jmsish.errors.ConnectionLostError` where ``far`` is stopped.
+    Raises:
+        ConnectionLostError: A broker is stopped.
     """
     to_local, to_remote = BridgeEnd(f"vm://{local.name}", local), BridgeEnd(f"vm://{remote.name}", remote)
     remote_entry = remote.open(to_local, trusted=True, peer=to_remote.peer if remote is local else f"vm://{local.name}")

@@ -1,4 +1,4 @@
-"""The broker's side of one TCP connection: reads by the I/O thread, writes by whoever has something to say."""
+"""The broker's end of a TCP connection."""
 
 from __future__ import annotations
 
@@ -19,59 +19,57 @@ from jmsish.drivers.transports.tcp import is_loopback
 
 _log = logging.getLogger("jmsish.broker")
 
-#: So much is read, and written, by one system call.
+# Bytes to read or write per system call.
 CHUNK_SIZE = 1 << 18
 
-#: A peer that has been told the end has so long to take it and to close; until then what it still sends is read and
-#: dropped, because a socket closed with unread input sends a reset that may overtake our last words.
+# Seconds to keep reading and discarding input after the broker ends a connection. Closing a socket with unread input
+# sends a reset, which could discard the final frames before the peer reads them.
 LINGER = 1.0
 
-#: A thread other than the I/O thread writes to one connection so often at most, in seconds.
+# Minimum seconds between direct writes to one connection by threads other than the I/O thread.
 MIN_WRITE_INTERVAL = 0.0005
 
-#: A client has so long for its handshakes of TLS and WebSocket, unless the reactor is told otherwise.
+# Default seconds allowed for the TLS and WebSocket handshakes.
 HANDSHAKE_TIMEOUT = 15.0
 
-#: A peer that takes nothing of what there is for it is given up after so long, unless the reactor is told otherwise.
+# Default seconds after which a peer that reads nothing is disconnected.
 STALL_TIMEOUT = 60.0
 
 
 class Reactor(Protocol):
-    """What an outlet needs of the I/O thread; any thread may call :meth:`post` and :meth:`is_current`."""
+    """The I/O thread, as a connection sees it. Only ``post`` and ``is_current`` are thread-safe."""
 
     driver: BrokerDriver
     buffer: memoryview
     layer_reads: RoundRobin
     stall_timeout: float
-    """Seconds; 0 for ever."""
+    """In seconds; 0 disables the timeout."""
 
     def post(self, action: Callable[[], None]) -> None:
-        """Run ``action`` in the I/O thread, soon; called by any thread."""
+        """Run ``action`` in the I/O thread's next iteration."""
 
     def is_current(self) -> bool:
-        """Whether this is the I/O thread."""
+        """Return whether the caller is the I/O thread."""
 
     def call_later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Run ``action`` in the I/O thread later."""
+        """Run ``action`` in the I/O thread after a delay."""
 
     def watch(self, outlet: SocketOutlet, *, reading: bool, writing: bool) -> None:
-        """Wait for input, for room to write, or for neither."""
+        """Set the events to wait for."""
 
     def opened(self, outlet: SocketOutlet) -> None:
-        """Its peer has opened."""
+        """Record that the peer has completed the AMQP open handshake."""
 
     def forget(self, outlet: SocketOutlet) -> None:
-        """It is closed."""
+        """Stop tracking a closed connection."""
 
 
 class SocketOutlet:
-    """An accepted socket, an :class:`~jmsish.drivers.transports.base.Outlet` of the broker's driver.
+    """An ``Outlet`` for a socket. The I/O thread reads; the thread that ran the broker writes.
 
-    Whoever stepped the broker writes, by the same rule as the inbox of the driver: put in, try the lock, look again
-    after letting it go. So an answer leaves at once, whoever else has the interpreter. Only a thread of ``vm://`` that
-    writes again and again leaves it to the I/O thread, which then writes for many messages (measured, a stream from
-    memory to TCP: 10 µs a message with a write each, 4 this way; ping-pong: the same). And when the socket takes no
-    more, the I/O thread waits for it.
+    Writers queue their data, try the write lock, and check the queue again after releasing it. A response therefore
+    leaves without a thread switch. The I/O thread takes over when the socket is full, and batches rapid writes from
+    ``vm://`` client threads, which cuts their cost from about 10 to 4 µs per message.
     """
 
     __slots__ = (
@@ -114,31 +112,31 @@ class SocketOutlet:
         self._role = role
         self._entry: ConnectionEntry | None = None
         self._pending: deque[bytes] = deque()
-        self._unsent: bytes | memoryview = b""  # what the socket has not taken of the last write
-        self._write_lock = threading.Lock()  # a leaf, held over a send that does not block
-        self._blocked = False  # the socket takes no more: the I/O thread waits for it
-        self._ended = False  # the broker has said its last word
-        self._finished = False  # and the socket has taken it
-        self._reading_paused = False  # it has brought more than was worked off: nothing is read
-        self._eof = False  # the peer has said its last word
-        self._broken = False  # the socket is of no use any more
+        self._unsent: bytes | memoryview = b""  # remainder of a partial write
+        self._write_lock = threading.Lock()  # a leaf lock, held only over non-blocking sends
+        self._blocked = False  # the socket is full
+        self._ended = False  # the broker will produce no more output
+        self._finished = False  # all output is written and the write side is shut down
+        self._reading_paused = False  # until the input backlog has been processed
+        self._eof = False
+        self._broken = False  # the socket has failed
         self._closed = False
-        self._awaiting_open = True  # of the lobby: it has not opened
-        self._stall_timer_set = False  # its progress is watched
+        self._awaiting_open = True
+        self._stall_timer_set = False
         self._progress = 0
-        self._last_write = 0.0  # when it was last written to at once
-        self._posted = False  # the I/O thread is going to write
+        self._last_write = 0.0  # time of the last direct write
+        self._posted = False  # a flush is queued in the I/O thread
 
     def fileno(self) -> int:
         return self._socket.fileno()
 
     @property
     def host(self) -> str:
-        """Those who wait for their turn together: a host."""
+        """The peer's host, used for fair scheduling."""
         return self.peer.rpartition(":")[0]
 
     def start(self) -> None:
-        """Begin: by the I/O thread, after the accept."""
+        """Start serving the socket. Runs in the I/O thread."""
         self._watch()
         if self._layer is None:
             self._open()
@@ -158,10 +156,10 @@ class SocketOutlet:
 
     @property
     def in_handshake(self) -> bool:
-        """TLS or WebSocket is not established: the broker does not know of it yet."""
+        """Whether TLS or WebSocket is still being negotiated. The broker sees the connection only afterwards."""
         return self._entry is None
 
-    # The broker's face (Outlet).
+    # Outlet interface.
 
     def deliver(self, data: bytes) -> None:
         self.delivered += len(data)
@@ -185,15 +183,15 @@ class SocketOutlet:
             self._reactor.post(self._linger)
 
     def _flush_posted(self) -> None:
-        self._posted = False  # first: what is delivered after this is posted again
+        self._posted = False  # clear first, so that later output posts another flush
         self.flush()
 
-    # Writing, by any thread.
+    # Writing (any thread).
 
     def flush(self) -> None:
-        """Write what there is, unless somebody else is at it, or the socket takes no more."""
+        """Write queued output, unless another thread is writing or the socket is full."""
         while self._has_output() and not self._blocked:
-            taken: list[bool] = []  # in one step with the lock: an interrupt may come when a built-in has returned
+            taken: list[bool] = []  # see NON_BLOCKING
             try:
                 taken.extend(map(self._write_lock.acquire, NON_BLOCKING))
                 if not taken[0]:
@@ -214,7 +212,7 @@ class SocketOutlet:
     def _write(self) -> None:
         try:
             while True:
-                ended = self._ended  # looked at first: nothing is delivered after it
+                ended = self._ended  # read first, because no data follows the end
                 if not (self._unsent or self._prepare_chunk()):
                     break
                 sent = self._socket.send(self._unsent)
@@ -228,14 +226,14 @@ class SocketOutlet:
         except (OSError, *LAYER_FAILURES) as error:
             self._fail(error)
         except BaseException as interrupt:
-            self._fail(interrupt)  # how much has left is not known, so nothing can follow it
+            self._fail(interrupt)  # an unknown amount was written, so the stream cannot continue
             raise
         if self.paused and self.delivered - self.consumed <= LOW_WATER and self._entry is not None:
-            # Brought, not fed: who flushes looks after the inbox when it has flushed all there is to flush.
+            # Only enqueue: the caller pumps the driver after flushing all outlets.
             self._reactor.driver.enqueue(self._entry, None)
 
     def _prepare_chunk(self) -> bool:
-        """The next octets for the wire, as many as one write may take."""
+        """Encode the next batch of output into ``_unsent`` and return whether there is any."""
         pending = self._pending
         parts: list[bytes] = []
         size = 0
@@ -252,18 +250,18 @@ class SocketOutlet:
         return bool(data)
 
     def _finish(self) -> None:
-        """All is said: tell the peer so, and leave the other direction open for what it still says."""
+        """Shut down the write side and keep reading."""
         self._finished = True
         if self._layer is not None:
             self._layer.close()
             try:
                 self._socket.send(self._layer.take())
             except BlockingIOError:
-                pass  # a courtesy
+                pass  # best effort
         self._socket.shutdown(socket.SHUT_WR)
 
     def _fail(self, error: BaseException) -> None:
-        """The socket has failed, in either direction: the broker hears of an end, the I/O thread closes."""
+        """Report a failed socket to the broker as end of input, and have the I/O thread close it."""
         if self._broken:
             return
         self._broken = True
@@ -273,7 +271,7 @@ class SocketOutlet:
             self._reactor.driver.enqueue(self._entry, b"")
         self._reactor.post(self.close)
 
-    # The I/O thread's own.
+    # Event handling (I/O thread).
 
     def _watch(self) -> None:
         if not self._closed:
@@ -303,7 +301,7 @@ class SocketOutlet:
         self._watch()
 
     def resume(self) -> None:
-        """What it has brought was worked off: by any thread, the broker lock held."""
+        """Resume reading now that the backlog is empty. Called from any thread, under the broker lock."""
         if self._reading_paused:
             self._reactor.post(self._resume_reading)
 
@@ -312,11 +310,11 @@ class SocketOutlet:
         self._continue_reading()
 
     def _has_unread(self) -> bool:
-        """Whether what was read last is still with the layer, in part: it comes before anything that is read now."""
+        """Return whether the layer still buffers input, which must be handled before reading more."""
         return self._layer is not None and self._layer.unread and not self._ended
 
     def _continue_reading(self) -> None:
-        """Others had their turn meanwhile. A fault ends the connection, as one does that comes with new octets."""
+        """Continue with input that was held back. An unexpected error closes the connection."""
         try:
             if not self._closed and self._has_unread():
                 self.readable()
@@ -326,11 +324,9 @@ class SocketOutlet:
             self.close()
 
     def readable(self) -> None:
-        backlog = (
-            None if self._entry is None else self._entry.backlog
-        )  # None again, by another thread, once it has gone
+        backlog = None if self._entry is None else self._entry.backlog  # another thread may reset it to None
         if backlog is not None and backlog.chunks:
-            # Said before looking again: who works it off first does that and then looks at the flag.
+            # Set the flag, then check again. The driver empties the backlog and then reads the flag.
             self._reading_paused = True
             if backlog.chunks:
                 self._watch()
@@ -360,7 +356,7 @@ class SocketOutlet:
                     self._open()
             except LAYER_FAILURES as failure:
                 self._layer_failed(failure)
-                self._ended = True  # the alert that says what we did not like, and no more
+                self._ended = True  # send only the layer's error alert
                 self._end_of_input()
                 self.wake()
                 return
@@ -379,19 +375,17 @@ class SocketOutlet:
         _log.info("the connection from %s failed: %s", self.peer, describe_failure(failure))
 
     def _end_of_input(self) -> None:
-        """Nothing more comes from the peer; the broker may still have something to say."""
-        self._watch()  # an end stays readable: waiting for it would come back at once, for ever
+        """Handle end of input. The broker may still have output to send."""
+        self._watch()  # a socket at EOF stays readable, which would spin the selector
         if self._entry is not None:
             self._reactor.driver.enqueue(self._entry, b"")
         if self._entry is None or self._ended:
             self._linger()
 
     def _linger(self) -> None:
-        """The broker has ended: close when the peer has, or after a while."""
+        """Close the socket once the peer has closed its side, or after ``LINGER`` seconds."""
         if self._reading_paused:
-            self._reading_paused = (
-                False  # what still comes is read, and dropped: unread, it would take back our last words
-            )
+            self._reading_paused = False  # drain the input to avoid a reset
             self._watch()
         if self._eof and (self._finished or self._broken or self._entry is None):
             self.close()
@@ -401,7 +395,7 @@ class SocketOutlet:
 
     def _end_linger(self, progress: int) -> None:
         if not self._finished and self._progress != progress:
-            self._linger()  # it still takes what we said
+            self._linger()  # the peer is still reading
         else:
             self.close()
 
@@ -419,7 +413,7 @@ class SocketOutlet:
             self._reactor.driver.enqueue(self._entry, b"")
 
     def disown(self) -> None:
-        """In a child made by fork: the socket is closed here, and nothing is said on it."""
+        """Close a forked child's copy of the socket without sending anything."""
         self._closed = True
         self._pending.clear()
         self._socket.close()

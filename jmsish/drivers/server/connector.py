@@ -1,4 +1,4 @@
-"""Dials what a broker's core wants dialled, and tells it what came of it (R11)."""
+"""Outbound connections from a router to other routers and brokers."""
 
 from __future__ import annotations
 
@@ -22,34 +22,34 @@ from jmsish.errors import ConnectionLostError, IllegalStateError
 
 PORTS = {"amqp": 5672, "amqps": 5671}
 
-#: A connection that is not there after so many seconds is tried again.
+# Seconds allowed for one TCP connect attempt.
 CONNECT_TIMEOUT = 5.0
 
 
 class ConnectListener(Protocol):
-    """Who wants a connection."""
+    """Receives the result of a connect attempt, under the broker lock."""
 
     def dialled(self, peer: str) -> ServerConnection | None:
-        """There is a way for octets; None where it is not wanted any more."""
+        """Create the AMQP connection for the new transport, or return None if it is no longer needed."""
 
     def failed(self, reason: str) -> None:
-        """It could not be dialled."""
+        """Handle a failed attempt."""
 
 
 class ConnectRequest(Protocol):
-    """What is to be dialled."""
+    """A request for an outbound connection."""
 
     @property
     def connector(self) -> ConnectListener:
-        """Who wants it."""
+        """The receiver of the result."""
 
     @property
     def url(self) -> str:
-        """What to dial: amqp, amqps or vm."""
+        """An ``amqp``, ``amqps`` or ``vm`` URL."""
 
 
 class OutboundOutlet(SocketOutlet):
-    """A socket that was connected from here."""
+    """A socket connection initiated by this broker."""
 
     __slots__ = ("_reason", "_listener")
 
@@ -96,7 +96,7 @@ class OutboundOutlet(SocketOutlet):
 
 
 class Dialer:
-    """Dials for one driver, by threads that hold nothing (:class:`~jmsish.drivers.server.auth_pool.Asking`)."""
+    """Opens outbound connections for one driver. Blocks, so it runs in the worker pool."""
 
     def __init__(
         self, driver: BrokerDriver, reactor: Callable[[], SocketReactor], ssl_context: ssl.SSLContext | None = None
@@ -106,7 +106,7 @@ class Dialer:
         self._ssl_context = ssl_context
 
     def dial(self, request: ConnectRequest) -> None:
-        """Dial one; what came of it is told the core."""
+        """Make one attempt and report the result to the requester."""
         try:
             self._connect(request)
         except Exception as error:
@@ -116,7 +116,7 @@ class Dialer:
     def _connect(self, request: ConnectRequest) -> None:
         url = urlsplit(request.url)
         if url.scheme == "vm":
-            name = unquote(url.netloc.rpartition("@")[2])  # neither an error nor a view shows who we say we are
+            name = unquote(url.netloc.rpartition("@")[2])  # keep credentials out of errors and views
             connect_drivers(self._driver, lambda: request.connector.dialled(f"vm://{name}"), registry.find(name))
             return
         host, port = url.hostname or "localhost", url.port or PORTS[url.scheme]

@@ -1,8 +1,4 @@
-"""Dues: when the connections of a broker want to be called for their own timers, the earliest first.
-
-Activity moves deadlines back all the time. So a later one is not noted: the earlier comes up, its connection is asked
-again, and says the later one then.
-"""
+"""A heap of connection timer deadlines."""
 
 from __future__ import annotations
 
@@ -13,7 +9,11 @@ from jmsish.drivers.server.scheduler import NEVER, ConnectionEntry
 
 
 class DeadlineHeap:
-    """Of lanes, by time.monotonic; each has at most one that counts, in ``lane.due``."""
+    """Orders connections by their next deadline, in ``time.monotonic`` seconds.
+
+    Traffic postpones deadlines constantly, so only earlier ones are recorded. When an outdated deadline fires, the
+    connection reports its current one. Heap items that differ from ``entry.due`` are ignored.
+    """
 
     __slots__ = ("_stale", "_heap", "_sequence")
 
@@ -24,17 +24,16 @@ class DeadlineHeap:
 
     @property
     def earliest(self) -> float:
-        """When the next is due."""
         return self._heap[0][0] if self._heap else NEVER
 
     def schedule(self, entry: ConnectionEntry, due: float) -> None:
-        """It wants to be called then, unless it is called earlier anyway."""
+        """Record a deadline unless the connection has an earlier one."""
         if due < entry.due:
             entry.due = due
             heapq.heappush(self._heap, (due, next(self._sequence), entry))
 
     def pop_due(self, now: float) -> ConnectionEntry | None:
-        """One that is due; it is to be asked for its next time."""
+        """Return a connection that is due, or None. The caller must schedule its next deadline."""
         while self._heap and self._heap[0][0] <= now:
             due, _, entry = heapq.heappop(self._heap)
             if not entry.removed and entry.due == due:
@@ -43,11 +42,11 @@ class DeadlineHeap:
         return None
 
     def forget(self, entry: ConnectionEntry) -> None:
-        """It is gone."""
+        """Count a removed connection's heap item as stale."""
         self._stale += entry.due != NEVER
 
     def compact(self, entry_count: int) -> None:
-        """Those that have gone are not kept until they would have been due: not beyond an eighth of so many."""
+        """Rebuild the heap once stale items exceed about an eighth of the live connections."""
         if self._stale > entry_count // 8 + 64:
             self._stale = 0
             self._heap = [item for item in self._heap if not item[2].removed and item[2].due == item[0]]

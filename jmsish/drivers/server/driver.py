@@ -1,14 +1,10 @@
-"""The broker's driver: one owner at a time for a sans-I/O broker, without a thread of its own.
+"""Runs a sans-I/O broker in the threads that supply its input.
 
-Whoever brings bytes puts them into the inbox and tries to take the broker lock. Who gets it does the work of all: it
-feeds what is in the inbox, lets the broker dispatch, puts the output into the outlets, lets the lock go and wakes
-whom it has served. Who does not get it goes away: the holder looks into the inbox again after it has let the lock go,
-and so finds what was brought meanwhile. (Why nothing is left lying: the one who goes away has put its bytes in before
-it found the lock taken, so before the holder let it go, so before the holder looks again.)
+A thread appends its bytes to the inbox and tries the broker lock. If it gets the lock, it runs one round for all
+connections: input, dispatch, timers and output. It then releases the lock and wakes the affected outlets.
 
-The time of a broker: when the broker and its connections want to be called, and that they are.
-
-What a broker's core wants done outside: questions to ask, connections to dial, with no lock held.
+A thread that does not get the lock returns at once. Its input is not stranded: it was appended before the holder
+released the lock, and the holder checks the inbox again after releasing it.
 """
 
 from __future__ import annotations
@@ -49,21 +45,20 @@ _log = logging.getLogger("jmsish.broker")
 
 _T = TypeVar("_T")
 
-#: After a fault the time is looked at again in so many seconds, if not sooner for another reason.
+# Seconds before the broker's timers are retried after an error.
 _RETRY_DELAY = 1.0
 
 
-#: So many times a caller serves the others after its own work; then the alarm's thread takes over. Without a limit one
-#: client's send would not return while the others keep the broker busy.
+# Rounds that one caller runs before the timer thread takes over. Without a limit, one client's send would not return
+# while other clients kept the broker busy.
 _MAX_ROUNDS = 16
 
 
 class BrokerDriver:
-    """Owns a broker: its lock, its time, and the way of bytes in and out.
+    """Owns a broker's lock and timers, and moves bytes between the broker and its transports.
 
-    ``clock`` tells the broker's time (wall seconds), which drives what happens to messages and transactions; the
-    timers of the connections run by ``time.monotonic``. Both are kept by one thread, started when there is a deadline,
-    or by that of the sockets, where there is one.
+    ``clock`` returns wall-clock seconds and governs messages and transactions. Connection timers use
+    ``time.monotonic``. Timers run in the I/O thread if there is one, otherwise in a thread started on demand.
     """
 
     def __init__(self, broker: BrokerCore, *, name: str, clock: Callable[[], float]) -> None:
@@ -77,14 +72,14 @@ class BrokerDriver:
         self._lock = threading.Lock()
         self._inbox: deque[tuple[ConnectionEntry, bytes | None]] = deque()
         self._entries: dict[ServerConnection, ConnectionEntry] = {}
-        self._backlogged: dict[ConnectionEntry, None] = {}  # with a rest that is to be worked off, by `work_off`
+        self._backlogged: dict[ConnectionEntry, None] = {}  # ordered set of connections with unprocessed input
         self._blocked = BlockedConnections()
-        self._dispatch_pending = False  # the broker has more to give out, which was left for the sake of others
-        self._contended_until = 0.0  # somebody beside those with a rest brings something, so that slices are small
+        self._dispatch_pending = False  # the last dispatch ran out of time
+        self._contended_until = 0.0  # until then, use short slices
         self.on_backlog: Callable[[], None] = lambda: None
-        """Wakes whoever calls :meth:`work_off`; any thread may call it."""
+        """Wakes the thread that calls ``process_backlog``. Thread-safe."""
         self.io_pending: Callable[[], bool] = lambda: False
-        """Whether somebody else has brought something, or would."""
+        """Reports whether the I/O thread has other work waiting."""
         self._stopped = False
         self._disowned = False
         self.tasks = BlockingTasks(name, self.call)
@@ -96,7 +91,7 @@ class BrokerDriver:
     # Connections.
 
     def connect(self, peer: str, identity: str | None = None) -> PipeEnd:
-        """A pipe into this broker. It is inside the process and trusted."""
+        """Open a trusted in-process connection and return the client's end."""
         end = PipeEnd(peer)
         entry = self.open(end, trusted=True, identity=identity, peer=peer)
         end.connect(partial(self.feed, entry))
@@ -114,10 +109,11 @@ class BrokerDriver:
         resume: Callable[[], None] | None = None,
         role: str | None = None,
     ) -> ConnectionEntry:
-        """A new connection, whose output goes to ``outlet``; the rest is as for ``accept`` of the broker.
+        """Accept a connection whose output goes to ``outlet``.
 
-        With ``resume`` its input is worked off in turns (`turns`): while its lane has a rest it should bring no more,
-        and ``resume`` is called, by any thread and under the broker lock, when it may again.
+        With ``resume``, input is processed in time slices. The transport should stop reading while the entry has a
+        backlog. ``resume`` is called from any thread, under the broker lock, once it is empty. The other arguments
+        are passed to the broker's ``accept``.
         """
         entry = self.adopt(
             outlet,
@@ -132,7 +128,7 @@ class BrokerDriver:
     def adopt(
         self, outlet: Outlet, factory: Callable[[], ServerConnection | None], resume: Callable[[], None] | None = None
     ) -> ConnectionEntry | None:
-        """A connection that ``make`` makes as the owner of the broker; none where that does not want one."""
+        """Register the connection that ``factory`` creates under the broker lock. It may decline with None."""
 
         def enter() -> ConnectionEntry | None:
             if self._stopped:
@@ -142,35 +138,35 @@ class BrokerDriver:
                 return None
             entry = ConnectionEntry(connection, outlet, None if resume is None else InputBacklog(resume))
             self._entries[entry.connection] = entry
-            self._inbox.append((entry, None))  # so that its first deadline, and what it says unasked, are seen
+            self._inbox.append((entry, None))  # collect its first deadline and any initial output
             return entry
 
         return self.call(enter)
 
     def feed(self, entry: ConnectionEntry, data: bytes | None) -> None:
-        """Bytes for a connection; ``b""`` is their end, ``None`` says that its outlet has room again."""
+        """Process input for a connection. ``b""`` means end of input; None means that its outlet has room again."""
         self._inbox.append((entry, data))
         self.pump()
 
     def enqueue(self, entry: ConnectionEntry, data: bytes | None) -> None:
-        """As :meth:`feed`, for one who brings for several connections and calls :meth:`pump` once after them."""
+        """Queue input like ``feed``, without processing it. The caller must ``pump`` afterwards."""
         self._inbox.append((entry, data))
 
-    # Doing the work.
+    # Processing.
 
     def pump(self) -> None:
-        """Serve what is in the inbox, unless somebody else is at it, who then serves it too."""
+        """Process the inbox, or leave it to the thread that holds the lock."""
         if self._pump(False):
             self._alarm.set(0.0)
         if self._backlogged:
             self.on_backlog()
 
     def pump_briefly(self) -> None:
-        """As :meth:`pump`, by one who looks for what others bring, and comes with :meth:`work_off` soon."""
+        """Process the inbox with a time limit on dispatch. The caller must run ``process_backlog`` soon."""
         self._pump(True)
 
     def _pump(self, time_limited: bool) -> bool:
-        """Whether there is more, after so many rounds."""
+        """Run up to ``_MAX_ROUNDS`` rounds and return whether input remains."""
         inbox = self._inbox
         try:
             for _ in range(_MAX_ROUNDS):
@@ -178,13 +174,16 @@ class BrokerDriver:
                     return False
             return bool(inbox)
         except BaseException:
-            # The program was interrupted: somebody else looks after those who went away because of us.
+            # Other threads rely on this one to process their input. After an interrupt, the timer thread does.
             self._alarm.set(0.0)
             raise
 
     def process_backlog(self) -> float | None:
-        """As :meth:`pump`, and then what is due, and some of what was left. In how many seconds to come again, having
-        looked for what others bring: ``None`` where nothing is left, nor was brought by those who were served."""
+        """Process the inbox, due timers and part of the backlog.
+
+        Returns:
+            Seconds until the next call is needed, or None if no work remains.
+        """
         is_due = self._alarm.take_due()
         more = self._pump(True)
         if not (is_due or more or self._backlogged or self._dispatch_pending):
@@ -196,10 +195,7 @@ class BrokerDriver:
         return 0.0 if self._backlogged or self._dispatch_pending or self._inbox else None
 
     def _round(self, time_limited: bool, include_backlog: bool = False) -> bool:
-        """With the lock, unless another has it. ``pressed`` by others, it ends before all is done, for `work_off`.
-
-        The lock is taken and noted in one step, as an interrupt may come whenever a built-in function has returned.
-        """
+        """Run one round, or return False if another thread holds the lock."""
         to_wake: dict[Outlet, None] = {}
         taken: list[bool] = []
         try:
@@ -217,10 +213,11 @@ class BrokerDriver:
         return True
 
     def call(self, function: Callable[[], _T]) -> _T:
-        """Run ``function`` as the owner of the broker, and then what follows from it.
+        """Run ``function`` under the broker lock, then process its effects.
 
-        ``IllegalStateError`` from inside the broker itself (in its clock, or in a signal that came while this thread
-        was at work in it), instead of a wait without end, and in a child made by fork, whose the broker is not.
+        Raises:
+            IllegalStateError: The call would deadlock because this thread is already inside the broker (in its clock
+                or a signal handler), or the broker belongs to the parent of this forked process.
         """
         if self._disowned:
             raise IllegalStateError(f"the broker {self.name!r} belongs to the process that made it, not to its child")
@@ -237,18 +234,17 @@ class BrokerDriver:
         except Exception:
             raise
         except BaseException:
-            self._alarm.set(0.0)  # as above
+            self._alarm.set(0.0)  # see _pump
             raise
 
     def _run(self, function: Callable[[], _T], to_wake: dict[Outlet, None]) -> _T:
-        """Lock held."""
         try:
             return function()
         finally:
             self._serve(to_wake)
 
     def _serve(self, to_wake: dict[Outlet, None], time_limited: bool = False, include_backlog: bool = False) -> None:
-        """One round, under the lock: input, dispatch, time, dispatch, output. ``woken`` gets whom it was for."""
+        """Run one round under the lock, adding outlets with new output to ``to_wake``."""
         touched: list[ConnectionEntry] = []
         try:
             self._receive(touched, to_wake)
@@ -256,15 +252,15 @@ class BrokerDriver:
                 self._receive_backlog(touched, to_wake)
             self._dispatch(touched, to_wake, time_limited)
         except BaseException:
-            # The program was interrupted (Ctrl-C) in the middle of the broker, which runs in its thread. What this
-            # round was doing is half done: the connections it was for end, so that nobody waits for the other half.
+            # An interrupt such as Ctrl-C left the round half done. Abort its connections, so that their clients do not
+            # wait forever for a response.
             for entry in touched:
                 self._abort(entry, to_wake)
             self._broker.interrupted()
-            for entry in self._entries.values():  # What was just done for the others nobody knows.
+            for entry in self._entries.values():  # any other connection may have uncollected output
                 to_wake[entry.outlet] = None
                 self._inbox.append((entry, None))
-            self._alarm.set(0.0)  # and somebody looks after what is in the inbox
+            self._alarm.set(0.0)  # the timer thread processes the inbox
             raise
 
     def _dispatch(self, touched: list[ConnectionEntry], to_wake: dict[Outlet, None], time_limited: bool) -> None:
@@ -273,10 +269,10 @@ class BrokerDriver:
         with_output = self._step(touched, to_wake)
         self._collect(with_output, to_wake)
         self._run_timers(touched, with_output, to_wake)
-        # What time, or output taken away, has made possible. Ends because output that nobody reads holds its lane.
+        # Timers and collected output may unblock more dispatch. The loop ends because full outlets are paused.
         while self._collect(self._step(touched, to_wake), to_wake):
             if time_limited and monotonic() >= end:
-                self._dispatch_pending = True  # but first what there is goes out, and who has come is heard
+                self._dispatch_pending = True  # continue after the next round of I/O
                 break
         for entry in self._blocked.entries and self._blocked.take_unblocked():
             self._backlogged[entry] = None
@@ -296,7 +292,7 @@ class BrokerDriver:
         for _ in range(len(inbox)):
             entry, data = inbox[0]
             if not entry.removed:
-                touched.append(entry)  # first: an interrupt may come when it was taken out
+                touched.append(entry)  # before the pop, in case of an interrupt
             inbox.popleft()
             if entry.removed:
                 continue
@@ -325,10 +321,10 @@ class BrokerDriver:
             entry.connection.receive_eof()
 
     def _pass_sliced(self, entry: ConnectionEntry, backlog: InputBacklog, data: bytes) -> None:
-        """Work off some of it, unless there is something before it, of its own or of others."""
+        """Add input to the backlog, and process one slice now unless older input is waiting."""
         is_first = not backlog.chunks and not self._backlogged
         backlog.put(data)
-        entry.eof_queued = entry.eof_queued or not data  # who has left takes no output, so nothing is to be waited for
+        entry.eof_queued = entry.eof_queued or not data
         if self._blocked.defer(entry):
             return
         if is_first and data:
@@ -336,13 +332,13 @@ class BrokerDriver:
         if backlog.chunks:
             self._backlogged[entry] = None
         else:
-            backlog.resume()  # the I/O thread may have looked in between
+            backlog.resume()  # the I/O thread may have seen the backlog and paused
 
     def _slice(self) -> float:
         return SLICE if monotonic() < self._contended_until else UNCONTENDED_SLICE
 
     def _receive_backlog(self, touched: list[ConnectionEntry], to_wake: dict[Outlet, None]) -> None:
-        """What was left of earlier rounds: one slice for each in turn, until it is time for something else."""
+        """Process backlogs round-robin, a slice at a time, until time runs out or other work arrives."""
         end = monotonic() + ROUND
         backlogged = self._backlogged
         while backlogged:
@@ -354,7 +350,7 @@ class BrokerDriver:
             touched.append(entry)
             try:
                 if entry.connection.closed:
-                    backlog.chunks.clear()  # nobody reads it; what comes after it is to be read off the socket
+                    backlog.chunks.clear()  # discard it, so that the socket can be drained
                 elif backlog.chunks and not backlog.chunks[0]:
                     backlog.chunks.clear()
                     self._pass_input(entry, b"")
@@ -373,14 +369,14 @@ class BrokerDriver:
         try:
             return self._broker.step()
         except Exception:
-            # A fault of the broker itself. Those whose bytes led to it are told so by the end of their connection,
-            # which is sooner and clearer than an answer that never comes; the others are served on.
+            # A bug in the broker. Abort the connections whose input triggered it rather than leave them waiting, and
+            # keep serving the others.
             for entry in touched:
                 self._abort(entry, to_wake)
             return ()
 
     def _collect(self, connections: Sequence[ServerConnection], to_wake: dict[Outlet, None]) -> bool:
-        """Output into the outlets; whether there was any."""
+        """Move output to the outlets and return whether there was any."""
         taken = False
         for connection in connections:
             entry = self._entries.get(connection)
@@ -402,7 +398,7 @@ class BrokerDriver:
         return taken
 
     def _finish(self, entry: ConnectionEntry, to_wake: dict[Outlet, None]) -> None:
-        """The connection has ended, from either side: its last words, and the end."""
+        """Remove a connection, deliver its final output and end its outlet."""
         entry.removed = True
         if entry.backlog is not None:
             entry.backlog.chunks.clear()
@@ -417,10 +413,10 @@ class BrokerDriver:
         entry.outlet.end()
         to_wake[entry.outlet] = None
         entry.backlog = None
-        del entry.connection, entry.outlet  # they refer to it, and `_dues` may keep it for long
+        del entry.connection, entry.outlet  # break reference cycles; the deadline heap may still hold the entry
 
     def _abort(self, entry: ConnectionEntry, to_wake: dict[Outlet, None]) -> None:
-        """A fault of ours met this connection: it ends, so that the broker takes back what it had."""
+        """End a connection after an internal error, so that the broker requeues its unsettled messages."""
         if entry.removed:
             return
         log_exception(_log, "a fault inside the broker %r ends the connection %s", self.name, entry.connection)
@@ -432,9 +428,8 @@ class BrokerDriver:
         self._finish(entry, to_wake)
 
     def runs_here(self) -> bool:
-        """Whether the calling thread is inside this broker already: then :meth:`call` would wait for itself.
-
-        The stack tells, so that nobody else has to keep a record.
+        """Return whether this thread is already inside the broker. Inspecting the stack spares each round the
+        bookkeeping.
         """
         frame = inspect.currentframe()
         while frame is not None:
@@ -446,25 +441,26 @@ class BrokerDriver:
     # Timers.
 
     def pump_later(self) -> None:
-        """Have the inbox served by the thread of the driver itself."""
+        """Have the timer thread process the inbox."""
         self._alarm.set(0.0)
 
     def delegate_timers(self, wake: Callable[[], None]) -> None:
-        """From now on the caller sees to the time, and calls ``work_off`` when :attr:`due`; ``wake`` has it look.
+        """Let the I/O thread run the timers, by calling ``process_backlog`` at ``due``.
 
-        A second thread for that would have the lock when it is made to wait for the interpreter by this one.
+        ``wake`` is called when ``due`` moves earlier. A separate timer thread would hold the broker lock while it
+        competed with the I/O thread for the GIL.
         """
         self._alarm.delegate(wake)
 
     @property
     def due(self) -> float:
-        """When something is to be done, by ``time.monotonic``."""
+        """The next timer deadline, in ``time.monotonic`` seconds."""
         return self._alarm.at
 
     def _run_timers(
         self, touched: list[ConnectionEntry], with_output: Sequence[ServerConnection], to_wake: dict[Outlet, None]
     ) -> None:
-        """Let pass what is due, and set the alarm for what is next; who had input or output may have a new time."""
+        """Fire due timers and set the alarm. Connections that had input or output may have new deadlines."""
         now = monotonic()
         self._deadlines.compact(len(self._entries))
         for entry in (*touched, *filter(None, map(self._entries.get, with_output))):
@@ -499,25 +495,25 @@ class BrokerDriver:
 
     @property
     def deadline(self) -> float | None:
-        """When the broker wants to be called next, by its clock: for a :class:`SteppedClock`."""
+        """The broker's next deadline on its own clock. A virtual clock pauses there."""
         return self._deadline
 
     def time_passed(self) -> None:
-        """The clock was moved; what was due is done when this returns."""
+        """Finish all work that an advance of the virtual clock made due."""
         if self._disowned:
             return
         self.call(lambda: None)
         while self._broker.unfinished and not self._stopped:
             self.call(lambda: None)
 
-    # The end.
+    # Shutdown.
 
     @property
     def stopped(self) -> bool:
         return self._stopped
 
     def stop(self, *, farewell: bool = True) -> None:
-        """Say goodbye on every connection, unless it is to look like a crash, and end it. Twice is silent."""
+        """End all connections. ``farewell=False`` omits the close frames to simulate a crash. Idempotent."""
 
         def close() -> None:
             if not self._stopped:
@@ -535,9 +531,9 @@ class BrokerDriver:
         self._alarm.join(timeout=5)
 
     def disown(self) -> None:
-        """After a fork, in the child: the broker is the parent's, and it may be half a step of it that is here.
+        """Disable the broker in a forked child, where its state may be inconsistent.
 
-        Whoever brings octets finds the lock taken, and goes away; whoever would wait for it is refused.
+        The lock stays taken for good, so ``feed`` has no effect. ``call`` raises.
         """
         self._disowned = self._stopped = True
         self._lock = threading.Lock()

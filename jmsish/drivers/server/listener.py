@@ -1,8 +1,7 @@
-"""TCP and TLS in front of a broker: the listening sockets, and one I/O thread for all connections of a broker.
+"""A broker's listening sockets, and the I/O thread that serves them and their connections.
 
-A turn of the thread: wait; read what is there from every socket that has something, holding no lock; then serve the
-broker once for all of it (:meth:`BrokerDriver.pump`). Those who are coming in have their turn after that, a few of
-them (:mod:`jmsish.drivers.server.accept`). Output goes out as :mod:`jmsish.drivers.server.connection` says.
+Each iteration reads every ready socket with no lock held and runs the broker once for the whole batch. It then
+serves a few pending handshakes, posted actions and timers.
 """
 
 from __future__ import annotations
@@ -35,19 +34,19 @@ from jmsish.errors import IllegalStateError, ResourceAllocationError
 
 _log = logging.getLogger("jmsish.broker")
 
-#: When so many sockets have something at once, the first are answered before the last are read: half a millisecond.
+# Run the broker after this many reads (about 0.5 ms), so that the first sockets do not wait for the last.
 _READ_BATCH = 32
 
-#: No descriptors left: nothing is accepted for so long, instead of being told so again at once.
+# Seconds to back off after an error that would recur at once, such as running out of descriptors.
 _ERROR_PAUSE = 0.2
 
-#: After a line in the log about who comes, for so many seconds there is no other.
+# Minimum seconds between warnings that peers can trigger.
 _WARNING_INTERVAL = 10.0
 
-#: A day: longer than this no selector waits at once.
+# Selectors reject very long timeouts.
 _MAX_WAIT = 86400.0
 
-#: At a stop the peers have so long to take our last words and to close.
+# Seconds that peers get to read the final frames and close when the broker stops.
 _STOP_GRACE = 0.5
 
 #: On Windows, ``select`` fails with more than 512 sockets, which would stall every connection. 0 means no limit.
@@ -55,9 +54,11 @@ MAX_SOCKETS = 500 if sys.platform == "win32" else 0
 
 
 class Listener:
-    """A listening socket of a broker: ``url``, ``host``, ``port``, ``role``, ``close()``.
+    """A listening socket of a broker.
 
-    Closing it ends the listening; connections that were accepted stay.
+    Attributes:
+        host: The host name or address it listens on.
+        port: The bound port, also when port 0 was requested.
     """
 
     def __init__(
@@ -85,7 +86,7 @@ class Listener:
 
     @property
     def role(self) -> str:
-        """Who may come in: ``"normal"``, clients; at a router ``"inter-router"`` or ``"edge"``."""
+        """``"normal"`` for clients; on a router also ``"inter-router"`` or ``"edge"``."""
         return self._role or "normal"
 
     @property
@@ -93,7 +94,7 @@ class Listener:
         return self._closed
 
     def close(self) -> None:
-        """Accept no more connections. Twice is silent."""
+        """Stop accepting connections. Existing connections stay open. Safe to call twice."""
         if not self._closed:
             self._closed = True
             self._reactor.drop(self)
@@ -102,7 +103,7 @@ class Listener:
         return self._socket.fileno()
 
     def readable(self) -> None:
-        """Accept one who is waiting: by the I/O thread."""
+        """Accept one connection. Called by the I/O thread."""
         self._reactor.refresh()
         try:
             accepted, address = self._socket.accept()
@@ -118,12 +119,12 @@ class Listener:
                 self._admit(accepted, address[0], peer)
             else:
                 accepted.close()
-        except Exception:  # it is that of one who comes, and others come
+        except Exception:  # one bad connection must not close the listener
             log_exception(_log, "%s cannot serve the connection from %s", self.url, peer)
             accepted.close()
 
     def writable(self) -> None:
-        """Never waited for."""
+        """Do nothing: a listening socket is never watched for writing."""
 
     def _on_accept_error(self, error: OSError) -> None:
         self._reactor.warn("%s cannot accept connections: %s", self.url, error.strerror)
@@ -151,7 +152,7 @@ class Listener:
 
 
 class SocketReactor:
-    """The I/O thread of one broker. It is a daemon, started with the first listener."""
+    """A broker's I/O loop. It runs in a daemon thread, started for the first socket."""
 
     def __init__(
         self,
@@ -162,8 +163,11 @@ class SocketReactor:
         handshake_timeout: float | None = None,
         stall_timeout: float | None = None,
     ) -> None:
-        """``refresh`` is called before connections are accepted: what may have changed is looked at there. Times are
-        seconds; 0 for ever, ``None`` for the usual one."""
+        """Create the reactor.
+
+        ``refresh`` runs before each accept, to reload changed files. Timeouts are in seconds; 0 disables one and
+        None selects the default.
+        """
         self.driver = driver
         self._refresh = refresh
         self.handshake_timeout = HANDSHAKE_TIMEOUT if handshake_timeout is None else handshake_timeout
@@ -171,7 +175,7 @@ class SocketReactor:
         self._pending: PendingConnections[SocketOutlet] = PendingConnections() if pending is None else pending
         self._handshake_timer_set = False
         self._quiet_until = 0.0
-        self.buffer = memoryview(bytearray(CHUNK_SIZE))  # of the I/O thread, for every read
+        self.buffer = memoryview(bytearray(CHUNK_SIZE))  # shared by all reads
         self.layer_reads = RoundRobin(self.post)
         self._spin = SpinWait()
         self._selector = PrioritySelector()
@@ -185,12 +189,12 @@ class SocketReactor:
         self._thread: threading.Thread | None = None
         self._ident = 0
         self._stop_at: float | None = None
-        self._backlog_delay: float | None = None  # when the driver wants to work off what was left
+        self._backlog_delay: float | None = None  # seconds until the driver needs `process_backlog` again
         driver.on_backlog = self._wake
         driver.io_pending = self._io_pending
         brokers.add(self)
 
-    # For any thread.
+    # Thread-safe methods.
 
     def listen(
         self,
@@ -200,9 +204,9 @@ class SocketReactor:
         websocket: Callable[[], WebSocketCodec] | None = None,
         role: str | None = None,
     ) -> Listener:
-        """Listen at the first address of ``host``; port 0 takes a free one.
+        """Listen on the first usable address of ``host``. Port 0 picks a free port.
 
-        ``tls`` is a context, or gives one for each connection; ``websocket`` makes one for a client.
+        ``tls`` is a context or a function that returns one. It and ``websocket`` are called for each connection.
         """
         self._check_running()
         listener = Listener(self, _bind(host, port), host, tls, websocket, role)
@@ -215,7 +219,7 @@ class SocketReactor:
         try:
             self._check_running()
         except IllegalStateError:
-            listener.close()  # a stop came between: it may have closed what it knew, and not this
+            listener.close()  # a concurrent stop may have missed this listener
             raise
         return listener
 
@@ -224,7 +228,7 @@ class SocketReactor:
             raise IllegalStateError(f"the broker {self.driver.name!r} is stopped")
 
     def start(self) -> None:
-        """Serve sockets, if that has not begun."""
+        """Start the I/O thread if it is not running."""
         if self._thread is None:
             name = f"jmsish-broker-{self.driver.name}-io"
             self._thread = start_daemon(_log, self._run, name)
@@ -235,12 +239,12 @@ class SocketReactor:
     def post(self, action: Callable[[], None]) -> None:
         try:
             self._posted.append(action)
-            # The thread itself looks into the deque before it waits.
+            # The I/O thread checks the queue before it waits, so it need not wake itself.
             if not self._woken and not self.is_current():
                 self._woken = True
                 self._wakeup.set()
         except BaseException:
-            self._wakeup.set()  # the program was interrupted: those who come after it see that it was woken
+            self._wakeup.set()  # an interrupt may have left `_woken` set without a wake-up
             raise
 
     def _wake(self) -> None:
@@ -248,14 +252,14 @@ class SocketReactor:
             self.post(_noop)
 
     def _io_pending(self) -> bool:
-        """Whether a socket has something, or an action waits; asked by the I/O thread between two slices of work."""
+        """Return whether a socket or a posted action is waiting. Checked between time slices."""
         return bool(self._posted) or bool(self._selector.select(0))
 
     def is_current(self) -> bool:
         return threading.get_ident() == self._ident
 
     def drop(self, listener: Listener) -> None:
-        """Listen there no more; when this returns the port is free."""
+        """Close a listener and wait until its port is free."""
         done = threading.Event()
 
         def drop() -> None:
@@ -269,15 +273,14 @@ class SocketReactor:
             while self._thread.is_alive() and not done.wait(1):
                 pass
             if not done.is_set():
-                listener.close_socket()  # the thread has ended, and does nothing more
+                listener.close_socket()  # the I/O thread has already exited
 
     def close_listeners(self) -> None:
-        """Accept nobody any more."""
         for listener in list(self._listeners):
             listener.close()
 
     def stop(self) -> None:
-        """Let the peers take what was said to them, for a moment; then close everything."""
+        """Give peers a short time to read their final frames, then close all sockets."""
         self.close_listeners()
         self._stop_at = monotonic() + _STOP_GRACE
         thread = self._thread
@@ -288,9 +291,9 @@ class SocketReactor:
             thread.join(5)
 
     def disown(self) -> None:
-        """After a fork, in the child: its copies of the sockets are closed, so that the parent's close ends them.
+        """Close a forked child's copies of the sockets, which would otherwise keep the parent's connections alive.
 
-        What a selector watches is a thing of both, so the child has its selectors forget nothing: it closes them.
+        Selector registrations are shared with the parent, so nothing may be unregistered.
         """
         self._thread, self._ident, self._stop_at = None, 0, 0.0
         self._selector.close()
@@ -302,10 +305,10 @@ class SocketReactor:
         for collection in (self._listeners, self._outlets, self._posted, self._timers):
             collection.clear()
 
-    # For the I/O thread.
+    # I/O thread only.
 
     def refresh(self) -> None:
-        """Somebody is about to come in."""
+        """Reload changed files before a connection is accepted."""
         if self._refresh is not None:
             try:
                 self._refresh()
@@ -317,7 +320,7 @@ class SocketReactor:
         self._selector.watch(listener, selectors.EVENT_READ, pending=False)
 
     def make_room(self, host: str) -> bool:
-        """Whether one more of ``host`` may come in; for its sake somebody else may have to go."""
+        """Return whether a connection from ``host`` may be accepted, evicting a pending one if necessary."""
         if MAX_SOCKETS and len(self._outlets) + len(self._listeners) >= MAX_SOCKETS:
             self.warn("rejected a connection from %s: this platform is limited to %d sockets", host, MAX_SOCKETS)
             return False
@@ -330,21 +333,21 @@ class SocketReactor:
         return evicted is not False
 
     def warn(self, text: str, *args: object) -> None:
-        """A line in the log about who comes, and for a while no other: whoever is to be kept out does not write it."""
+        """Log a rate-limited warning, so that peers cannot flood the log."""
         now = monotonic()
         if now >= self._quiet_until:
             self._quiet_until = now + _WARNING_INTERVAL
             _log.warning(text, *args)
 
     def admit(self, outlet: SocketOutlet, host: str) -> None:
-        """A connection was accepted."""
+        """Serve an accepted connection, which counts as pending until it opens."""
         self._pending.add(outlet, host, monotonic())
         if not self._handshake_timer_set:
             self._expire_handshakes()
         self.serve(outlet)
 
     def serve(self, outlet: SocketOutlet) -> None:
-        """A connection that was accepted, or made."""
+        """Start I/O on an inbound or outbound connection."""
         self._outlets.add(outlet)
         try:
             outlet.start()
@@ -357,7 +360,7 @@ class SocketReactor:
         self._selector.watch(outlet, events, pending=outlet in self._pending)
 
     def _expire_handshakes(self) -> None:
-        """Close those whose handshakes of TLS or WebSocket take too long; one timer for all of them."""
+        """Close connections whose TLS or WebSocket handshake has timed out. One timer covers them all."""
         self._handshake_timer_set = bool(self._pending) and self.handshake_timeout > 0
         if not self._handshake_timer_set:
             return
@@ -367,17 +370,15 @@ class SocketReactor:
         self.call_later(min(self.handshake_timeout / 4, 1.0), self._expire_handshakes)
 
     def opened(self, outlet: SocketOutlet) -> None:
-        """Its peer has opened."""
         self._pending.discard(outlet)
         self._selector.promote(outlet)
 
     def forget(self, outlet: SocketOutlet) -> None:
-        """It is closed."""
         self._outlets.discard(outlet)
         self._pending.discard(outlet)
 
     def pause(self, listener: Listener, seconds: float) -> None:
-        """Accept nothing for a while."""
+        """Suspend accepting on a listener."""
         self._selector.watch(listener, 0, pending=False)
 
         def resume() -> None:
@@ -396,7 +397,7 @@ class SocketReactor:
             try:
                 self._run_once()
             except Exception:
-                # Of a clock, or a handler of the log. What was not heard is heard again, and not at once for ever.
+                # Probably from an application's clock or log handler. Retry after a pause.
                 self._backlog_delay = _ERROR_PAUSE
                 log_exception(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
         self._close_all()
@@ -415,7 +416,7 @@ class SocketReactor:
                 self.driver.pump_briefly()
         if has_pending:
             self._serve_pending()
-        self._woken = False  # first: who posts after this wakes us again
+        self._woken = False  # clear first, so that a later post wakes the thread again
         self._run_due()
         self._backlog_delay = self.driver.process_backlog()
 
@@ -430,7 +431,7 @@ class SocketReactor:
             selectable.close()
 
     def _serve_pending(self) -> None:
-        """Those at the door have a slice of time, one of them at least, after all who are in."""
+        """Serve at least one pending connection, and more for up to one time slice."""
         self.driver.pump_briefly()
         end = monotonic() + SLICE
         for selectable, mask in self._selector.ready_pending():

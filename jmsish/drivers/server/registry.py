@@ -1,4 +1,4 @@
-"""The embedded brokers that run in this process, by name: where ``vm://NAME`` leads."""
+"""Resolves ``vm://NAME`` to an embedded broker running in this process."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError, IllegalStateError
 
-# Weak: a broker that was dropped without a stop, and to which nobody is connected, is gone.
+# Weak, so that an unreferenced broker without connections can be collected even if it was never stopped.
 _running: weakref.WeakValueDictionary[str, BrokerDriver] = weakref.WeakValueDictionary()
-_lock = threading.Lock()  # a leaf: nothing is called under it
+_lock = threading.Lock()  # a leaf lock
 
 
 def register(driver: BrokerDriver) -> None:
-    """Make a broker reachable by its name; two of one name never meet."""
+    """Register a broker under its name, which must be unique."""
     with _lock:
         if _running.get(driver.name, driver) is not driver:
             raise IllegalStateError(f"a broker named {driver.name!r} runs in this process already")
@@ -24,20 +24,20 @@ def register(driver: BrokerDriver) -> None:
 
 
 def unregister(driver: BrokerDriver) -> None:
-    """Take it off the list, if it is the one that is on it."""
+    """Remove a broker, unless its name now belongs to another one."""
     with _lock:
         if _running.get(driver.name) is driver:
             del _running[driver.name]
 
 
 def running() -> list[str]:
-    """The names of the brokers that run, sorted."""
+    """Return the sorted names of the running brokers."""
     with _lock:
         return sorted(_running)
 
 
 def find(name: str) -> BrokerDriver:
-    """The broker of that name; ConnectionLostError where none runs."""
+    """Return the named broker, or raise ``ConnectionLostError``."""
     with _lock:
         driver = _running.get(name)
     if driver is None:
@@ -48,12 +48,12 @@ def find(name: str) -> BrokerDriver:
 
 
 def connect_vm(name: str, *, identity: str | None = None) -> PipeEnd:
-    """A pipe into the broker of that name. ``identity`` is the user's name for policy; nothing is asked of it."""
+    """Connect to the named broker. ``identity`` is the user name for policy checks and is not authenticated."""
     return find(name).connect(f"vm://{name}", identity)
 
 
 def _forget_all() -> None:
-    """After a fork, in the child, in which none of them runs."""
+    """Reset the registry in a forked child, where the parent's brokers do not run."""
     global _lock
     _lock = threading.Lock()
     _running.clear()

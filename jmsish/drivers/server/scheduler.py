@@ -1,19 +1,11 @@
-"""Turns: how much of what one connection brings is worked off before the others have theirs.
+"""Per-connection state for sharing the broker's time fairly.
 
-One read brings up to a quarter of a megabyte. Of bulk messages that is a millisecond of work; of attaches, echoes or
-tiny transfers it is a hundred. So what comes by a socket is worked off in slices of a fraction of one, and between
-two slices of the one who floods, everybody else is heard. How many octets that is shows the work itself: each
-connection has its pace, measured in time of this thread's processor, and only where so much comes at once that it
-matters.
+One read returns up to 256 KiB. That is 1 ms of work if it holds bulk messages, but 100 ms if it holds attaches or
+tiny transfers. Socket input is therefore processed in short time slices, with other connections served in between.
+The size of a slice follows from the connection's measured CPU time per byte.
 
-What is left waits here, and meanwhile nothing more is read from that socket: who sends faster than it is worked off is
-slowed by TCP, and costs one read of memory. The same holds for who asks and takes no answer.
-
-Portions: of what one read of a layer holds, each connection has some worked off in a turn of the I/O thread.
-
-A quarter of a megabyte of the smallest frames of WebSocket takes a layer a second. So it gives a few at a time
-(`Layer.unread`), and whoever wants the next says so here: one has them in a turn of the thread, however many
-connections flood it, and between two turns everybody else is heard.
+A socket is not read while it has a backlog. TCP then slows a peer that sends too fast or ignores its responses, and
+the backlog never exceeds one read.
 """
 
 from __future__ import annotations
@@ -28,7 +20,11 @@ from jmsish.drivers.transports.base import LOW_WATER, Outlet
 
 
 class RoundRobin:
-    """Of one I/O thread, used by it alone; ``post`` has something called in its next turn."""
+    """Runs one queued action per iteration of the I/O thread. Used only by that thread.
+
+    Decoding one read of tiny WebSocket frames can take a second. Connections decode a few frames at a time and queue
+    here for the next batch, so any number of floods costs one batch per iteration.
+    """
 
     __slots__ = ("_post", "_waiting")
 
@@ -37,7 +33,6 @@ class RoundRobin:
         self._waiting: deque[Callable[[], None]] = deque()
 
     def schedule(self, action: Callable[[], None]) -> None:
-        """Have it called when its turn comes."""
         self._waiting.append(action)
         if len(self._waiting) == 1:
             self._post(self._next)
@@ -47,7 +42,7 @@ class RoundRobin:
         try:
             action()
         finally:
-            self._waiting.popleft()  # only now: what it asks for itself comes last, and is not posted beside the others
+            self._waiting.popleft()  # only now, so that an action that reschedules itself posts no second run
             if self._waiting:
                 self._post(self._next)
 
@@ -58,56 +53,59 @@ thread_time = time.perf_counter if sys.platform == "win32" else time.thread_time
 NEVER = float("inf")
 
 NON_BLOCKING = (False,)
-"""For a lock that is to be taken without waiting, and noted in the same step."""
+"""Arguments for ``taken.extend(map(lock.acquire, NON_BLOCKING))``.
+
+This tries the lock and records the result in one C call. With a plain assignment, ``KeyboardInterrupt`` could arrive
+between the two and leak the lock.
+"""
 
 SLICE = 0.0001
-"""Seconds of work on one connection without a look at the others, while others bring something: less than it takes to
-serve one of them, so that beside a flood one waits twice to three times as long as beside nobody."""
+"""Seconds per slice while other connections are active. A flood then only doubles or triples their latency."""
 
 UNCONTENDED_SLICE = 0.0003
-"""The same while nobody else has brought anything lately. (To look after each 0.1 ms costs a stream of small messages
-five in a hundred of its processor time, after each 0.3 nothing that can be measured.)"""
+"""Seconds per slice otherwise. ``SLICE`` adds 5% CPU time to a stream of small messages; this adds nothing
+measurable.
+"""
 
 ROUND = 0.004
-"""Seconds of work on what was left, while nobody else brings anything: a batch for the dispatch behind it."""
+"""Longest time, in seconds, spent on backlogs before the broker dispatches."""
 
 CONTENTION_WINDOW = 0.1
-"""Seconds for which somebody counts as there who has brought something while there was a rest of others."""
+"""Seconds to keep using short slices after input arrives beside another connection's backlog."""
 
 SMALL_INPUT = 512
-"""So few octets are worked off at once and not measured: most that is said to be answered, and of attaches eight."""
+"""Input of up to this many bytes, which covers most requests, is processed at once and not timed."""
 
 MAX_UNSENT = 1 << 18
-"""With so many octets of output that its peer does not take, a connection's input is not worked off."""
+"""Bytes of unsent output above which a connection's input is no longer processed."""
 
 _MIN_SLICE_BYTES = 128
-"""A slice has at least so many octets."""
 
 _INITIAL_COST = 2e-7
-"""Seconds an octet, until something was measured: between a small message and an attach."""
+"""Seconds per byte until measured: between the cost of small messages and that of attaches."""
 
 _MIN_COST = 1e-10
-"""Seconds an octet: so a slice has a megabyte at most."""
+"""Seconds per byte. Caps a ``SLICE`` at about 1 MB."""
 
 
 class InputBacklog:
-    """What one connection has brought that is not worked off, and its pace."""
+    """A connection's unprocessed input and its estimated processing cost."""
 
     __slots__ = ("_offset", "cost_per_byte", "chunks", "resume")
 
     def __init__(self, resume: Callable[[], None]) -> None:
         self.chunks: deque[bytes] = deque()
-        """In order; ``b""`` is the end."""
+        """In arrival order. ``b""`` marks end of input."""
         self.cost_per_byte = _INITIAL_COST
         self.resume = resume
-        """Called when there is no rest any more: it may bring more."""
+        """Called when the backlog is empty, so that the transport reads again."""
         self._offset = 0
 
     def put(self, data: bytes) -> None:
         self.chunks.append(data)
 
     def process_slice(self, receive: Callable[[bytes], None], seconds: float = SLICE) -> None:
-        """Have one slice of the rest worked off, of about so many seconds."""
+        """Pass about ``seconds`` worth of input to ``receive``."""
         data = self.chunks[0]
         end = self._offset + max(int(seconds / self.cost_per_byte), _MIN_SLICE_BYTES)
         if end >= len(data):
@@ -121,44 +119,44 @@ class InputBacklog:
             self.record_cost(len(part), thread_time() - before)
 
     def record_cost(self, size: int, seconds: float) -> None:
-        """So many octets took so long: half of the pace is what it was before."""
+        """Add a measurement to the moving average."""
         self.cost_per_byte = max((self.cost_per_byte + seconds / size) / 2, _MIN_COST)
 
 
 class ConnectionEntry:
-    """One connection as the driver sees it: the broker's end of it, and where its output goes."""
+    """The driver's record of one connection."""
 
     __slots__ = ("connection", "due", "eof_queued", "removed", "outlet", "eof_delivered", "backlog")
 
     def __init__(self, connection: ServerConnection, outlet: Outlet, backlog: InputBacklog | None) -> None:
         self.connection = connection
         self.outlet = outlet
-        self.backlog = backlog  # None inside the process: what it brings is worked off at once
-        self.due = NEVER  # of its own timers, by time.monotonic
-        self.eof_queued = False  # the peer has ended it, maybe behind a rest
-        self.eof_delivered = False  # and the broker knows
-        self.removed = False  # nothing more is done for it
+        self.backlog = backlog  # None for in-process connections, whose input is not sliced
+        self.due = NEVER  # next timer deadline, in time.monotonic seconds
+        self.eof_queued = False  # end of input has arrived, possibly behind a backlog
+        self.eof_delivered = False  # the broker has seen it
+        self.removed = False
 
     @property
     def is_congested(self) -> bool:
-        """Its peer takes no output, and there are many answers for it: it is asked nothing more until it does."""
+        """Whether too much output is waiting for a peer that is still connected but does not read."""
         return self.outlet.paused and self.connection.unsent > MAX_UNSENT and not self.eof_queued
 
     @property
     def is_blocked(self) -> bool:
-        """What it brings is not worked off now."""
+        """Whether the connection's input must wait."""
         return self.connection.is_busy or (self.outlet.paused and self.is_congested)
 
     def pause_output(self) -> bool:
-        """Whether to leave the output in the connection, whose backlog is high, until its reader resumes.
+        """Pause a full outlet, and return False if that turns out to be unnecessary.
 
-        The broker in turn dispatches no more to a connection that holds much output, so a slow reader costs a bounded
-        amount of memory. A connection that is closed adds nothing more: its last words go out in any case.
+        Output then stays in the connection, and the broker stops dispatching to it. This bounds the memory used by a
+        slow reader. A closed connection is never paused, so its final frames are always delivered.
         """
         if self.connection.closed:
             return False
         outlet = self.outlet
-        # Said before looking again: the reader first reads and then looks at the flag, so one of the two sees.
+        # Set `paused`, then read `consumed`. The reader does the reverse, so no resume is missed.
         outlet.paused = True
         if outlet.delivered - outlet.consumed > LOW_WATER:
             return True
@@ -167,7 +165,7 @@ class ConnectionEntry:
 
 
 class BlockedConnections:
-    """Lanes whose rest stands behind something that the broker works off in portions, or waits for its peer to read."""
+    """Tracks connections whose input waits for a long-running broker job."""
 
     __slots__ = ("entries",)
 
@@ -175,7 +173,7 @@ class BlockedConnections:
         self.entries: dict[ConnectionEntry, None] = {}
 
     def defer(self, entry: ConnectionEntry) -> bool:
-        """Whether its rest has to wait. A choked one comes again when its output was taken, and is not kept here."""
+        """Return whether the entry's input must wait. A congested entry is not tracked: its outlet resumes it."""
         if not entry.is_blocked:
             return False
         if not entry.is_congested:
@@ -183,7 +181,7 @@ class BlockedConnections:
         return True
 
     def take_unblocked(self) -> list[ConnectionEntry]:
-        """Those that do not wait any more."""
+        """Remove and return the entries that can proceed."""
         unblocked = [entry for entry in self.entries if entry.removed or not entry.connection.is_busy]
         for entry in unblocked:
             del self.entries[entry]

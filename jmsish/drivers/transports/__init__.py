@@ -1,0 +1,1 @@
+"""Byte streams beneath AMQP: TCP, TLS, WebSocket, HTTP proxies and in-memory pipes."""

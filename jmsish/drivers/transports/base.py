@@ -1,11 +1,10 @@
-"""Bytes between two owners: what every transport can do, and the in-memory pipe of ``vm://``.
+"""Byte-stream interfaces: ``Transport`` for the threaded client and ``Outlet`` for the broker.
 
-A transport carries octets and knows nothing of AMQP. The rules, the same for memory, TCP and TLS:
+All transports follow the same rules:
 
-* one thread sends at a time, one thread receives at a time (they may be two); :meth:`Transport.close` and
-  :meth:`Transport.interrupt` may be called by anyone at any time;
-* what arrived before the end can still be read after it; then :meth:`Transport.recv` answers ``b""`` for ever;
-* :meth:`Transport.send` on a transport that has ended raises :class:`~jmsish.errors.ConnectionLostError`.
+* One thread may send while another receives. Any thread may call ``close`` or ``interrupt`` at any time.
+* Data that arrived before the peer closed remains readable. After that, ``recv`` always returns ``b""``.
+* Sending on a transport that has ended raises ``ConnectionLostError``.
 """
 
 from __future__ import annotations
@@ -19,85 +18,85 @@ from jmsish.errors import ConnectionLostError
 
 _log = logging.getLogger("jmsish.drivers")
 
-#: Above this many octets that nobody has read, the broker gives a connection no more.
-HIGH_WATER = 1 << 20
-#: At this many it goes on: far enough below that the two do not take turns at every read.
+# A paused outlet resumes at this many unread bytes. The gap to the broker's high-water mark prevents flapping.
 LOW_WATER = 1 << 18
 
 
 class SendBlocked(Exception):
-    """The peer did not take all octets by the deadline; those left go in front of what is sent next."""
+    """A send reached its deadline. The transport keeps the remaining bytes and writes them first next time."""
 
 
 class InputPending(SendBlocked):
-    """Nor yet, and there is something to be read, which it may wait for us to take."""
+    """A blocked send gave way to pending input, because the peer may not read until its own write completes."""
 
 
 class LayerError(ConnectionLostError):
-    """What was read is not the end of the octets, but of the TLS or WebSocket around them, for this reason."""
+    """The TLS or WebSocket layer failed while decoding input."""
 
 
 class Transport(Protocol):
-    """The client's end of a way to a broker."""
+    """A client's blocking byte stream to a broker."""
 
     @property
     def peer(self) -> str:
-        """Whom the other end is called in errors and logs: ``host:port``, or ``vm://NAME``."""
+        """The peer's name for errors and logs: ``host:port`` or ``vm://NAME``."""
 
     @property
     def closed(self) -> bool:
-        """Whether this end was closed here."""
+        """Whether ``close`` has been called."""
 
     @property
     def read_data(self) -> bool:
-        """Whether the last reading took octets off the wire: if it was interrupted then, they are lost."""
+        """Whether the last read consumed bytes. If that read was interrupted, they are lost."""
 
     def send(self, data: bytes, deadline: float | None = None, yield_to_input: bool = False) -> None:
-        """Hand all of ``data`` over, in order; what the peer answers at once may be there when it returns.
+        """Write all of ``data``.
 
-        Raises :class:`SendBlocked` when the deadline (monotonic) passes first, and where the sender is the one to read,
-        which is ``listening``, :class:`InputFirst` when it has to wait and there is something to read.
+        Raises:
+            SendBlocked: ``deadline``, in ``time.monotonic`` seconds, has passed.
+            InputPending: ``yield_to_input`` is set, the write would block, and there is input to read.
         """
 
     def recv(self, timeout: float | None = None) -> bytes:
-        """Some octets, as many as there are; ``b""`` at the end.
+        """Wait for data and return it, or ``b""`` at end of input.
 
-        Raises ``TimeoutError`` after ``timeout`` seconds, and early after :meth:`interrupt`.
+        Raises:
+            TimeoutError: ``timeout`` seconds have passed, or ``interrupt`` was called.
         """
 
     def recv_nowait(self) -> bytes | None:
-        """What has arrived, ``None`` if nothing has, ``b""`` at the end."""
+        """Return the available data, None if there is none, or ``b""`` at end of input."""
 
     def interrupt(self) -> None:
-        """Make the :meth:`recv` that waits, or the next one that would, raise ``TimeoutError`` now."""
+        """Make the current or next blocking ``recv`` raise ``TimeoutError``."""
 
     def close(self) -> None:
-        """End both directions; a thread in :meth:`recv` comes back with ``b""``. Twice is silent."""
+        """Close both directions. A blocked ``recv`` returns ``b""``. Idempotent."""
 
 
 class Outlet(Protocol):
-    """Where the broker's driver puts the octets for one connection.
+    """The destination of a broker connection's output.
 
-    ``delivered`` is written by the owner of the broker only, ``consumed`` by the reader only: their difference is the
-    backlog, and neither needs a lock.
+    ``delivered - consumed`` is the number of unread bytes. The driver writes the first counter and the reader the
+    second, so they need no lock.
     """
 
     delivered: int
     consumed: int
-    paused: bool  #: the driver has stopped giving; who brings the backlog down to LOW_WATER resumes the connection
+    paused: bool  # set by the driver; the reader resumes the connection at LOW_WATER
 
     def deliver(self, data: bytes) -> None:
-        """Take octets, in order. The broker lock is held: no I/O, no waiting."""
+        """Buffer output. Called under the broker lock, so it must not block or do I/O."""
 
     def end(self) -> None:
-        """Nothing comes after this. The broker lock is held."""
+        """Mark the end of output. Called under the broker lock."""
 
     def wake(self) -> None:
-        """Look after what was delivered: wake the reader, write to the socket. No lock is held."""
+        """Write the buffered output or wake its reader. Called with no lock held."""
 
 
 def wake_all(outlets: Collection[Outlet]) -> None:
-    """Wake each of them, though the program is interrupted meanwhile, or a fault meets one."""
+    """Wake every outlet, even if one fails or the thread is interrupted."""
     try:
         for outlet in outlets:
             try:
@@ -105,13 +104,13 @@ def wake_all(outlets: Collection[Outlet]) -> None:
             except Exception:
                 log_exception(_log, "a fault met %s", outlet)
     except BaseException:
-        for outlet in outlets:  # to be woken twice does no harm
+        for outlet in outlets:  # a second wake-up is harmless
             outlet.wake()
         raise
 
 
 class ClosedTransport:
-    """The transport of a client that has none: it has ended."""
+    """A placeholder used until a failover connection first connects."""
 
     closed = True
     read_data = False
@@ -129,7 +128,7 @@ class ClosedTransport:
         return b""
 
     def interrupt(self) -> None:
-        """Nobody waits."""
+        """Do nothing: reads never block."""
 
     def close(self) -> None:
-        """It is closed."""
+        """Do nothing: it is already closed."""

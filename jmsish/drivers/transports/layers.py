@@ -1,8 +1,4 @@
-"""What stands between a socket and the octets of AMQP: TLS, WebSocket, or both, one in the other.
-
-A layer has no socket. What came from the wire goes into :meth:`Layer.receive`, which gives the octets of the layer
-above; :meth:`Layer.send` takes those, and :meth:`Layer.take` gives what is to be written after every call.
-"""
+"""A common sans-I/O interface for the layers between a socket and AMQP: TLS, WebSocket, or both."""
 
 from __future__ import annotations
 
@@ -16,30 +12,34 @@ LAYER_FAILURES = (TlsFailure, WebSocketFailure)
 
 
 def describe_failure(failure: Exception) -> str:
-    """What went wrong, and in which layer."""
+    """Prefix a failure's text with the name of its layer."""
     return f"{'TLS' if isinstance(failure, TlsFailure) else 'WebSocket'}: {failure}"
 
 
 class Layer(Protocol):
-    """Octets of the wire below, of AMQP above. Raises one of :data:`LAYER_FAILURES`."""
+    """Converts between socket bytes and AMQP bytes.
+
+    ``receive`` decodes input and ``send`` encodes output. After any call, write the result of ``take`` to the
+    socket. Methods raise one of ``LAYER_FAILURES``.
+    """
 
     @property
     def established(self) -> bool:
-        """The handshake is done: octets of AMQP may pass."""
+        """Whether the handshake is complete."""
 
     @property
     def ended(self) -> bool:
-        """The peer has said that nothing more comes, though its socket may be open."""
+        """Whether the peer has closed the layer. Its socket may still be open."""
 
     @property
     def unread(self) -> bool:
-        """There is more in what came than :meth:`receive` gave: it gives more when called with nothing new."""
+        """Whether buffered input remains, which ``receive(b"")`` will decode."""
 
     @property
     def has_output(self) -> bool: ...
 
     def start(self) -> None:
-        """Begin the handshake; a server waits for what comes."""
+        """Start the handshake. Only a client needs to."""
 
     def receive(self, data: bytes) -> bytes: ...
 
@@ -48,18 +48,18 @@ class Layer(Protocol):
     def take(self) -> bytes: ...
 
     def close(self) -> None:
-        """Say that nothing more comes; the peer's answer is not waited for."""
+        """Queue the closing message without waiting for the peer's."""
 
     @property
     def is_secure(self) -> bool:
-        """Whether there is TLS in it."""
+        """Whether the layer includes TLS."""
 
     def peer_certificate(self) -> Mapping[str, Any] | None:
-        """What was verified of the peer's certificate, if it showed one."""
+        """Return the peer's verified certificate, if it presented one."""
 
 
 class SecureWebSocket:
-    """WebSocket inside of TLS."""
+    """WebSocket over TLS."""
 
     def __init__(self, lower: TlsCodec, upper: WebSocketCodec) -> None:
         self._lower = lower
@@ -68,7 +68,6 @@ class SecureWebSocket:
 
     @property
     def tls_established(self) -> bool:
-        """TLS is done, and what is spoken now is WebSocket."""
         return self._tls_established
 
     @property
@@ -124,26 +123,25 @@ class SecureWebSocket:
 
 
 def combine_layers(tls: TlsCodec | None, websocket: WebSocketCodec | None) -> Layer | None:
-    """What there is of both, as one."""
+    """Combine the given codecs into one layer, or return None if there are none."""
     if tls is not None and websocket is not None:
         return SecureWebSocket(tls, websocket)
     return websocket if tls is None else tls
 
 
 def handshake_error_type(layer: Layer) -> type[TlsFailure] | type[WebSocketFailure]:
-    """The failure of a layer's handshake, as far as it has come, that is nobody's word."""
+    """Return the exception class for a failure at the current handshake stage."""
     if isinstance(layer, SecureWebSocket):
         return WebSocketFailure if layer.tls_established else TlsFailure
     return TlsFailure if isinstance(layer, TlsCodec) else WebSocketFailure
 
 
 def handshake_stage(layer: Layer) -> str:
-    """The handshake that is under way."""
+    """Name the handshake in progress."""
     return "TLS" if handshake_error_type(layer) is TlsFailure else "WebSocket"
 
 
 def layer_name(layer: Layer) -> str:
-    """The layer as it stands in a repr."""
     if isinstance(layer, SecureWebSocket):
         return "WebSocket over TLS"
     return "TLS" if isinstance(layer, TlsCodec) else "WebSocket"

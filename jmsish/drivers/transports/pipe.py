@@ -16,11 +16,10 @@ _log = logging.getLogger("jmsish.drivers")
 
 
 class PipeEnd:
-    """The client's end of a pipe into an embedded broker.
+    """A pipe to an embedded broker: a ``Transport`` for the client and an ``Outlet`` for the broker.
 
-    ``send`` runs the broker in the calling thread when nobody else is running it, so an answer that needs nobody else
-    is there when ``send`` returns: no thread switch. Threads cost 20 µs to wake, so a reader is woken only when it
-    really waits.
+    ``send`` runs the broker in the calling thread if the broker is free, so the response is usually ready on return.
+    Waking a thread costs about 20 µs, so the reader is signalled only when it is actually waiting.
     """
 
     __slots__ = (
@@ -45,27 +44,26 @@ class PipeEnd:
         self.consumed = 0
         self.paused = False
         self.read_data = False
-        self._feed = feed  # b"" is the end, None says that there is room again
+        self._feed = feed  # see BrokerDriver.feed
         self._chunks: deque[bytes] = deque()
         self._ended = False  # by the broker
-        self._closed = False  # by us
+        self._closed = False  # by the client
         self._interrupted = False
         self._reader: Callable[[], None] | None = None
-        # A lock used as a signal: the one that waits takes it, the one that wakes releases it. A signal too many makes
-        # one turn of the loop in recv, never a lost wake-up.
+        # A lock used as a signal: acquire waits and release wakes. A spare signal only costs one more loop in recv.
         self._signal = threading.Lock()
         self._signal.acquire()
         self._waiting = False
 
     def connect(self, feed: Callable[[bytes | None], None]) -> None:
-        """Join the pipe to the driver that takes what is sent."""
+        """Set the function that passes sent data to the broker."""
         self._feed = feed
 
     @property
     def closed(self) -> bool:
         return self._closed
 
-    # The client's face.
+    # Transport interface.
 
     def send(self, data: bytes, deadline: float | None = None, yield_to_input: bool = False) -> None:
         if self._closed:
@@ -84,11 +82,11 @@ class PipeEnd:
             if chunks:
                 data = self._join_chunks(data)
             self.consumed += len(data)
-            # Looked at after consumed is written, as the driver looks at consumed after it has written held.
+            # Write `consumed`, then read `paused`. The driver does the reverse, so no resume is missed.
             if self.paused and self.delivered - self.consumed <= LOW_WATER and self._feed is not None:
                 self._feed(None)
             return data
-        # Once more: the last octets are always there before the end is said.
+        # Check the chunks again: the final data may have arrived just before the end.
         return b"" if self._closed or (self._ended and not chunks) else None
 
     def _join_chunks(self, first: bytes) -> bytes:
@@ -110,9 +108,8 @@ class PipeEnd:
             self._wait(deadline)
 
     def _wait(self, deadline: float | None) -> None:
-        """Until somebody wakes us, or the deadline."""
         self._waiting = True
-        # Whoever put something in before it could see the flag did not wake us: look again.
+        # Anything that arrived before the flag was set did not signal, so check again.
         if self._chunks or self._ended or self._closed or self._interrupted:
             self._waiting = False
             return
@@ -125,11 +122,10 @@ class PipeEnd:
             raise TimeoutError(f"nothing from {self.peer} in time")
 
     def set_reader(self, callback: Callable[[], None] | None) -> None:
-        """Call ``callback`` whenever octets, or the end, have arrived: in any thread, with no lock held.
+        """Set a callback for the arrival of data or end of input. It runs at once if either is pending.
 
-        It must only signal (set a flag, ``call_soon_threadsafe``): the thread that calls it has other connections to
-        see to. It is called also in a ``send`` of this very end, which the callback may tell by a flag of its own and
-        skip, if the sender looks with ``recv_nowait`` after each ``send``. Called at once if something is there.
+        The callback may run in any thread, with no lock held, and must only signal the reader. It also runs during
+        this pipe's own ``send``; a sender that calls ``recv_nowait`` afterwards can ignore those calls.
         """
         self._reader = callback
         if callback is not None and (self._chunks or self._ended):
@@ -147,7 +143,7 @@ class PipeEnd:
             self._feed(b"")
         release(self._signal)
 
-    # The broker's face (Outlet).
+    # Outlet interface.
 
     def deliver(self, data: bytes) -> None:
         self.delivered += len(data)

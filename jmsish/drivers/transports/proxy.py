@@ -1,4 +1,4 @@
-"""A way through an HTTP proxy: ``CONNECT host:port`` (RFC 9110, 9.3.6), octets in and out, no socket in between."""
+"""HTTP ``CONNECT`` tunnels (RFC 9110, 9.3.6) and proxy settings from the environment."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ from jmsish.drivers.transports.websocket import printable
 from jmsish.options import Proxy, read_proxy
 
 _MAX_RESPONSE_BYTES = 16 * 1024
-"""A proxy's answer has at most so many octets before what is behind it."""
 
 
 class ProxyFailure(Exception):
-    """The proxy did not open the way; the text says why in one line."""
+    """The proxy did not open the tunnel."""
 
 
 class ProxyTunnel:
-    """Asks a proxy for the way to a host. Write :attr:`request` first, then feed :meth:`receive`."""
+    """The sans-I/O ``CONNECT`` handshake. Write ``request``, then pass input to ``receive`` until ``established``."""
 
     def __init__(self, proxy: Proxy, authority: str) -> None:
         lines = [f"CONNECT {authority} HTTP/1.1", f"Host: {authority}"]
@@ -31,7 +30,7 @@ class ProxyTunnel:
         self._response = b""
 
     def receive(self, data: bytes) -> bytes:
-        """Take what came from the proxy and give what came behind its answer. Raises :class:`ProxyFailure`."""
+        """Parse the proxy's response and return any bytes that follow it. Raises ``ProxyFailure``."""
         self._response += data
         head, separator, rest = self._response.partition(b"\r\n\r\n")
         if not separator:
@@ -41,7 +40,7 @@ class ProxyTunnel:
         version, _, status = head.partition(b"\r\n")[0].decode("latin-1").partition(" ")
         if not version.startswith("HTTP/1.") or not status[:3].isdigit():
             raise ProxyFailure("the proxy's answer is no HTTP")
-        # RFC 9110, 9.3.6: "Any 2xx (Successful) response indicates" that the tunnel stands.
+        # Any 2xx status opens the tunnel (RFC 9110, 9.3.6).
         if status[0] != "2":
             raise ProxyFailure(f"the proxy answered HTTP {printable(status[:100])}")
         self.established = True
@@ -51,9 +50,10 @@ class ProxyTunnel:
 def proxy_from_environment(
     host: str, secure: bool, environment: Mapping[str, str] | None = None, *, port: int = 0
 ) -> Proxy | None:
-    """The proxy that ``HTTPS_PROXY`` (or ``HTTP_PROXY``, without TLS) names for a host, ``NO_PROXY`` respected.
+    """Return the proxy from ``HTTPS_PROXY``, or from ``HTTP_PROXY`` if the connection is not secure.
 
-    This machine itself is reached without one.
+    Loopback hosts and those in ``NO_PROXY`` get None. ``environment`` replaces the variables with a mapping whose
+    keys are ``https``, ``http`` and ``no``.
     """
     if host == "localhost" or _is_loopback(host):
         return None

@@ -1,15 +1,11 @@
-"""TCP, TLS and WebSocket for the blocking client: a thread that sends and one that waits, straight on the socket.
+"""The threaded client's TCP transport, with optional proxy, TLS and WebSocket, and address helpers.
 
-The socket is non-blocking; waiting is ``poll``, which looks at the socket and at a wake-up
-beside it. Without a layer between socket and AMQP no lock is held over a system call. With one, what is taken from the
-layer has to reach the wire in the order in which it was taken, and the thread that reads has something to say too (the
-answer to a ping): it says it if nobody is writing, and who writes looks again afterwards.
+Plain TCP needs no lock. With a layer, the reading thread can produce output too, such as a pong, so a write lock
+keeps the layer's output in order. The reader only tries that lock, and the writer checks for more output after
+releasing it.
 
-Closing while another thread is in a system call: a descriptor that is closed there may be given to somebody else's file
-at once, and the thread would read from that. So :meth:`SocketTransport.close` shuts the socket down, which brings the
-thread out, and the last one out closes the descriptor.
-
-Which hosts are this machine: what goes to them passes no wire that others can read.
+A closed descriptor can be reused at once, and a thread still using it would read from an unrelated file. ``close``
+therefore shuts the socket down, which wakes such threads, and the last one to leave closes the descriptor.
 """
 
 from __future__ import annotations
@@ -43,11 +39,10 @@ from jmsish.options import Proxy
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host, by its address or name, is this machine without asking anybody.
+    """Return whether the host is 127.0.0.0/8, ``::1`` or ``localhost``, without resolving it.
 
-    These are 127.0.0.0/8, ``::1`` and the name ``localhost``, which the machine itself knows. Names that end in it, or
-    in a dot, should lead nowhere else either (RFC 6761, 6.3), but many resolvers ask a name server for them, and who
-    answers there is not known. So it is with any other name that leads here.
+    ``*.localhost`` and ``localhost.`` do not count. RFC 6761, 6.3 reserves them, but many resolvers send them to
+    DNS.
     """
     host = host.strip("[]").partition("%")[0].lower()
     if host == "localhost":
@@ -63,12 +58,12 @@ def is_loopback(host: str) -> bool:
 
 _READ_SIZE = 1 << 18
 
-#: A peer that takes nothing for so many seconds is given up.
+# Seconds after which a write fails if the peer reads nothing.
 STALL_TIMEOUT = 60.0
 
 
 def address_text(host: str, port: int) -> str:
-    """``host:port`` as it stands in a URL: an IPv6 address in brackets."""
+    """Format ``host:port`` as in a URL, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -82,9 +77,10 @@ def connect_tcp(
     websocket: WebSocketCodec | None = None,
     proxy: Proxy | None = None,
 ) -> SocketTransport:
-    """Connect, through ``proxy``, with ``ssl_context`` by TLS, with ``websocket`` in that, within ``timeout`` seconds.
+    """Connect and complete the requested proxy, TLS and WebSocket handshakes within ``timeout`` seconds.
 
-    Raises :class:`~jmsish.errors.ConnectionLostError` that names host and port, what was being done, and why it failed.
+    Raises:
+        ConnectionLostError: The attempt failed. The text names the address, the stage and the cause.
     """
     deadline = None if timeout is None else monotonic() + timeout
     peer = address_text(host, port)
@@ -116,7 +112,7 @@ def connect_tcp(
 
 
 def create_client_tls(context: ssl.SSLContext | None, server_hostname: str, peer: str) -> TlsCodec | None:
-    """The TLS of a client, where there is any. Raises :class:`~jmsish.errors.ConnectionLostError` for no host name."""
+    """Create a TLS codec if there is a context. Raises ``ConnectionLostError`` for an invalid host name."""
     try:
         return None if context is None else TlsCodec(context, server_hostname=server_hostname)
     except (TlsFailure, ValueError) as failure:
@@ -124,11 +120,11 @@ def create_client_tls(context: ssl.SSLContext | None, server_hostname: str, peer
 
 
 def _connect(host: str, port: int, deadline: float | None) -> socket.socket:
-    """A connected socket to the first address of the host that answers."""
+    """Try the host's addresses in order and return the first socket that connects."""
     addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     failure: OSError | None = None
     for index, (family, kind, protocol, _, address) in enumerate(addresses):
-        # What is left of the time is shared, so that one address that swallows packets does not use it all up.
+        # Split the remaining time, so that one unresponsive address cannot use all of it.
         remaining = None if deadline is None else (deadline - monotonic()) / (len(addresses) - index)
         if remaining is not None and remaining <= 0:
             break
@@ -146,7 +142,7 @@ def _connect(host: str, port: int, deadline: float | None) -> socket.socket:
 
 
 def describe_connect_error(error: BaseException, timeout: float | None = None, stage: str = " (stage: connect)") -> str:
-    """Why connecting failed, in words, and at which stage."""
+    """Describe the cause and stage of a failed connect attempt."""
     if isinstance(error, socket.gaierror):
         return f"the name of the host cannot be resolved ({error.strerror}; stage: resolve)"
     if isinstance(error, UnicodeError):
@@ -166,7 +162,7 @@ def _describe_error(error: BaseException, timeout: float | None = None) -> str:
 
 
 class SocketTransport:
-    """A connected TCP socket, with TLS or WebSocket around the bytes after :meth:`start_layer`: a transport."""
+    """A ``Transport`` over a connected socket."""
 
     __slots__ = (
         "_buffer",
@@ -203,26 +199,26 @@ class SocketTransport:
         self._wakeup = Wakeup()
         self._spin = SpinWait()
         self._poll = ReadPoller(self._descriptor, self._wakeup.fileno())
-        # One buffer for all reads: its pages are touched as far as there is something to read, no further.
+        # Reused for all reads. Its pages are touched only as far as data fills them.
         self._buffer = bytearray(_READ_SIZE)
         self._view = memoryview(self._buffer)
         self._layer: Layer | None = None
-        self._write_lock = threading.Lock()  # a leaf, with a layer only: who takes octets from it writes them
-        self._early_data = b""  # came with the last octets of the handshake
-        self._unsent: bytes | memoryview = b""  # what was left when a deadline passed
-        self._stalled_since = 0.0  # since when the peer takes nothing, if it does not
+        self._write_lock = threading.Lock()  # used only with a layer
+        self._early_data = b""  # arrived together with the end of a handshake
+        self._unsent: bytes | memoryview = b""  # remainder of a blocked send
+        self._stalled_since = 0.0  # 0 while writes make progress
         self._ended = False
         self._closed = False
         self._interrupted = False
-        self._reading = False  # a thread is at the socket, to read ...
-        self._writing = False  # ... to write: the descriptor must stay open
+        self._reading = False  # the descriptor stays open while this or `_writing` is set
+        self._writing = False
 
     @property
     def closed(self) -> bool:
         return self._closed
 
     def fileno(self) -> int:
-        """The descriptor, for somebody who waits for it elsewhere (-1 when closed)."""
+        """Return the socket's descriptor, or -1 once it is closed."""
         return self._socket.fileno()
 
     # Sending.
@@ -245,7 +241,6 @@ class SocketTransport:
                 self._release()
 
     def _prepend_unsent(self, data: bytes) -> bytes | memoryview:
-        """With what was left before in front of it."""
         remaining, self._unsent = self._unsent, b""
         if not remaining:
             return data
@@ -259,14 +254,14 @@ class SocketTransport:
                 self._write(self._prepend_unsent(layer.take()), deadline, yield_to_input)
 
     def _write_layer_output(self, layer: Layer) -> None:
-        """What the layer itself has to say to what came, by the thread that reads, as far as the socket takes it."""
+        """Write the layer's own responses from the reading thread, without blocking."""
         while layer.has_output and self._write_lock.acquire(False):
             try:
                 self._unsent = self._prepend_unsent(layer.take())
                 with suppress(BlockingIOError):
                     self._unsent = self._unsent[self._socket.send(self._unsent) :]
             except OSError:
-                return  # reading will say so
+                return  # the next read reports the error
             finally:
                 self._write_lock.release()
 
@@ -286,7 +281,7 @@ class SocketTransport:
             raise ConnectionLostError(f"the connection to {self.peer} failed: {_describe_error(error)}") from error
 
     def _write_remaining(self, data: memoryview, deadline: float | None, yield_to_input: bool) -> None:
-        """The peer, or the network, does not take it all at once: wait as long as it goes forward, to the deadline."""
+        """Finish a partial write, waiting until the deadline for as long as the peer keeps reading."""
         self._stalled_since = self._stalled_since or monotonic()
         while data:
             now = monotonic()
@@ -343,8 +338,7 @@ class SocketTransport:
         return b"" if self._closed else data
 
     def _wait(self, deadline: float | None) -> None:
-        """Until the socket has something, or somebody calls; waiting first and reading then is what a waiter needs:
-        it has just asked for something that cannot be there yet."""
+        """Wait for input or a wake-up. ``recv`` waits before it reads, because a response is rarely there yet."""
         ready = self._spin.poll(self._poll.poll)
         if not ready:
             ready = self._poll.poll(None if deadline is None else max(deadline - monotonic(), 0.0) * 1000)
@@ -393,7 +387,7 @@ class SocketTransport:
     # Handshakes.
 
     def start_tunnel(self, tunnel: ProxyTunnel, deadline: float | None = None) -> None:
-        """Have a proxy open the way; nothing else may use the transport meanwhile."""
+        """Perform the proxy handshake. Requires exclusive use of the transport."""
         try:
             self._write(tunnel.request, deadline)
             while not tunnel.established:
@@ -405,7 +399,7 @@ class SocketTransport:
             raise ConnectionLostError(f"cannot connect to {self.peer}: {failure}") from failure
 
     def start_layer(self, layer: Layer, deadline: float | None = None) -> None:
-        """Do the handshake; nothing else may use the transport meanwhile."""
+        """Perform the layer's handshake. Requires exclusive use of the transport."""
         try:
             layer.start()
             while not layer.established:
@@ -417,11 +411,11 @@ class SocketTransport:
             self._write(layer.take())
         except LAYER_FAILURES as failure:
             with suppress(ConnectionLostError, *LAYER_FAILURES):
-                self._write(layer.take())  # what the peer is to hear of it
+                self._write(layer.take())  # send the alert
             raise ConnectionLostError(f"cannot connect to {self.peer}: {describe_failure(failure)}") from failure
         self._layer = layer
 
-    # The end.
+    # Closing.
 
     def interrupt(self) -> None:
         self._interrupted = True
@@ -439,14 +433,13 @@ class SocketTransport:
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # the peer was faster
+            pass  # already disconnected
         self._wakeup.set()
         self._release()
 
     def _close_in_child(self) -> None:
-        """In a child made by fork the connection is still the parent's: the child closes its copies, and says nothing.
-
-        A thread that was in a system call is not here, and may have left the layer locked.
+        """Close only a forked child's descriptors. The parent still uses the connection, and the layer may be
+        locked.
         """
         self._closed = True
         self._socket.close()
@@ -457,10 +450,10 @@ class SocketTransport:
             layer.close()
             self._socket.send(layer.take())
         except (OSError, *LAYER_FAILURES):
-            pass  # a courtesy
+            pass  # best effort
 
     def _release(self) -> None:
-        """The last one out closes the descriptors."""
+        """Close the descriptors unless a thread is still using them."""
         if not self._reading and not self._writing:
             self._socket.close()
             self._wakeup.close()

@@ -1,13 +1,6 @@
-"""The TLS of a listener, made from files, and made anew when they change; connections that are there stay.
+"""TLS contexts built from certificate files, and a sans-I/O TLS codec.
 
-TLS around bytes: ciphertext in and out on one side, plain octets on the other, no socket in between.
-
-The standard library's ``ssl`` does the work, over memory. OpenSSL's object may not be read and written by two threads
-at once, and ours are: a lock, a leaf that is held for computing only and never while waiting for a peer.
-
-The TLS of a connection, made from files: what is verified, what is shown, and at least TLS 1.2.
-
-A context that a program gives itself is used as it is.
+Contexts built here require TLS 1.2 or later. A context supplied by the application is used unchanged.
 """
 
 from __future__ import annotations
@@ -22,7 +15,7 @@ from typing import Any, Final
 from jmsish.drivers.files import Watched
 
 ALPN: Final = "amqp"
-"""What both ends say is spoken inside (RFC 7301), so that one port may serve several protocols."""
+"""The protocol name negotiated by ALPN (RFC 7301), which lets one port serve several protocols."""
 
 
 def client_context(
@@ -35,7 +28,7 @@ def client_context(
     verify_host: bool = True,
     alpn: bool = True,
 ) -> ssl.SSLContext:
-    """For a client. ``ValueError`` says which file is not what it should be."""
+    """Build a client context. Raises ``ValueError`` naming the file or setting that is invalid."""
     with _file_errors("tls_ca", ca):
         context = ssl.create_default_context(cafile=ca)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -68,12 +61,12 @@ def server_context(
     require_client_certificate: bool = False,
     alpn: bool = True,
 ) -> ssl.SSLContext:
-    """For a listener. ``ValueError`` says which file is not what it should be."""
+    """Build a listener's context. Raises ``ValueError`` naming the file or setting that is invalid."""
     if require_client_certificate and client_ca is None:
         raise ValueError("require_client_certificate needs client_ca: the certificates of those who may issue them")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    # OpenSSL before 3 has a client of TLS 1.2 shake hands again as often as it likes, which costs us ten times as much.
+    # OpenSSL before 3 lets a TLS 1.2 client renegotiate without limit, at ten times the cost to the server.
     context.options |= ssl.OP_NO_RENEGOTIATION
     if alpn:
         context.set_alpn_protocols([ALPN])
@@ -88,7 +81,7 @@ def server_context(
 
 
 class _PasswordCallback:
-    """What OpenSSL asks for the password of a key: without it would ask the terminal, and wait there for ever."""
+    """Supplies a key's password. Without a callback, OpenSSL would prompt on the terminal and block."""
 
     def __init__(self, name: str, password: str | None) -> None:
         self.name = name
@@ -105,7 +98,7 @@ class _PasswordCallback:
 def _load_certificate(
     context: ssl.SSLContext, certificate: tuple[str, str], key: tuple[str, str | None], password: _PasswordCallback
 ) -> None:
-    """A certificate and its key, each as the name of what says where it is, and the file."""
+    """Load a certificate and its key, each given as ``(setting name, path)``."""
     with _file_errors(*certificate, key[1], key[0], password):
         context.load_cert_chain(certificate[1], key[1], password)
 
@@ -122,14 +115,14 @@ _OPENSSL_REASONS: Final = {
 def _file_errors(
     name: str, path: str | None, key: str | None = None, key_name: str = "", password: _PasswordCallback | None = None
 ) -> Iterator[None]:
-    """What goes wrong with a file is told with its name."""
+    """Convert errors from loading a file into a ``ValueError`` that names the setting and path."""
     setting = f"{name}={path!r}" + (f", {key_name}={key!r}" if key is not None else "")
     try:
         yield
     except ssl.SSLError as error:
         reason = (error.reason or "").replace("_", " ").lower()
         detail = _OPENSSL_REASONS.get(reason, reason)
-        if not reason or reason == "pem lib":  # OpenSSL says no more of what it cannot read
+        if not reason or reason == "pem lib":  # OpenSSL gives no detail for unreadable input
             detail = f"there is no certificate {'with its key ' if key_name else ''}in it (PEM)"
             if password is not None and password.was_called:
                 detail = "the password does not open the key"
@@ -141,28 +134,27 @@ def _file_errors(
 
 
 class TlsFailure(Exception):
-    """The handshake or a record failed; the text says why in one line."""
+    """A TLS handshake or record failed."""
 
 
 class TlsCodec:
-    """The TLS of one connection.
+    """The TLS ``Layer`` of one connection.
 
-    Feed :meth:`receive` with what came from the socket; write what :meth:`take` gives to it after every call.
+    One thread may read while another writes. OpenSSL does not allow that, so a leaf lock guards the SSL object.
     """
 
     ended = False
-    """The peer has said ``close_notify``: what comes behind it is to be ignored (RFC 8446, 6.1), and its socket may
-    stay open until it has heard ours."""
+    """Whether the peer has sent ``close_notify``. Later input is ignored (RFC 8446, 6.1)."""
     is_secure = True
     unread = False
-    """Never: all that is complete is given at once."""
+    """Always false, because ``receive`` decodes every complete record."""
 
     def __init__(
         self, context: ssl.SSLContext, *, server_side: bool = False, server_hostname: str | None = None
     ) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        # The dot of a name that is whole is in no certificate, and SNI is without it (RFC 6066, 3).
+        # Neither certificates nor SNI include a trailing dot (RFC 6066, 3).
         name = server_hostname.removesuffix(".") if server_hostname is not None else None
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side, name)
         self._lock = threading.Lock()
@@ -170,11 +162,11 @@ class TlsCodec:
         self.established = False
 
     def start(self) -> None:
-        """Begin the handshake (the client speaks first)."""
+        """Queue the client's first handshake message."""
         self.receive(b"")
 
     def receive(self, data: bytes) -> bytes:
-        """Take ciphertext and give the plain octets that it completes. Raises :class:`TlsFailure`."""
+        """Decrypt input and return the plaintext that is complete."""
         try:
             with self._lock:
                 if data:
@@ -209,7 +201,7 @@ class TlsCodec:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def send(self, data: bytes) -> None:
-        """Encrypt; the ciphertext is in :meth:`take`."""
+        """Encrypt data for ``take`` to return."""
         try:
             with self._lock:
                 sent = self._ssl.write(data)
@@ -219,15 +211,15 @@ class TlsCodec:
             raise TlsFailure(sentence(error, b"")) from error
 
     def close(self) -> None:
-        """Say ``close_notify``; the peer's answer is not waited for."""
+        """Queue ``close_notify`` without waiting for the peer's."""
         with self._lock:
             try:
                 self._ssl.unwrap()
             except (ssl.SSLError, ValueError):
-                pass  # it wants the peer's answer, or the handshake was never done
+                pass  # the peer has not replied yet, or the handshake never finished
 
     def take(self) -> bytes:
-        """What is to be written to the socket."""
+        """Return the bytes to write to the socket."""
         with self._lock:
             return self._outgoing.read()
 
@@ -236,12 +228,12 @@ class TlsCodec:
         return self._outgoing.pending > 0
 
     def peer_certificate(self) -> Mapping[str, Any] | None:
-        """What the context has verified of the peer's certificate, if it showed one."""
+        """Return the peer's verified certificate, if it presented one."""
         return self._ssl.getpeercert() or None
 
 
 def sentence(error: ssl.SSLError, first: bytes) -> str:
-    """What went wrong, in words: OpenSSL's own speak of versions when the peer does not speak TLS at all."""
+    """Explain a TLS error. The peer's ``first`` bytes reveal other protocols, which OpenSSL calls a wrong version."""
     if first.startswith(b"AMQP"):
         return "the peer speaks AMQP without TLS"
     if first.startswith((b"HTTP/", b"GET ", b"POST ", b"PUT ", b"HEAD ", b"OPTIONS ", b"CONNECT ")):
@@ -261,14 +253,14 @@ _CERTIFICATE_ALERTS: Final = frozenset({
     "BAD_CERTIFICATE", "UNSUPPORTED_CERTIFICATE", "CERTIFICATE_REVOKED", "CERTIFICATE_EXPIRED", "CERTIFICATE_UNKNOWN",
     "UNKNOWN_CA", "CERTIFICATE_REQUIRED",
 })  # fmt: skip
-"""Alerts (RFC 8446, 6.2) by which a peer refuses the certificate that it was shown, or that there was none."""
+"""Alerts by which a peer reports a rejected or missing certificate (RFC 8446, 6.2)."""
 
 
 _log = logging.getLogger("jmsish.broker")
 
 
 class ServerCertificates:
-    """Gives the context for the next connection. See :func:`~jmsish.drivers.transports.tls.server_context`."""
+    """Provides a listener's TLS context and rebuilds it when the files change. Open connections are unaffected."""
 
     def __init__(
         self,
@@ -300,10 +292,10 @@ class ServerCertificates:
         )
 
     def __call__(self) -> ssl.SSLContext:
-        """The context of what the files hold now; the one before, with a warning, where they hold nothing of use.
+        """Return the context for a new connection.
 
-        They are looked at for each connection: a certificate and its key are two files, so a pair that does not fit may
-        be half of a change, whose other half comes.
+        If the files are invalid, log a warning and keep the previous context. This happens routinely while a
+        certificate and its key are replaced one after the other.
         """
         if self._watcher.changed():
             try:
@@ -315,6 +307,6 @@ class ServerCertificates:
         return self._context
 
     def reload(self) -> None:
-        """Read the files now, changed or not. ``ValueError`` says what is wrong with them; then the old ones stay."""
+        """Reload the files now. If they are invalid, raise ``ValueError`` and keep the previous context."""
         self._watcher.changed()
         self._context = self._load()

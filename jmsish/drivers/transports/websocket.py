@@ -1,11 +1,7 @@
-"""AMQP over WebSocket: octets of AMQP on one side, frames of RFC 6455 on the other, no socket in between.
+"""A sans-I/O codec for the OASIS AMQP WebSocket Binding 1.0, built on wsproto (the ``ws`` extra).
 
-The binding is that of OASIS (AMQP WebSocket Binding 1.0): the subprotocol ``amqp``, binary messages, and the octets of
-all messages, in order, are the octets of a connection; where a message ends means nothing. The library wsproto (extra
-``ws``) does the handshake and the frames. No compression is offered or taken, so that no small message unpacks to a
-large one, and a message is handed on as it comes in, so that a long one fills no memory.
-
-As with TLS, one thread may read while another writes: a lock, a leaf, held for computing only.
+Binary messages carry the AMQP byte stream; their boundaries have no meaning. To bound memory use, compression is
+never negotiated and message fragments are passed on as they arrive.
 """
 
 from __future__ import annotations
@@ -18,10 +14,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 SUBPROTOCOL = "amqp"
-"""The name of the binding (AMQP WebSocket Binding 1.0, 2.1)."""
+"""See AMQP WebSocket Binding 1.0, 2.1."""
 
 OLD_SUBPROTOCOL = "AMQPWSB10"
-"""Its name in an early draft, by which clients made for Service Bus ask. A server takes it too."""
+"""The name from an early draft, which Service Bus clients request. The server accepts it too."""
 
 _NORMAL, _GOING_AWAY, _UNSUPPORTED, _NO_STATUS = 1000, 1001, 1003, 1005  # RFC 6455, 7.4.1
 
@@ -29,32 +25,30 @@ MAX_PAYLOAD = 65536
 """Largest frame payload sent, in bytes. By default, Artemis closes the connection on a larger one."""
 
 _TEXT_LIMIT = 200
-"""So many characters of an answer that is no WebSocket are shown in the error."""
+"""Characters of an HTTP error body to include in the exception."""
 
 
 _TLS_RECORDS = (b"\x16\x03", b"\x15\x03")
-"""How a handshake and an alert begin (RFC 8446, 5.1)."""
+"""The first bytes of TLS handshake and alert records (RFC 8446, 5.1)."""
 
 _END_OF_HEAD = b"\r\n\r\n"
-"""Of a request (RFC 9112, 2.1)."""
+"""Ends the headers of an HTTP request (RFC 9112, 2.1)."""
 
 _RESPONSE_PREFIX = b"HTTP"
-"""How the answer to a client's handshake begins."""
 
 _BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nhere is AMQP 1.0 over WebSocket: %b\n"
 
 
 _EVENTS_PER_CALL = 16
-"""So many frames a server takes at a time, some tenths of a millisecond of work in the library: of the quarter of a
-megabyte that one read brings, a frame may be six octets, and the others wait meanwhile."""
+"""Frames that a server decodes per call, a fraction of a millisecond of work. One read can hold 40,000 tiny frames."""
 
 
 class WebSocketFailure(Exception):
-    """The handshake or a frame failed; the text says why in one line."""
+    """A WebSocket handshake or frame failed."""
 
 
 def printable(text: str) -> str:
-    """What a peer has said, so that an error shows it on any terminal."""
+    """Replace control characters in a peer's text, so that it is safe to show on a terminal."""
     return "".join(character if character.isprintable() else "?" for character in text)
 
 
@@ -70,14 +64,14 @@ def _import_wsproto() -> Any:
 
 
 class WebSocketCodec:
-    """The WebSocket of one connection.
+    """The WebSocket ``Layer`` of one connection. A leaf lock lets one thread read while another writes.
 
-    Feed :meth:`receive` with what came from the wire; write what :meth:`take` gives to it after every call.
-    ``ImportError`` where wsproto is not installed.
+    Raises:
+        ImportError: wsproto is not installed.
     """
 
     max_events = 0
-    """How many frames are taken by one call of :meth:`receive`; 0 for all that are there."""
+    """Frames to decode per ``receive`` call; 0 means all."""
 
     def __init__(self, client: bool) -> None:
         self._ws = _import_wsproto()
@@ -89,22 +83,22 @@ class WebSocketCodec:
         self._lock = threading.Lock()
         self.established = False
         self.ended = False
-        """The peer has closed: nothing more comes from it."""
+        """Whether the peer has closed or the layer has failed."""
         self.unread = False
-        """There are more frames in what came: :meth:`receive` takes them when it is called again, with nothing new."""
+        """Whether buffered frames remain, which ``receive(b"")`` will decode."""
 
     def start(self) -> None:
-        """Begin the handshake (the client speaks first)."""
+        """Start the handshake. Only a client needs to."""
 
     def receive(self, data: bytes) -> bytes:
-        """Take what came and give the octets of AMQP in it. Raises :class:`WebSocketFailure`."""
+        """Decode input and return the AMQP bytes in it."""
         if self.ended or not (data or self.unread):
             return b""
         parts: list[bytes] = []
         with self._lock:
             self.unread = False
             try:
-                if data:  # to the library no octets are the end
+                if data:  # an empty call only continues with buffered frames
                     self._connection.receive_data(data)
                 for number, event in enumerate(self._connection.events(), 1):
                     self._on_event(event, parts)
@@ -116,23 +110,23 @@ class WebSocketCodec:
                 self._send_error(error)
                 raise WebSocketFailure(self._describe_error(error, data)) from error
             except (ValueError, LookupError, RuntimeError) as error:
-                # The library does not foresee everything that can come, such as headers that are not ASCII.
+                # wsproto raises these for some malformed input, such as non-ASCII headers.
                 self.ended = True
                 raise WebSocketFailure(self._describe_error(error, data)) from error
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def send(self, data: bytes) -> None:
-        """One binary message; it is in :meth:`take`. What the peer does not want to hear any more is dropped."""
+        """Encode data as binary messages for ``take`` to return. Data sent after a close is dropped."""
         with self._lock:
             if not (self.ended or self._close_sent):
                 for start in range(0, len(data), MAX_PAYLOAD):
                     self._send_event(self._ws.events.BytesMessage(data=data[start : start + MAX_PAYLOAD]))
 
     def take(self) -> bytes:
-        """What is to be written to the wire."""
+        """Return the bytes to write to the socket."""
         with self._lock:
             if self._pong is not None:
-                # RFC 6455, 5.5.3: of several pings only the last needs an answer, so a flood of them costs nothing.
+                # Only the latest ping needs a pong (RFC 6455, 5.5.3), so a ping flood uses no memory.
                 pong, self._pong = self._pong, None
                 if not (self.ended or self._close_sent):
                     self._send_event(self._ws.events.Pong(payload=pong))
@@ -141,7 +135,7 @@ class WebSocketCodec:
         return data
 
     def close(self) -> None:
-        """Say that nothing more comes (RFC 6455, 7.1.2); the peer's answer is not waited for."""
+        """Queue a close frame without waiting for the peer's (RFC 6455, 7.1.2)."""
         with self._lock:
             if self.established and not (self.ended or self._close_sent):
                 self._close(_NORMAL, "")
@@ -153,9 +147,9 @@ class WebSocketCodec:
     is_secure = False
 
     def peer_certificate(self) -> None:
-        """None: only TLS has one."""
+        """Return None: only TLS has certificates."""
 
-    # With the lock held.
+    # The methods below require the lock.
 
     def _send_event(self, event: Any) -> None:
         self._output.append(bytes(self._connection.send(event)))
@@ -171,7 +165,7 @@ class WebSocketCodec:
         elif isinstance(event, events.Ping):
             self._pong = bytes(event.payload)
         elif isinstance(event, events.TextMessage):
-            # The binding, 2.2: AMQP travels in binary messages; RFC 6455 has a code for data of the other type.
+            # AMQP uses only binary messages (AMQP WebSocket Binding 1.0, 2.2).
             self.ended = True
             if not self._close_sent:
                 self._close(_UNSUPPORTED, "AMQP is binary")
@@ -182,7 +176,7 @@ class WebSocketCodec:
             self._on_handshake(event)
 
     def _on_close(self, event: Any, parts: list[bytes]) -> None:
-        """Of a frame that breaks the protocol the library makes a close, too: with what is to be said about it."""
+        """Handle a close frame, or a malformed frame, which wsproto also reports as a close event."""
         state = self._ws.connection.ConnectionState
         detected_locally = self._connection.state not in (state.REMOTE_CLOSING, state.CLOSED)
         self.ended = True
@@ -197,10 +191,10 @@ class WebSocketCodec:
             raise WebSocketFailure(f"the peer closed with the code {code}{reason}")
 
     def _on_handshake(self, event: Any) -> None:
-        """What the role makes of an event of the handshake; a pong asks for nothing."""
+        """Handle a handshake event. Pongs also arrive here and are ignored."""
 
     def _send_error(self, error: Any) -> None:
-        """RFC 6455, 7.1.7: a connection that fails is closed with the code of the fault, where there is one."""
+        """Send a close frame with the error's status code, if it has one (RFC 6455, 7.1.7)."""
         hint = error.event_hint
         if self.established and hint is not None and not self._close_sent:
             self._close_sent = True
@@ -217,7 +211,7 @@ class WebSocketCodec:
 
 
 class ClientWebSocket(WebSocketCodec):
-    """The client's end: asks for ``path`` at ``host``, as it is to stand in the header of that name."""
+    """The client side. It requests ``path`` and sends ``host`` as the Host header."""
 
     def __init__(self, host: str, path: str) -> None:
         super().__init__(client=True)
@@ -234,9 +228,9 @@ class ClientWebSocket(WebSocketCodec):
         if len(self._first) < len(_RESPONSE_PREFIX) and not self.ended:
             self._first += data[: len(_RESPONSE_PREFIX) - len(self._first)]
             if not _RESPONSE_PREFIX.startswith(self._first):
-                # Said at once: a header of AMQP has eight octets and no end of a line, which the library waits for.
+                # Fail early: wsproto waits for a line ending, which an AMQP protocol header does not have.
                 if len(self._first) < len(_RESPONSE_PREFIX) and self._first not in _TLS_RECORDS:
-                    return b""  # what it is shows with the next octets
+                    return b""  # too few bytes to identify the protocol
                 self.ended = True
                 raise WebSocketFailure(self._describe_error(Exception("the peer does not speak HTTP"), self._first))
         payload = super().receive(data)
@@ -271,13 +265,13 @@ class ClientWebSocket(WebSocketCodec):
 
     def _describe_error(self, error: Exception, data: bytes) -> str:
         detail = super()._describe_error(error, data)
-        if not self.established and "subprotocol" in detail:  # the library has met one that was not asked for
+        if not self.established and "subprotocol" in detail:  # the server chose one that was not offered
             return f"the server did not agree to the subprotocol {SUBPROTOCOL!r}: {error}"
         return detail
 
 
 def _bypasses_dns(host: str) -> bool:
-    """Whether a host of a URL is an address, or this machine by the name that browsers ask nobody for."""
+    """Return whether the host is an IP address or ``localhost``, which browsers do not look up."""
     if host == "localhost":
         return True
     try:
@@ -288,10 +282,11 @@ def _bypasses_dns(host: str) -> bool:
 
 
 class ServerWebSocket(WebSocketCodec):
-    """The broker's end. Every path is good.
+    """The broker side. It accepts any path.
 
-    ``origins`` are those whose pages may connect (``"*"`` for all): a browser says whose page it acts for, and without
-    this check any page could use a broker that its reader's machine can reach (RFC 6455, 10.2). Programs say nothing.
+    ``origins`` lists the web origins that may connect; ``"*"`` allows all. Without this check, any web page could
+    use a broker that its visitor's machine can reach (RFC 6455, 10.2). Requests without an Origin header are
+    accepted.
     """
 
     def __init__(self, origins: Collection[str] = ()) -> None:
@@ -305,7 +300,7 @@ class ServerWebSocket(WebSocketCodec):
         if len(self._first) < 4 and not self.ended:
             self._first += data[: 4 - len(self._first)]
             if self._first == b"AMQP" or self._first[:2] == b"\x16\x03":
-                # Who speaks first and is answered by nobody would wait: said at once, for the rest may never come.
+                # Fail early: this peer is waiting for a response and will never send an HTTP request.
                 text = self._describe_error(Exception(), self._first)
                 with self._lock:
                     self.ended = True
@@ -313,7 +308,7 @@ class ServerWebSocket(WebSocketCodec):
                 raise WebSocketFailure(text)
         if self.established or self.ended:
             return super().receive(data)
-        # What a client says before it has heard the answer the library would lose.
+        # wsproto drops frames that arrive together with the request, so pass them in separately.
         seen = self._tail + data
         end = seen.find(_END_OF_HEAD)
         rest = seen[end + len(_END_OF_HEAD) :] if end >= 0 else b""
@@ -340,8 +335,7 @@ class ServerWebSocket(WebSocketCodec):
             return True
         try:
             page = urlsplit(origin)
-            # Without TLS a name proves nothing: whose page it is can have its name lead to this machine afterwards,
-            # and is then of the same site for the browser. An address cannot be led elsewhere.
+            # Without TLS, DNS rebinding lets a foreign page share this host name. An IP address cannot be rebound.
             return page.netloc == host and (page.scheme == "https" or _bypasses_dns(page.hostname or ""))
         except ValueError:  # such as http://[
             return False
@@ -371,4 +365,4 @@ class ServerWebSocket(WebSocketCodec):
         try:
             self._send_response(hint.status_code, list(hint.headers), f"here is AMQP 1.0 over WebSocket: {error}")
         except self._ws.utilities.LocalProtocolError:
-            pass  # what came was no HTTP at all: nothing can be said to it
+            pass  # the input was not HTTP, so no response is possible
