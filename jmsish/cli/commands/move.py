@@ -37,8 +37,8 @@ examples:
 
 Within one broker, messages move in transactions, so an interrupted move neither loses nor duplicates any.
 With --to-url, each message is acknowledged only after the target has accepted it. An interrupted move loses none,
-but may leave the most recent ones on both brokers. This also works on brokers without transactions, such as
-RabbitMQ: give the same URL twice. The source's credentials and options are never used for the target.
+but may leave the most recent ones on both brokers. The same applies within a broker that has no transactions,
+such as RabbitMQ. The source's credentials and options are never used for --to-url.
 
 The move ends when the queue is empty or a moved message comes back. If the target refuses a message, it stops with
 status 1. Headers, properties and body are kept; the message ID, timestamp and delivery count are reset.
@@ -126,29 +126,41 @@ def send_options(message: jmsish.Message) -> dict[str, Any]:
 def move_between_brokers(
     arguments: argparse.Namespace, source: jmsish.Queue, target: jmsish.Destination, moved: Counter[str]
 ) -> None:
-    """Send, wait and acknowledge one message at a time, so that no message can overtake a rejected one."""
     url, options = url_with_options(arguments.to_url, arguments.to_option), credentials(arguments, "to_")
     timeout = send_timeout(arguments, url, options)
     with jmsish.connect(url, send_timeout=timeout, **options) as outbound, connect(arguments) as inbound:
-        producer = outbound.create_session().create_producer(target)
-        session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
-        consumer = session.create_consumer(source, arguments.selector)
-        sent_ids: set[str] = set()
-        while moved.total() != arguments.count and (message := consumer.receive_no_wait()) is not None:
-            if message.jms_message_id in sent_ids:
-                release(consumer, message)
-                raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
-            try:
-                # An asynchronous send locks its message, which could then not be released after a timeout.
-                outgoing = copy.copy(message)
-                send_confirmed(producer, outgoing, timeout, **send_options(message))
-            except (jmsish.JMSError, CommandError) as error:
-                release(consumer, message)
-                raise CommandError(f"cannot move to {target}: {error}; the rest remain on {source}") from error
-            moved[str(target)] += 1
-            message.acknowledge()
-            if outgoing.jms_message_id is not None:
-                sent_ids.add(outgoing.jms_message_id)
+        forward(inbound, outbound, source, target, arguments, timeout, moved)
+
+
+def forward(
+    inbound: jmsish.Connection,
+    outbound: jmsish.Connection,
+    source: jmsish.Queue,
+    target: jmsish.Destination,
+    arguments: argparse.Namespace,
+    timeout: float,
+    moved: Counter[str],
+) -> None:
+    """Send, wait and acknowledge one message at a time, so that no message can overtake a rejected one."""
+    producer = outbound.create_session().create_producer(target)
+    session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+    consumer = session.create_consumer(source, arguments.selector)
+    sent_ids: set[str] = set()
+    while moved.total() != arguments.count and (message := consumer.receive_no_wait()) is not None:
+        if message.jms_message_id in sent_ids:
+            release(consumer, message)
+            raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
+        try:
+            # An asynchronous send locks its message, which could then not be released after a timeout.
+            outgoing = copy.copy(message)
+            send_confirmed(producer, outgoing, timeout, **send_options(message))
+        except (jmsish.JMSError, CommandError) as error:
+            release(consumer, message)
+            raise CommandError(f"cannot move to {target}: {error}; the rest remain on {source}") from error
+        moved[str(target)] += 1
+        message.acknowledge()
+        if outgoing.jms_message_id is not None:
+            sent_ids.add(outgoing.jms_message_id)
 
 
 def release(consumer: jmsish.MessageConsumer, message: jmsish.Message) -> None:
@@ -167,8 +179,12 @@ def move_within_broker(
         try:
             session = connection.create_session(transacted=True)
         except jmsish.UnsupportedFeatureError as error:
-            raise CommandError(f"{error}; to move without transactions, pass the same URL as --to-url") from error
-        TransactedMove(session, source, target, arguments).run(moved)
+            if target is None:
+                raise CommandError("this broker has no transactions; give TO to move without them") from error
+            print_error("this broker has no transactions; if the move is interrupted, some messages may be duplicated")
+            forward(connection, connection, source, target, arguments, timeout, moved)
+        else:
+            TransactedMove(session, source, target, arguments).run(moved)
 
 
 class TransactedMove:

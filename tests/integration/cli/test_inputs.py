@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+import jmsish
 from jmsish.cli.main import main
 from tests.support.cli.commands import bodies
 
@@ -69,6 +70,8 @@ def test_config_encodings(run, run_failing, tmp_path):
     path.write_text("# café\n[queues.orders]\n", "utf-16")
     assert ": valid" in run("broker", "--config", str(path), "--check")
     assert ": valid" in run("broker", "--check", "--config", str(path))
+    with jmsish.EmbeddedBroker(config=path) as broker:
+        assert broker.queue("orders").depth == 0
     path.write_text("# café\n[queues.orders]\n", "cp1252")
     status, error = run_failing("broker", "--check", str(path))
     assert status == 1 and "line 1" in error and "UTF-8" in error

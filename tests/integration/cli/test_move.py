@@ -123,7 +123,9 @@ def test_full_target_loses_nothing(broker, other, run, run_failing, remote, over
     target.declare_queue("full", max_messages=2, overflow=overflow)
     run("send", broker.url, "q", "--header", f"delivery-mode={mode}", stdin="a\nb\nc\nd\ne\n")
     options = ("--to-url", other.url) if remote else ("--batch", "2")
-    status, _ = run_failing("move", broker.url, "q", "full", "--timeout", "0.5", *options)
+    status, _ = run_failing(
+        "move", broker.url, "q", "full", "--timeout", "1" if overflow == "block" else "30", *options
+    )
     assert status == 1
     assert bodies(target, "full") + bodies(broker, "q") == list("abcde")
     if remote:
@@ -137,6 +139,14 @@ def test_missing_target_uses_no_delivery_attempt(run, run_failing, remote):
         run("send", broker.url, "q", "-m", "a")
         status, error = run_failing("move", broker.url, "q", "typo", *(("--to-url", broker.url) if remote else ()))
         assert status == 1 and "typo" in error and bodies(broker, "q") == ["a"]
+
+
+def test_broker_without_transactions(run, run_failing):
+    with jmsish.EmbeddedBroker(profile="rabbitmq", config={"queues": {"q": {}, "r": {}}}) as broker:
+        run("send", broker.url, "q", stdin="a\nb\n")
+        status, warning = run_failing("move", broker.url, "q", "r")
+        assert status == 0 and "no transactions" in warning
+        assert (bodies(broker, "q"), bodies(broker, "r")) == ([], ["a", "b"])
 
 
 def test_to_url_onto_same_queue_terminates(broker, run, run_failing):
