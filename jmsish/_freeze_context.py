@@ -35,27 +35,27 @@ class EnteredFreeze(Protocol):
 
 ENCLOSING: Final[ContextVar[tuple[EnteredFreeze, ...]]] = ContextVar("jmsish_held", default=())
 """The freezes enclosing the running code, outermost first."""
-ANY: Final[dict[EnteredFreeze, None]] = {}
+ACTIVE: Final[dict[EnteredFreeze, None]] = {}
 """All entered freezes in the process. While this is empty, sends skip the deadlock check."""
 
 
 def enter(freeze: EnteredFreeze) -> None:
     """Record that a freeze's block has begun."""
-    ANY[freeze] = None
+    ACTIVE[freeze] = None
     ENCLOSING.set((*(outer for outer in ENCLOSING.get() if outer.is_held), freeze))
 
 
 def leave(freeze: EnteredFreeze) -> None:
     """Record that a freeze's block has ended."""
-    ANY.pop(freeze, None)
+    ACTIVE.pop(freeze, None)
     ENCLOSING.set(tuple(outer for outer in ENCLOSING.get() if outer is not freeze))
 
 
-def refuse_reentry(connection: ClientConnection, destination: Destination, payload: bytes) -> None:
+def check_send(connection: ClientConnection, destination: Destination, payload: bytes) -> None:
     """Raise FreezeReentryError if a ``vm://`` send would wait for the freeze that encloses it."""
-    for freeze in list(ANY):
+    for freeze in list(ACTIVE):
         if not freeze.is_held:
-            ANY.pop(freeze, None)  # it expired, or its owner died without leaving the block
+            ACTIVE.pop(freeze, None)  # it expired, or its owner died without leaving the block
     peer = connection.peer
     if not peer.startswith("vm://"):
         return

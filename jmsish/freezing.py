@@ -62,7 +62,7 @@ def named_items(items: Iterable[BindingSpec]) -> list[BindingSpec]:
     ]  # fmt: skip
 
 
-def owner() -> object:
+def current_owner() -> object:
     """Return the owner for a new freeze: the current task, or else the current thread."""
     asyncio = _asyncio()
     try:
@@ -117,7 +117,7 @@ def change(
 ) -> _T:
     """Run a binding change once the exchange is not frozen, waiting up to ``timeout`` seconds. For internal use."""
     limit = check_seconds(timeout, "timeout")
-    caller = owner()
+    caller = current_owner()
     _check_reentry(freezes, (exchange.name,), caller)
     change: PendingChange = _call(driver, lambda: freezes.write(exchange, action, caller, timeout=limit))
     try:
@@ -271,7 +271,7 @@ class Freeze:
     def _acquire(self) -> BrokerFreeze:
         if self._freeze is not None:
             raise IllegalStateError("a freeze can be used for only one block: call freeze() again")
-        caller = owner()
+        caller = current_owner()
         _check_reentry(self._freezes, self._names, caller)
         self._freeze = _call(
             self._driver,
@@ -289,7 +289,7 @@ class Freeze:
         if freeze is None:
             raise IllegalStateError("this freeze was not entered")
         _freeze_context.leave(self)
-        if freeze.owner is not owner():
+        if freeze.owner is not current_owner():
             self._cancel(freeze)
             raise IllegalStateError("a freeze must end in the same thread or task in which it began")
         if commit or freeze.is_held:  # do not mask the block's exception with FreezeExpiredError

@@ -18,8 +18,8 @@ from jmsish._api.consumer import check_destination as check_destination
 from jmsish._api.credentials import FetchToken, sasl_client, tls_context, token_maker, token_node, token_now
 from jmsish._api.metadata import ConnectionMetaData as ConnectionMetaData
 from jmsish._api.streams import EMPTY_BODY, message_of_stream
-from jmsish._freeze_context import ANY as FROZEN
-from jmsish._freeze_context import refuse_reentry
+from jmsish._freeze_context import ACTIVE as FROZEN
+from jmsish._freeze_context import check_send
 from jmsish._version import VERSION
 from jmsish.client.client_ids import check_client_id
 from jmsish.client.connection import DESIRED, ClientConnection
@@ -351,7 +351,7 @@ class ProducerFace(ProducerSettings):
         else:
             made = None, self._octets(body, destination), self._delivery_mode
         if FROZEN:
-            refuse_reentry(self._core.session.connection, destination, made[1])
+            check_send(self._core.session.connection, destination, made[1])
         return made
 
     def _make_head(
@@ -361,7 +361,7 @@ class ProducerFace(ProducerSettings):
         message, payload, mode = self._prepare(message_of_stream(given), destination, *wanted)
         assert payload.endswith(EMPTY_BODY)
         if FROZEN:
-            refuse_reentry(self._core.session.connection, destination, payload)
+            check_send(self._core.session.connection, destination, payload)
         return message, payload[: -len(EMPTY_BODY)], mode
 
     def _context(

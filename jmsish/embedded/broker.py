@@ -32,13 +32,13 @@ from jmsish.drivers.server.connector import Dialer
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import Listener, SocketReactor
 from jmsish.drivers.transports.tls import ServerCertificates
-from jmsish.embedded.listeners import check_authenticator, check_exposure, check_listen, tls_of, websocket_of
+from jmsish.embedded.listeners import check_authenticator, check_exposure, check_listen, create_tls, websocket_factory
 from jmsish.embedded.policy import Policy
 from jmsish.embedded.router import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
 from jmsish.embedded.views import ExchangeView, QueueView
 from jmsish.errors import IllegalStateError, UnsupportedFeatureError
-from jmsish.freezing import Freeze, Name, change, name_of, owner
+from jmsish.freezing import Freeze, Name, change, current_owner, name_of
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -147,7 +147,7 @@ class EmbeddedBroker:
         return RouterNode(self._name, config, clock=self._clock, authenticator=self._authenticator)
 
     def _set_file_users(self, users: Mapping[str, User]) -> None:
-        self._call(lambda: self._core.authentication.take_file(users))
+        self._call(lambda: self._core.authentication.set_file_users(users))
 
     # Lifecycle.
 
@@ -265,10 +265,10 @@ class EmbeddedBroker:
         """
         check_listen(host, port)
         check_role(self._core.config.router, role)
-        websocket = websocket_of(protocol, origins)
-        tls = tls_of(ssl_context, certificate, key, key_password, client_ca, require_client_certificate, protocol)
+        websocket = websocket_factory(protocol, origins)
+        tls = create_tls(ssl_context, certificate, key, key_password, client_ca, require_client_certificate, protocol)
         if not allow_insecure:
-            check_exposure(host, port, tls, asks=self._core.authentication.is_required)
+            check_exposure(host, port, tls, authenticates=self._core.authentication.is_required)
         with self._lifecycle_lock:
             if not self._running:
                 raise IllegalStateError(f"the broker {self._name!r} is not running: call start() before listen()")
@@ -520,7 +520,7 @@ class EmbeddedBroker:
             FreezeTimeoutError: The timeout expired.
         """
         exchange = self.exchange(name)._view.exchange
-        name, caller = exchange.name, owner()
+        name, caller = exchange.name, current_owner()
         if self._call(lambda: self._broker.freezes.is_held_by(exchange, caller)):
             self._call(lambda: self._broker.delete_exchange(name))
         else:

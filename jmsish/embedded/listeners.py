@@ -16,7 +16,7 @@ from jmsish.drivers.transports.websocket import ServerWebSocket
 Tls = ssl.SSLContext | ServerCertificates | None
 
 
-def websocket_of(protocol: object, origins: object) -> Callable[[], ServerWebSocket] | None:
+def websocket_factory(protocol: object, origins: object) -> Callable[[], ServerWebSocket] | None:
     """Return a factory for each client's WebSocket layer, or None for plain AMQP."""
     if protocol not in PROTOCOLS:
         raise ValueError(f"protocol must be one of {', '.join(PROTOCOLS)}, not {protocol!r}")
@@ -55,7 +55,7 @@ def check_listen(host: object, port: object) -> None:
         raise ValueError(f"port must be from 0 to 65535, not {port}")
 
 
-def tls_of(
+def create_tls(
     ssl_context: object,
     certificate: str | None,
     key: str | None,
@@ -95,10 +95,10 @@ def demands_certificate(tls: Tls) -> bool:
     return tls is not None and tls.demands_certificate
 
 
-def check_exposure(host: str, port: int, tls: Tls, *, asks: bool) -> None:
+def check_exposure(host: str, port: int, tls: Tls, *, authenticates: bool) -> None:
     """Raise ValueError if other machines could connect without TLS or without authentication."""
     missing = []
-    if not (asks or demands_certificate(tls)):
+    if not (authenticates or demands_certificate(tls)):
         missing.append("no authentication (configure users, users_file, an authenticator or client certificates)")
     if tls is None:
         missing.append("no TLS (configure a certificate and key)")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from jmsish.broker.config.remote_hosts import INSIDE, host_said
+from jmsish.broker.config.remote_hosts import IN_PROCESS_HOST, normalise_host
 from jmsish.broker.router.node import RouterNode
-from jmsish.broker.security.admission import Denials, Denied
+from jmsish.broker.security.admission import ConnectionDenied, Denials
 from jmsish.broker.security.permissions import Grant
 from jmsish.broker.server.broker import Broker
 from jmsish.drivers.server.driver import BrokerDriver
@@ -120,7 +120,7 @@ class Policy:
 
     # Inspection.
 
-    def permissions_for(self, user: str, *, host: str = INSIDE, vhost: str | None = None) -> Grant:
+    def permissions_for(self, user: str, *, host: str = IN_PROCESS_HOST, vhost: str | None = None) -> Grant:
         """Evaluate the policy for a connection without opening one.
 
         Args:
@@ -135,10 +135,10 @@ class Policy:
             JMSSecurityError: The connection would be denied. The message gives the reason.
             ValueError: ``host`` is a DNS name; names are not resolved.
         """
-        address = host_said(host)
+        address = normalise_host(host)
         try:
-            return self._call(lambda: self._broker.admission.decide(user, address, vhost))
-        except Denied as denied:
+            return self._call(lambda: self._broker.admission.evaluate(user, address, vhost))
+        except ConnectionDenied as denied:
             raise JMSSecurityError(str(denied)) from None
 
     grant = permissions_for  # the name in 0.1.0

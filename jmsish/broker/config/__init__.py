@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from jmsish.broker.config.errors import ConfigTable, ConfigurationError, ErrorCollector
 from jmsish.broker.config.listeners import ListenerConfig
+from jmsish.broker.config.reader import ConfigTable, ConfigurationError, ErrorCollector
 from jmsish.broker.config.root import BrokerConfig
 
 __all__ = ["BrokerConfig", "ConfigurationError", "ErrorCollector", "ListenerConfig", "ConfigTable"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.settings import near_miss
 from jmsish.sasl.oauth import TOKEN_MECHANISMS
 from jmsish.sasl.scram import SCRAM_MECHANISMS

@@ -58,7 +58,7 @@ def scram_key(mechanism: str, password: str, *, iterations: int = DEFAULT_ITERAT
     return ScramKey.derive(mechanism, password, salt=token_bytes(SALT_LENGTH), iterations=iterations).text()
 
 
-class Users:
+class UserDirectory:
     """Verifies credentials without revealing which user names exist.
 
     An unknown name must look like a wrong password, so it gets a decoy key derived from the name and a seed. Keys

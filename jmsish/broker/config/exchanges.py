@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from jmsish.broker.common.names import MANAGEMENT, check_text
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, TYPES, Binding, parse_binding
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings, near_miss
 
 AMQ_TOPIC: Final = "amq.topic"

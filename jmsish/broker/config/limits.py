@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.engine.limits import Limits
 

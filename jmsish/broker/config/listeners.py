@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.router import ROLES, RouterConfig, check_listener_role
 
 TLS_KEYS: Final = ("certificate", "key", "key_password", "client_ca", "require_client_certificate")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.settings import DEFAULT, MAX_CONNECTIONS
 
 POLICY_KEYS: Final = (

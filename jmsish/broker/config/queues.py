@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jmsish.broker.common.names import check_queue_name
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.settings import QueueSettings
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 ANY_HOST: Final = "*"
 LOCALHOST: Final = "localhost"
-INSIDE: Final = "127.0.0.1"
+IN_PROCESS_HOST: Final = "127.0.0.1"
 """The host assigned to in-process (``vm://``) connections."""
 
 Address = IPv4Address | IPv6Address
@@ -91,10 +91,10 @@ def parse_ip(host: str) -> Address | None:
     return address
 
 
-def host_said(text: str) -> str:
+def normalise_host(text: str) -> str:
     """Return the canonical form of an IP address or ``localhost``; raise ValueError for other names."""
     if text.strip().lower() == LOCALHOST:
-        return INSIDE
+        return IN_PROCESS_HOST
     address = parse_ip(text.strip())
     if address is None:
         raise ValueError(f"{text!r} is not an IP address (10.0.0.1, ::1) or {LOCALHOST!r}: names are not looked up")
@@ -110,7 +110,7 @@ def is_loopback_host(host: str) -> bool:
 def host_of(peer: str) -> str:
     """Return the host part of ``host:port``. In-process peers count as loopback."""
     if peer.startswith("vm://") or not peer:
-        return INSIDE
+        return IN_PROCESS_HOST
     host = peer if peer.endswith("]") or ":" not in peer else peer.rpartition(":")[0]
     address = parse_ip(host)
     return host if address is None else str(address)

@@ -9,12 +9,12 @@ from typing import Any, Final
 from jmsish.broker.config.authentication import AuthenticationConfig, read_authentication
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User
-from jmsish.broker.config.errors import ConfigTable, ErrorCollector
 from jmsish.broker.config.exchanges import ExchangeConfig, read_bindings, read_exchanges
 from jmsish.broker.config.limits import LimitsConfig, read_limits
 from jmsish.broker.config.listeners import ListenerConfig, read_listeners
 from jmsish.broker.config.policy import MAX_TRANSACTION_SIZE, read_policy
 from jmsish.broker.config.queues import read_queues
+from jmsish.broker.config.reader import ConfigTable, ErrorCollector
 from jmsish.broker.config.router import (
     ConnectorConfig,
     LinkRouteConfig,

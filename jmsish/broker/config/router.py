@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import urlsplit
 
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 
 MODES: Final = ("standalone", "interior", "edge")
 ROLES: Final = ("normal", "inter-router", "edge")

@@ -303,7 +303,7 @@ WILDCARD: Final = "*"
 MAX_CONNECTIONS: Final = 65_535
 UNLIMITED: Final = 2_147_483_647
 """A link limit this high is treated as no limit."""
-RIGHTS: Final = ("may_create", "may_delete", "may_bind", "may_freeze", "may_purge", "may_manage")
+PERMISSION_KEYS: Final = ("may_create", "may_delete", "may_bind", "may_freeze", "may_purge", "may_manage")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -356,7 +356,7 @@ OPEN_GROUP: Final = GroupSettings(
     may_manage=True,
 )
 """A group without restrictions."""
-IMPLIED_GROUP: Final = replace(OPEN_GROUP, may_manage=None)
+IMPLICIT_GROUP: Final = replace(OPEN_GROUP, may_manage=None)
 """The group of allowed unknown users if none is configured. It may do anything but administer."""
 
 

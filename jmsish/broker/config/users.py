@@ -7,7 +7,7 @@ from typing import Final
 
 from jmsish.broker.common.names import check_text
 from jmsish.broker.config.credentials import User
-from jmsish.broker.config.errors import ConfigTable
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.sasl.scram import ScramKey, normalise
 
 SCRAM_KEYS: Final = {"scram_sha_256": "SCRAM-SHA-256", "scram_sha_512": "SCRAM-SHA-512"}

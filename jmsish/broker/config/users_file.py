@@ -16,7 +16,7 @@ from secrets import token_bytes
 from typing import Final
 
 from jmsish.broker.config.credentials import SALT_LENGTH, User
-from jmsish.broker.config.errors import ConfigTable, ErrorCollector
+from jmsish.broker.config.reader import ConfigTable, ErrorCollector
 from jmsish.broker.config.users import SCRAM_KEYS, read_users
 from jmsish.sasl.scram import DEFAULT_ITERATIONS, LONGEST_TEXT, MOST_ITERATIONS, ScramKey, normalise
 
@@ -73,7 +73,7 @@ def _quote(text: str) -> str:
     return '"' + "".join(f"\\u{ord(char):04x}" if char < " " or char == "\x7f" else char for char in escaped) + '"'
 
 
-def make_user(name: str, password: str, *, iterations: int = ITERATIONS) -> User:
+def create_user(name: str, password: str, *, iterations: int = ITERATIONS) -> User:
     """Create a user with salted keys for every SCRAM mechanism; raise ValueError for an invalid argument."""
     if not name or not name.isprintable() or normalise(name) is None:
         raise ValueError(f"invalid user name {name!r}: expected printable characters that SASLprep allows")

@@ -6,16 +6,16 @@ from typing import Final
 
 from jmsish.broker.common.names import check_text
 from jmsish.broker.config.acl import AccessList, check_item, check_pattern
-from jmsish.broker.config.errors import ConfigTable
 from jmsish.broker.config.hostnames import HostnameIndex
 from jmsish.broker.config.policy import MAX_ULONG
+from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.remote_hosts import RemoteHosts, parse_ranges
 from jmsish.broker.config.settings import (
     DEFAULT,
-    IMPLIED_GROUP,
+    IMPLICIT_GROUP,
     MAX_CONNECTIONS,
     MAX_LONG,
-    RIGHTS,
+    PERMISSION_KEYS,
     UNLIMITED,
     WILDCARD,
     GroupSettings,
@@ -31,7 +31,7 @@ GROUP_KEYS: Final = (
     "users", "remote_hosts", "max_message_size", "max_connections_per_user", "max_connections_per_host",
     "max_frame_size", "max_sessions", "max_session_window", "max_senders", "max_receivers", "sources", "targets",
     "source_pattern", "target_pattern", "allow_anonymous_sender", "allow_dynamic_source", "allow_user_id_proxy",
-    *RIGHTS,
+    *PERMISSION_KEYS,
 )  # fmt: skip
 MIN_FRAME_SIZE: Final = 512
 """MIN-MAX-FRAME-SIZE (AMQP 1.0, 2.4.1)."""
@@ -64,7 +64,7 @@ def read_vhost(table: ConfigTable) -> VhostSettings:
         table.errors.add(f"{where}: {member} must be in one group only, but is in {first!r} and {second!r}")
     allow_unknown_user = table.flag("allow_unknown_user")
     if allow_unknown_user and DEFAULT not in groups:
-        groups[DEFAULT] = IMPLIED_GROUP
+        groups[DEFAULT] = IMPLICIT_GROUP
     return VhostSettings(
         aliases=table.strings("aliases"),
         max_message_size=table.integer("max_message_size", None, maximum=MAX_ULONG),

@@ -188,7 +188,7 @@ def check_target(connection: AddressSubject, target: Target) -> None:
 def check_management(connection: AddressSubject, *, receives: bool) -> None:
     """Require permission to use the management node."""
     grant = connection.grant
-    if not grant.may_ask_management(grant.sources if receives else grant.targets):
+    if not grant.may_use_management(grant.sources if receives else grant.targets):
         raise LinkDenied("it may not manage (may_manage)")
 
 
@@ -196,7 +196,7 @@ def may_send(connection: AddressSubject, address: str) -> bool:
     """Return whether the connection may send to an address."""
     grant = connection.grant
     if address == MANAGEMENT:
-        return grant.may_ask_management(grant.targets)
+        return grant.may_use_management(grant.targets)
     return grant.targets(address) or connection.temporaries.owns(address)
 
 

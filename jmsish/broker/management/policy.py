@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import with_ulongs
 from jmsish.broker.config.policy import POLICY_KEYS
-from jmsish.broker.config.settings import RIGHTS, GroupSettings, VhostSettings
+from jmsish.broker.config.settings import PERMISSION_KEYS, GroupSettings, VhostSettings
 from jmsish.broker.config.vhosts import GROUP_KEYS, VHOST_KEYS
 from jmsish.broker.management.entities import coerce
 from jmsish.broker.management.request import (
@@ -46,7 +46,7 @@ _ATTRIBUTE_TYPES: Final[dict[str, type]] = {
         for key in (*POLICY_KEYS, *VHOST_KEYS, *GROUP_KEYS)
         if getattr(defaults, key, None) is not None
     },
-    **dict.fromkeys(RIGHTS, bool),
+    **dict.fromkeys(PERMISSION_KEYS, bool),
 }
 """The type of each attribute, used to convert values sent as strings."""
 

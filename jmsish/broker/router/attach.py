@@ -123,7 +123,7 @@ def _is_management(
     """Return whether the link addresses the management node, after checking the permission to use it."""
     if terminus.address != MANAGEMENT or terminus.dynamic or connection.is_neighbour:
         return False
-    if not connection.grant.may_ask_management(is_permitted):
+    if not connection.grant.may_use_management(is_permitted):
         raise LinkDenied("not permitted to use management (may_manage)")
     return True
 

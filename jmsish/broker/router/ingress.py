@@ -380,7 +380,7 @@ class Ingress:
     def _handle_request(self, delivery: Delivery) -> None:
         """Authorize and execute a management request sent on an anonymous link."""
         grant = self.connection.grant
-        if not grant.may_ask_management(grant.targets):
+        if not grant.may_use_management(grant.targets):
             raise Refusal(UNAUTHORIZED_ACCESS, f"not permitted to send to {MANAGEMENT!r}")
         if not delivery.complete:
             text = f"a request larger than {STREAM_FROM} bytes requires a link to {MANAGEMENT!r}"

@@ -119,7 +119,9 @@ class RouterNode:
         role: str | None = None,
     ) -> RouterConnection:
         """Create an inbound connection for a listener with ``role``. In-process peers may choose any role."""
-        sasl = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
+        sasl = self.authentication.create_sasl_server(
+            trusted=trusted, identity=identity, certificate=certificate, exposed=exposed
+        )
         engine = self._engine(server=True, container_id=self.router, properties=product_properties(VERSION), sasl=sasl)
         listener_role = role or (None if trusted else NORMAL)
         connection = RouterConnection(

@@ -24,7 +24,7 @@ from jmsish.broker.config.hostnames import HostnameIndex
 from jmsish.broker.config.policy import POLICY_KEYS, read_policy_values
 from jmsish.broker.config.settings import (
     DEFAULT,
-    IMPLIED_GROUP,
+    IMPLICIT_GROUP,
     OPEN_VHOST,
     UNLIMITED,
     GroupSettings,
@@ -149,7 +149,7 @@ CONNECTION_DISALLOWED: Final = "connection disallowed by local policy"
 _log = logging.getLogger("jmsish.broker")
 
 
-class Denied(Exception):
+class ConnectionDenied(Exception):
     """The policy denies a connection. The reason is only for the log and in-process callers."""
 
     def __init__(self, reason: str, vhost: str | None = None) -> None:
@@ -197,18 +197,18 @@ class Admission:
 
     # --- policy evaluation
 
-    def decide(self, user: str, host: str, hostname: str | None) -> Grant:
+    def evaluate(self, user: str, host: str, hostname: str | None) -> Grant:
         """Return the permissions that a connection would get, or raise ConnectionDenied."""
         vhost = self._hostnames.find(hostname) or self.default_vhost
         if vhost is None:
-            raise Denied(f"there is no virtual host {hostname!r}, and no default one")
+            raise ConnectionDenied(f"there is no virtual host {hostname!r}, and no default one")
         settings = self.vhosts[vhost]
         name = settings.group_of(user)
         if name is None:
-            raise Denied(f"the user {user!r} is not in any group of the virtual host {vhost!r}", vhost)
+            raise ConnectionDenied(f"the user {user!r} is not in any group of the virtual host {vhost!r}", vhost)
         group = settings.groups[name]
         if host not in group.remote_hosts:
-            raise Denied(f"the group {name!r} of {vhost!r} does not allow the remote host {host!r}", vhost)
+            raise ConnectionDenied(f"the group {name!r} of {vhost!r} does not allow the remote host {host!r}", vhost)
         self._check_limits(vhost, settings, group, user, host)
         return build_permissions(self.config, vhost, settings, name, user)
 
@@ -229,7 +229,7 @@ class Admission:
             ),
         ):
             if count >= limit:
-                raise Denied(f"the virtual host {vhost!r} has {count} {label}; the limit is {limit}", vhost)
+                raise ConnectionDenied(f"the virtual host {vhost!r} has {count} {label}; the limit is {limit}", vhost)
 
     # --- connection tracking
 
@@ -239,8 +239,8 @@ class Admission:
         denials = self.denials
         user, host = connection.identity or "anonymous", connection.host
         try:
-            grant = self.decide(user, host, hostname)
-        except Denied as denied:
+            grant = self.evaluate(user, host, hostname)
+        except ConnectionDenied as denied:
             suffix = connection.broker.log_limiter.admit("connection", connection.broker.now())
             if suffix is not None:
                 _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), suffix)
@@ -254,8 +254,8 @@ class Admission:
         """Count a connection that has not named its virtual host yet toward the first one that would admit it."""
         for hostname in (None, *self.vhosts):
             try:
-                grant = self.decide(connection.identity or "anonymous", connection.host, hostname)
-            except Denied:
+                grant = self.evaluate(connection.identity or "anonymous", connection.host, hostname)
+            except ConnectionDenied:
                 continue
             self._count(connection, grant)
             return True
@@ -416,7 +416,7 @@ def _merge(previous: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str
 
 def _explicit_groups(settings: VhostSettings) -> dict[str, dict[str, Any]]:
     """Return the groups in configuration format, omitting the implicit default group."""
-    return {name: group.to_mapping() for name, group in settings.groups.items() if group is not IMPLIED_GROUP}
+    return {name: group.to_mapping() for name, group in settings.groups.items() if group is not IMPLICIT_GROUP}
 
 
 def _existence_message(label: str, name: str, exists: bool) -> str:

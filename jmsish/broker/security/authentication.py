@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from jmsish.broker.config.authentication import AuthenticationConfig
-from jmsish.broker.config.credentials import User, Users
+from jmsish.broker.config.credentials import User, UserDirectory
 from jmsish.broker.security.certificates import identity_of
 from jmsish.sasl.mechanisms import CONTROL
 from jmsish.sasl.negotiation import SaslServer
@@ -38,17 +38,17 @@ class Authentication:
     ) -> None:
         self.config = config
         self._configured = users
-        self._users = Users(users)
+        self._users = UserDirectory(users)
         self._seed: bytes | None = None  # keeps decoy salts stable across reloads
         self._authenticator = authenticator
         self.is_required = bool(users or config.users_file or authenticator)
         """Whether clients must authenticate. An empty users file denies all logins."""
 
-    def take_file(self, users: Mapping[str, User]) -> None:
+    def set_file_users(self, users: Mapping[str, User]) -> None:
         """Replace the users from the users file. Users in the configuration take precedence."""
-        self._users = Users({**users, **self._configured}, self._seed)
+        self._users = UserDirectory({**users, **self._configured}, self._seed)
 
-    def offer(
+    def create_sasl_server(
         self,
         *,
         trusted: bool,
@@ -92,7 +92,7 @@ class Authentication:
             judged=True,
         )
 
-    def _credential_mechanisms(self, users: Users) -> list[str]:
+    def _credential_mechanisms(self, users: UserDirectory) -> list[str]:
         """Return the mechanisms for which credentials can be verified."""
         if not self.is_required:
             return []
@@ -111,7 +111,7 @@ _CLEARTEXT_MECHANISMS: Final = frozenset(("PLAIN", *TOKEN_MECHANISMS))
 class _CredentialChecker:
     """Checks the credentials of one connection."""
 
-    users: Users
+    users: UserDirectory
     identity: str | None
     open_to_all: bool
 

@@ -58,7 +58,7 @@ class Grant:
         """Return whether the peer may receive from the address."""
         return self.sources(address)
 
-    def may_ask_management(self, is_allowed: Callable[[str], bool]) -> bool:
+    def may_use_management(self, is_allowed: Callable[[str], bool]) -> bool:
         """Return whether the peer may use the management node. Pass ``sources`` or ``targets``."""
         return self.may_administer or (self.may_manage and is_allowed(MANAGEMENT))
 

@@ -122,7 +122,9 @@ class Broker:
             exposed: Third parties can read the traffic.
             role: The listener's role. Only routers use it.
         """
-        sasl = self.authentication.offer(trusted=trusted, identity=identity, certificate=certificate, exposed=exposed)
+        sasl = self.authentication.create_sasl_server(
+            trusted=trusted, identity=identity, certificate=certificate, exposed=exposed
+        )
         engine = engine_kind()(
             server=True,
             container_id=f"jmsish-broker-{self.name}",

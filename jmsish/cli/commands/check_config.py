@@ -11,24 +11,24 @@ from typing import Any
 from jmsish._textio import read_text
 from jmsish.broker import Broker, ConfigurationError
 from jmsish.broker.common.topic_trie import ANY, ONE, words_of
-from jmsish.broker.config.remote_hosts import INSIDE, host_said
-from jmsish.broker.config.settings import DEFAULT, IMPLIED_GROUP, RIGHTS, GroupSettings, VhostSettings
+from jmsish.broker.config.remote_hosts import IN_PROCESS_HOST, normalise_host
+from jmsish.broker.config.settings import DEFAULT, IMPLICIT_GROUP, PERMISSION_KEYS, GroupSettings, VhostSettings
 from jmsish.broker.config.users_file import parse_users
-from jmsish.broker.security.admission import Denied
+from jmsish.broker.security.admission import ConnectionDenied
 from jmsish.broker.security.permissions import Grant
 from jmsish.cli.errors import UsageError
 from jmsish.cli.output import print_error, print_line
-from jmsish.embedded.listeners import check_exposure, tls_of
+from jmsish.embedded.listeners import check_exposure, create_tls
 from jmsish.sasl.scram import SCRAM_MECHANISMS
 
 OPEN = "open to all"
-_RIGHTS = tuple(right for right in RIGHTS if right != "may_manage")  # may_manage has its own rows
+_RIGHTS = tuple(right for right in PERMISSION_KEYS if right != "may_manage")  # may_manage has its own rows
 
 
 def check(path: str, config: Mapping[str, Any], user: str | None, host: str | None, vhost: str | None) -> int:
     """Print the errors or warnings, then the permissions of ``user``, if given. Return the exit status."""
     try:
-        remote_host = host_said(host or INSIDE)
+        remote_host = normalise_host(host or IN_PROCESS_HOST)
     except ValueError as error:
         raise UsageError(f"--host: {error}") from None
     try:
@@ -69,7 +69,7 @@ def _load_users(broker: Broker, directory: Path) -> tuple[set[str], list[str]]:
         return users, []
     try:
         file_users = parse_users(read_text(directory / configured, legacy=False))
-        broker.authentication.take_file(file_users)
+        broker.authentication.set_file_users(file_users)
         return users | file_users.keys(), []
     except OSError as error:
         return users, [f"the broker would not start here: users_file {configured!r}: {error.strerror or error}"]
@@ -82,7 +82,7 @@ def _mechanism_warnings(broker: Broker) -> Iterable[str]:
     allowed = broker.config.authentication.mechanisms
     if allowed is None or not broker.authentication.is_required or set(allowed) - {*SCRAM_MECHANISMS, "PLAIN"}:
         return  # a certificate or a custom authenticator may still work
-    if not broker.authentication.offer(trusted=False).mechanisms:
+    if not broker.authentication.create_sasl_server(trusted=False).mechanisms:
         yield "[authentication] mechanisms lists none that all users support, so network logins will fail"
 
 
@@ -106,9 +106,11 @@ def _listener_warnings(broker: Broker, directory: Path) -> Iterable[str]:
         certificate, key, client_ca = paths
         requires_certificate = entry.require_client_certificate
         try:
-            tls = tls_of(None, certificate, key, entry.key_password, client_ca, requires_certificate, entry.protocol)
+            tls = create_tls(
+                None, certificate, key, entry.key_password, client_ca, requires_certificate, entry.protocol
+            )
             if not entry.allow_insecure:
-                check_exposure(entry.host, entry.port, tls, asks=broker.authentication.is_required)
+                check_exposure(entry.host, entry.port, tls, authenticates=broker.authentication.is_required)
         except ValueError as error:
             yield f"the broker would not start here: [[listeners]] {number}: {error}"
 
@@ -142,7 +144,7 @@ def _vhost_warnings(prefix: str, vhost: VhostSettings) -> Iterable[str]:
     """Warn about one virtual host. ``prefix`` is its TOML header without the closing bracket."""
     if not vhost.groups:
         yield f"{prefix}] has no groups, so all connections to it are denied"
-    elif vhost.groups.get(DEFAULT) is IMPLIED_GROUP:
+    elif vhost.groups.get(DEFAULT) is IMPLICIT_GROUP:
         yield f"{prefix}] allows unknown users and has no group {DEFAULT!r}: one is implied, {OPEN}"
     for group, settings in vhost.groups.items():
         section_name = f"{prefix}.groups.{group}]"
@@ -171,8 +173,8 @@ def _is_near_wildcard(word: str) -> bool:
 def _describe_access(broker: Broker, user: str, host: str, vhost: str | None) -> list[str]:
     """Describe a user's access, using the same admission logic as a real connection."""
     try:
-        permissions = broker.admission.decide(user, host, vhost)
-    except Denied as denied:
+        permissions = broker.admission.evaluate(user, host, vhost)
+    except ConnectionDenied as denied:
         return [f"{user} may not connect from {host}: {denied}"]
     settings = broker.admission.vhosts[permissions.vhost]
     group = settings.groups[permissions.group]
@@ -205,7 +207,7 @@ def _permission_rows(permissions: Grant, group: GroupSettings) -> Iterable[tuple
     for name in ("allow_anonymous_sender", "allow_dynamic_source", "allow_user_id_proxy", *_RIGHTS):
         yield name, "yes" if getattr(permissions, name) else "no"
     can_send, can_receive = (
-        permissions.may_ask_management(access) for access in (permissions.targets, permissions.sources)
+        permissions.may_use_management(access) for access in (permissions.targets, permissions.sources)
     )
     yield "management node", "yes" if can_send and can_receive else "requests only" if can_send else "no"
     yield "policy", "may change it" if permissions.may_administer else "may not change it"

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 from jmsish._textio import TextError, read_lines, read_text
-from jmsish.broker.config.credentials import User, Users
+from jmsish.broker.config.credentials import User, UserDirectory
 from jmsish.broker.config.users import SCRAM_KEYS, login_name
-from jmsish.broker.config.users_file import ITERATIONS, format_users, make_user, parse_users
+from jmsish.broker.config.users_file import ITERATIONS, create_user, format_users, parse_users
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import printable
 from jmsish.cli.parsing import OneLineParser, add_command, positive_int
@@ -76,7 +76,7 @@ def passwd(arguments: argparse.Namespace) -> int:
 
 
 def _set_password(arguments: argparse.Namespace, *, new: bool) -> int:
-    user = make_user(arguments.name, ask_password(twice=True), iterations=arguments.iterations)
+    user = create_user(arguments.name, ask_password(twice=True), iterations=arguments.iterations)
 
     def store(users: UserTable) -> None:
         if new:
@@ -100,7 +100,7 @@ def remove(arguments: argparse.Namespace) -> int:
 
 
 def verify(arguments: argparse.Namespace) -> int:
-    users = Users(read_users(arguments.file))
+    users = UserDirectory(read_users(arguments.file))
     result = users.check(arguments.name, ask_password(twice=False))
     if (result() if callable(result) else result) is None:
         raise CommandError("incorrect user name or password")  # does not reveal whether the user exists

@@ -204,16 +204,16 @@ def test_another_broker_is_another_matter() -> None:
 
 def test_a_holder_that_never_left_its_block_costs_others_nothing() -> None:
     with broker_with_x() as broker:
-        before = set(_holding.ANY)  # what other tests have left
+        before = set(_holding.ACTIVE)  # what other tests have left
         thread = threading.Thread(target=broker.exchange("x").freeze().__enter__)
         thread.start()
         thread.join(30)
-        assert len(set(_holding.ANY) - before) == 1
+        assert len(set(_holding.ACTIVE) - before) == 1
         with jmsish.connect(broker.url) as connection, connection.create_session() as session:
             producer = session.create_producer(session.create_queue("x"))
             producer.send("m")  # finds the holder dead
             producer.send("m")  # and forgets it
-        assert not _holding.ANY and broker.queue("q").depth == 2
+        assert not _holding.ACTIVE and broker.queue("q").depth == 2
 
 
 def test_what_is_over_is_let_go() -> None:

@@ -15,7 +15,7 @@ import trustme
 
 import jmsish
 from jmsish.broker import read_bearer, scram_key
-from jmsish.broker.config.users_file import format_users, make_user
+from jmsish.broker.config.users_file import create_user, format_users
 from jmsish.drivers import frame_trace
 from jmsish.drivers.files import replace_file
 from jmsish.drivers.transports.tls import client_context
@@ -234,12 +234,12 @@ async def test_the_file_of_users_is_read_again_when_it_changes(
     place.listen()
     alice = {"username": "alice", "password": "secret"}
     await place.refused(**alice)
-    replace_file(str(path), format_users({"alice": make_user("alice", "secret", iterations=4096)}))
+    replace_file(str(path), format_users({"alice": create_user("alice", "secret", iterations=4096)}))
     inside = await place.connect(**alice)
     replace_file(str(path), "not = [toml")
     await place.connect(**alice)
     assert "keeping the previous users" in caplog.text
-    replace_file(str(path), format_users({"bob": make_user("bob", "secret", iterations=4096)}))
+    replace_file(str(path), format_users({"bob": create_user("bob", "secret", iterations=4096)}))
     await place.refused(**alice)
     await send(inside, "orders", "m1")
     path.unlink()
@@ -430,7 +430,7 @@ async def test_a_listener_of_the_configuration_has_the_same_rule_and_files_besid
     config.write_text(listener)
     with pytest.raises(ValueError, match="refused"):
         jmsish.EmbeddedBroker(config=config).start()
-    replace_file(str(tmp_path / "users.toml"), format_users({"u": make_user("u", "p", iterations=4096)}))
+    replace_file(str(tmp_path / "users.toml"), format_users({"u": create_user("u", "p", iterations=4096)}))
     config.write_text(f'[authentication]\nusers_file = "users.toml"\n{listener}certificate = "server.pem"\n')
     with jmsish.EmbeddedBroker(config=config) as broker:
         assert broker.listeners[0].url.startswith("amqps://0.0.0.0:")

@@ -9,8 +9,8 @@ import pytest
 
 from jmsish.broker import BrokerConfig, ConfigurationError, scram_key
 from jmsish.broker.config.authentication import AuthenticationConfig
-from jmsish.broker.config.credentials import User, Users
-from jmsish.broker.config.users_file import make_user
+from jmsish.broker.config.credentials import User, UserDirectory
+from jmsish.broker.config.users_file import create_user
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.certificates import identity_of, subject_text
 from jmsish.broker.security.throttle import FREE_FAILURES, MAX_DELAY, MAX_PENDING
@@ -37,7 +37,7 @@ def offered(
     users: dict[str, User] | None = None, ask: Any = None, config: dict[str, Any] | None = None, **given: Any
 ) -> list[str]:
     broker = Authentication(AuthenticationConfig(**(config or {})), users or {}, ask)
-    return list(broker.offer(**{"trusted": False, **given}).mechanisms)
+    return list(broker.create_sasl_server(**{"trusted": False, **given}).mechanisms)
 
 
 ALICE = {"alice": User("secret")}
@@ -76,24 +76,24 @@ def test_anonymous_is_off_as_soon_as_there_are_users() -> None:
         broker = Authentication(
             AuthenticationConfig(**given.get("config", {})), given.get("users", {}), given.get("ask")
         )
-        assert not broker.offer(trusted=False).allow_no_sasl
+        assert not broker.create_sasl_server(trusted=False).allow_no_sasl
 
 
 def test_an_empty_file_of_users_lets_nobody_in() -> None:
     world = World({"authentication": {"users_file": "users.toml"}})
     assert world.connect(sasl=SaslClient(), trusted=False).failed
     assert world.connect(sasl=SaslClient(username="u", password="p"), trusted=False).failed
-    world.broker.authentication.take_file({"u": User("p")})
+    world.broker.authentication.set_file_users({"u": User("p")})
     assert not world.connect(sasl=SaslClient(username="u", password="p"), trusted=False).failed
 
 
 def test_users_of_the_file_come_and_go_and_those_of_the_configuration_stay() -> None:
     world = World(USERS)
-    world.broker.authentication.take_file({"bob": User("word"), "alice": User("other")})
+    world.broker.authentication.set_file_users({"bob": User("word"), "alice": User("other")})
     for name, password, enters in (("bob", "word", True), ("alice", "secret", True), ("alice", "other", False)):
         peer = world.connect(sasl=SaslClient(username=name, password=password), trusted=False)
         assert bool(peer.failed) is not enters
-    world.broker.authentication.take_file({})
+    world.broker.authentication.set_file_users({})
     assert world.connect(sasl=SaslClient(username="bob", password="word"), trusted=False).failed
 
 
@@ -157,7 +157,7 @@ def test_a_certificate_without_a_name_is_nobody(kind: str) -> None:
 
 def test_no_name_has_orders_for_a_terminal_in_it() -> None:
     """Where every name is believed, too: a client made by hand says it, for ours does not."""
-    ask = Authentication(AuthenticationConfig(), {}).offer(trusted=False).authenticate
+    ask = Authentication(AuthenticationConfig(), {}).create_sasl_server(trusted=False).authenticate
     assert ask("PLAIN", "\x1b[31mred", "") is None and ask("PLAIN", "a\nb", "") is None
     assert (ask("PLAIN", "J\u00fcrgen", ""), ask("PLAIN", "", "")) == ("J\u00fcrgen", "anonymous")
 
@@ -253,11 +253,11 @@ def test_an_unknown_name_and_a_wrong_password_hear_the_same_after_the_same_work(
     assert heard["alice"] == heard["nobody"]
 
 
-@pytest.mark.parametrize("user", [User("pässwörd"), make_user("jürgen", "pässwörd", iterations=4096)])
+@pytest.mark.parametrize("user", [User("pässwörd"), create_user("jürgen", "pässwörd", iterations=4096)])
 def test_what_saslprep_costs_is_the_same_for_an_unknown_name(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     from jmsish.broker.config import credentials as users
 
-    known = Users({"jürgen": user})
+    known = UserDirectory({"jürgen": user})
     work: list[str] = []
     monkeypatch.setattr(users, "normalise", lambda text: work.append(text) or normalise(text))
     spent = {}
@@ -276,11 +276,11 @@ def test_a_secret_key_of_the_broker_makes_up_keys_that_say_nothing() -> None:
 
 
 def salted(*names: str, iterations: int = 4096) -> dict[str, User]:
-    return {name: make_user(name, "secret", iterations=iterations) for name in names}
+    return {name: create_user(name, "secret", iterations=iterations) for name in names}
 
 
 def heard_by(broker: Authentication, *names: str) -> list[tuple[bytes, int]]:
-    server = broker.offer(trusted=False)
+    server = broker.create_sasl_server(trusted=False)
     assert server.scram is not None
     keys = [server.scram("SCRAM-SHA-256", name)[0] for name in names]
     return [(key.salt, key.iterations) for key in keys]
@@ -290,24 +290,24 @@ def test_what_an_unknown_name_hears_stays_as_long_as_what_a_known_one_hears() ->
     """Else whoever asks before and after a new file, or a restart, learns who is a user: a salt in the file stays."""
     users, names = salted("alice", "bob") | salted("carl", iterations=5000), ("alice", "carl", "nobody", "somebody")
     broker = Authentication(AuthenticationConfig(users_file="f"), {})
-    broker.take_file(users)
+    broker.set_file_users(users)
     before = heard_by(broker, *names)
-    broker.take_file(users | salted("dora"))
+    broker.set_file_users(users | salted("dora"))
     assert heard_by(broker, *names) == before
-    broker.take_file(users | {"eve": User("a password in the clear")})
+    broker.set_file_users(users | {"eve": User("a password in the clear")})
     assert heard_by(broker, *names) == before
     again = Authentication(AuthenticationConfig(users_file="f"), {})
-    again.take_file(users)
+    again.set_file_users(users)
     assert heard_by(again, *names) == before
     other = Authentication(AuthenticationConfig(users_file="f"), {})
-    other.take_file(salted("alice", "bob"))
+    other.set_file_users(salted("alice", "bob"))
     assert heard_by(other, *names)[2:] != before[2:]
 
 
 def test_what_a_name_costs_stays_the_same_too() -> None:
     """An unknown name is compared with the key of some user: with that of the same one, whoever asks again."""
     users = salted("a") | salted("b", iterations=5000) | salted("c", iterations=6000)
-    first, second = Users(users), Users(users)
+    first, second = UserDirectory(users), UserDirectory(users)
     for name in ("nobody", "somebody", "x", "y"):
         assert first._decoy_keys(name) is second._decoy_keys(name)
 

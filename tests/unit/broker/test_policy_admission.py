@@ -20,7 +20,7 @@ def test_without_policy_everybody_is_let_in_and_counted() -> None:
     """W12: without `vhosts` an open `$default` is implied."""
     world = World()
     peer = world.connect(hostname="anything")
-    grant = world.broker.admission.decide("joe", "1.2.3.4", None)
+    grant = world.broker.admission.evaluate("joe", "1.2.3.4", None)
     assert (grant.vhost, grant.group, grant.max_senders) == ("$default", "$default", None)
     assert grant.may_send_to("a") and grant.may_receive_from("b") and grant.may_administer
     assert denials(world) == VhostDenials(connections_approved=1, connections_current=1)
@@ -32,7 +32,7 @@ def test_without_policy_everybody_is_let_in_and_counted() -> None:
 
 def test_an_open_virtual_host_is_implied_where_only_users_are_configured() -> None:
     world = World({"users": {"alice": {"password": "secret"}}})
-    assert world.broker.admission.decide("alice", "1.2.3.4", "x").vhost == "$default"
+    assert world.broker.admission.evaluate("alice", "1.2.3.4", "x").vhost == "$default"
 
 
 # --- (1) connections of the whole broker

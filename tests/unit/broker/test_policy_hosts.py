@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.broker.config.hostnames import HostnameIndex
-from jmsish.broker.config.remote_hosts import RemoteHosts, host_of, host_said
+from jmsish.broker.config.remote_hosts import RemoteHosts, host_of, normalise_host
 
 NAMES = {
     "main": ["main.example.com", "alias"],
@@ -116,13 +116,13 @@ def test_malformed_remote_hosts_are_refused(text: str) -> None:
      ("::ffff:10.0.0.7", "10.0.0.7"), ("[::1]", "::1")],
 )  # fmt: skip
 def test_the_host_that_somebody_asks_about(said: str, host: str) -> None:
-    assert host_said(said) == host
+    assert normalise_host(said) == host
 
 
 @pytest.mark.parametrize("said", ["", "*", "broker.example.com", "10.0.0.0/8", "10.0.0.1:5672"])
 def test_who_asks_about_a_host_by_a_name_that_is_not_looked_up_is_told_so(said: str) -> None:
     with pytest.raises(ValueError, match="names are not looked up"):
-        host_said(said)
+        normalise_host(said)
 
 
 @pytest.mark.parametrize("alias", ["::1", "[::1]"])

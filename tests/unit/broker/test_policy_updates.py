@@ -251,7 +251,7 @@ def test_none_takes_a_setting_back_so_that_it_is_inherited_again() -> None:
     admission = made.broker.admission
 
     def size() -> int:
-        return admission.decide("joe", "127.0.0.1", None).max_message_size
+        return admission.evaluate("joe", "127.0.0.1", None).max_message_size
 
     assert size() == 10
     admission.put_group(VHOST, "all", {"max_message_size": None, "max_senders": 3})
@@ -260,7 +260,7 @@ def test_none_takes_a_setting_back_so_that_it_is_inherited_again() -> None:
     assert size() == 5000
     made.broker.change_policy({"max_message_size": None})
     assert size() == 0 == made.broker.config.max_message_size
-    assert admission.decide("joe", "127.0.0.1", None).max_senders == 3
+    assert admission.evaluate("joe", "127.0.0.1", None).max_senders == 3
 
 
 def test_none_for_one_form_of_the_addresses_leaves_the_other() -> None:
@@ -340,7 +340,7 @@ def test_unknown_users_do_not_gain_by_the_loss_of_their_group() -> None:
     assert status == 400 and "allow_unknown_user" in description
     with pytest.raises(ValueError, match="would become unrestricted"):
         made.broker.admission.delete_group(VHOST, "$default")
-    assert not made.broker.admission.decide("joe", "127.0.0.1", None).may_send_to("orders")
+    assert not made.broker.admission.evaluate("joe", "127.0.0.1", None).may_send_to("orders")
     made.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
     assert ask(made, "DELETE", "group", name=f"{VHOST}/$default")[0] == 204
     assert not is_let_in(as_user(made))

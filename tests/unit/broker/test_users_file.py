@@ -6,16 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.broker.config.credentials import User, Users
+from jmsish.broker.config.credentials import User, UserDirectory
 from jmsish.broker.config.users import login_name
-from jmsish.broker.config.users_file import format_users, make_user, parse_users
+from jmsish.broker.config.users_file import create_user, format_users, parse_users
 
 FEW = 4096
 
 
 def test_what_is_written_is_read_again() -> None:
     users = {
-        "alice": make_user("alice", "secret", iterations=FEW),
+        "alice": create_user("alice", "secret", iterations=FEW),
         'a "b" \\ c.d': User('pa"ss\\', {}, "CN=x"),
         "Jürgen 🙂": User("word"),
     }
@@ -24,7 +24,7 @@ def test_what_is_written_is_read_again() -> None:
 
 def test_a_file_of_another_system_is_read() -> None:
     """With a mark of the order of octets, and lines that end as they do there."""
-    users = {"alice": make_user("alice", "secret", iterations=FEW)}
+    users = {"alice": create_user("alice", "secret", iterations=FEW)}
     assert parse_users("\ufeff" + format_users(users).replace("\n", "\r\n")) == users
 
 
@@ -39,17 +39,17 @@ def test_any_name_and_password_survive(named: list[tuple[str, str]]) -> None:
 
 
 def test_a_key_is_of_the_password_and_no_password_is_in_the_file() -> None:
-    user = make_user("alice", "secret", iterations=FEW)
+    user = create_user("alice", "secret", iterations=FEW)
     text = format_users({"alice": user})
     assert "secret" not in text and text.count("4096:") == 2 and "[alice]" in text
-    check = Users(parse_users(text)).check
+    check = UserDirectory(parse_users(text)).check
     for password, right in (("secret", "alice"), ("wrong", None)):
         question = check("alice", password)
         assert callable(question) and question() == right
 
 
 def test_two_users_of_one_password_have_different_keys() -> None:
-    one, two = (make_user("u", "same", iterations=FEW) for _ in range(2))
+    one, two = (create_user("u", "same", iterations=FEW) for _ in range(2))
     assert one.keys["SCRAM-SHA-256"] != two.keys["SCRAM-SHA-256"]
 
 
@@ -66,7 +66,7 @@ def test_two_users_of_one_password_have_different_keys() -> None:
 )
 def test_what_cannot_be_a_user(name: str, password: str, said: str) -> None:
     with pytest.raises(ValueError, match=said) as caught:
-        make_user(name, password)
+        create_user(name, password)
     assert "hunter" not in str(caught.value)
 
 

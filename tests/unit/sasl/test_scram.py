@@ -10,7 +10,7 @@ import pytest
 import scramp
 
 from jmsish.broker.config.authentication import AuthenticationConfig
-from jmsish.broker.config.credentials import User, Users, scram_key
+from jmsish.broker.config.credentials import User, UserDirectory, scram_key
 from jmsish.broker.security.authentication import Authentication
 from jmsish.codec.conditions import Fault
 from jmsish.engine import events
@@ -30,7 +30,7 @@ def user_with_key(mechanism: str, password: str, iterations: int = 4096) -> User
 
 def sasl_server(users: dict[str, User]) -> SaslServer:
     """Return a broker's SASL settings for these users, without the deferred verdict."""
-    server = Authentication(AuthenticationConfig(), users).offer(trusted=False)
+    server = Authentication(AuthenticationConfig(), users).create_sasl_server(trusted=False)
     server.judged, server.prepare = False, None
     return server
 
@@ -74,9 +74,9 @@ def test_stored_key_replaces_the_password(mechanism: str) -> None:
 
 def test_offered_mechanisms_suit_every_user() -> None:
     both, less, more = User("x"), user_with_key("SCRAM-SHA-256", "x"), user_with_key("SCRAM-SHA-512", "x")
-    assert Users({"a": both}).mechanisms == ("SCRAM-SHA-512", "SCRAM-SHA-256")
-    assert Users({"a": both, "b": less}).mechanisms == ("SCRAM-SHA-256",)
-    assert Users({"a": more, "b": less}).mechanisms == ()
+    assert UserDirectory({"a": both}).mechanisms == ("SCRAM-SHA-512", "SCRAM-SHA-256")
+    assert UserDirectory({"a": both, "b": less}).mechanisms == ("SCRAM-SHA-256",)
+    assert UserDirectory({"a": more, "b": less}).mechanisms == ()
     assert identity(opened({"a": more, "b": less}, username="b", password="x")) == ("b", "PLAIN")
 
 
@@ -106,7 +106,7 @@ def test_unknown_user_looks_like_wrong_password(mechanism: str, make_user: Any) 
 
 
 def failed_login(broker: Authentication, mechanism: str, name: str, password: str) -> list[Frame]:
-    server = broker.offer(trusted=False)
+    server = broker.create_sasl_server(trusted=False)
     server.judged, server.prepare = False, None
     peer = RawPeer(sasl=server)
     frames = peer.raw(SASL_HEADER)[1:]
