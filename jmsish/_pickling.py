@@ -13,12 +13,24 @@ from typing import Any
 
 _MESSAGES = ("Message", "TextMessage", "BytesMessage", "MapMessage", "StreamMessage", "ObjectMessage")
 _OPTIONS = ("ConnectionOptions", "ConnectionTarget", "FailoverOptions", "Proxy")
+_BROKER_VALUES = (
+    "BrokerConfig", "ConnectionView", "Denials", "ExchangeSettings", "QueueSettings", "SubscriptionView",
+    "TransactionView", "User", "VhostDenials",
+)  # fmt: skip
 
 _LOCATIONS = {
     **{name: f"jmsish.message.{name}" for name in _MESSAGES},
     **{name: f"jmsish.options.{name}" for name in _OPTIONS},
     "ReceivedMessage": "jmsish.codec.message.ReceivedMessage",
     # The rest occur only in pickles from 0.1.0.
+    **{name: f"jmsish.broker.{name}" for name in _BROKER_VALUES},
+    **{name: f"jmsish.broker.config.router.{name}" for name in ("ConnectorConfig", "LinkRouteConfig", "RouterConfig")},
+    **{name: f"jmsish.broker.config.settings.{name}" for name in ("GroupSettings", "VhostSettings")},
+    "Access": "jmsish.broker.config.acl.AccessList",
+    "AuthenticationConfig": "jmsish.broker.config.authentication.AuthenticationConfig",
+    "Caps": "jmsish.broker.config.limits.LimitsConfig",
+    "RemoteHosts": "jmsish.broker.config.remote_hosts.RemoteHosts",
+    "ScramKey": "jmsish.sasl.scram.ScramKey",
     "Binding": "jmsish.Binding",
     "Interrupted": "jmsish.ConnectionLostError",
     "LayerLost": "jmsish.ConnectionLostError",
@@ -28,10 +40,22 @@ _LOCATIONS = {
 """The current import path of each class name that a pickle may contain."""
 
 _REMOVED_MODULES = (
+    "jmsish.broker.access",
+    "jmsish.broker.authentication",
     "jmsish.broker.bindings",
+    "jmsish.broker.config.caps",
+    "jmsish.broker.config.network",
+    "jmsish.broker.config.whole",
+    "jmsish.broker.denials",
+    "jmsish.broker.policy",
+    "jmsish.broker.remote_hosts",
+    "jmsish.broker.users",
+    "jmsish.broker.vhosts",
+    "jmsish.broker.views",
     "jmsish.client.procedures",
     "jmsish.drivers.transport",
     "jmsish.engine.received",
+    "jmsish.engine.scram",
     "jmsish.engine.sections",
     "jmsish.failover_options",
     "jmsish.message.octets",

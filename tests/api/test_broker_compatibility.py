@@ -1,10 +1,11 @@
 """Configuration files, users files, management names and metric names of 0.1.0 keep working.
 
-Release 0.1.0 wrote ``users.toml``, and ``record.json`` by running this file as a script. Do not edit either.
+Release 0.1.0 wrote ``users.toml``, ``settings.pickle`` and, by running this file, ``record.json``. Do not edit them.
 """
 
 import dataclasses
 import json
+import pickle
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -109,6 +110,13 @@ def test_released_users_file_authenticates(mechanism):
                 assert user in [view.identity for view in broker.connections()]
         with pytest.raises(jmsish.JMSSecurityError):
             jmsish.connect(url, username="alice", password="builder")
+
+
+def test_released_settings_unpickle():
+    broker, router, exchange, denials = pickle.loads((FIXTURES / "settings.pickle").read_bytes())
+    assert to_json(broker) == parse_config("broker.toml")
+    assert to_json(router) == parse_config("router.toml")
+    assert exchange.sequence and denials.vhosts["main"].connections_denied == 1
 
 
 if __name__ == "__main__":
