@@ -80,7 +80,9 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
         elif name not in _DELIVERY_PROPERTIES:
             message._properties[name] = _from_json(value)
     if headers.get("content-type"):
-        message._content_type = str(headers["content-type"])
+        message.content_type = str(headers["content-type"])
+    if headers.get("content-encoding"):
+        message.content_encoding = str(headers["content-encoding"])
     return message, {name: str(value) for name, value in headers.items() if name in HEADERS and value is not None}
 
 
@@ -184,8 +186,10 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
         "redelivered": message.jms_redelivered,
         "delivery-count": message.delivery_count,
     }
-    if isinstance(body, bytes) and message.content_type != "application/octet-stream":
-        headers["content-type"] = message.content_type  # a serialized object is unusable without it
+    if isinstance(body, bytes):  # a serialized or compressed body is unusable without these
+        headers["content-encoding"] = message.content_encoding
+        if message.content_type != "application/octet-stream":
+            headers["content-type"] = message.content_type
     properties = {name: to_json(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
     dead_letter = {
         name.removeprefix(DEAD_LETTER_PREFIX): to_json(value)

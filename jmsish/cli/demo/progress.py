@@ -63,9 +63,7 @@ class RichProgress(Progress):
         if now < self.next_refresh and not tracker.done:
             return
         self.next_refresh = now + REFRESH_SECONDS
-        self.bar.update(
-            self.task, add_inferred_events=tracker.processed + tracker.dead_lettered, tail=_failure_counts(tracker)
-        )
+        self.bar.update(self.task, completed=tracker.processed + tracker.dead_lettered, tail=_failure_counts(tracker))
 
 
 @contextmanager

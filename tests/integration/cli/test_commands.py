@@ -127,7 +127,7 @@ def test_too_few_messages_exits_1(broker: jmsish.EmbeddedBroker, run_failing: Ru
         (["send", "vm://x", "q", "--text"], "--file"),
         (["send", "vm://x", "q", "--json", "--envelope"], "--envelope"),
         (["broker", "--port", "70000"], "port"),
-        (["send", "http://127.0.0.1", "q", "-m", "x"], "unknown scheme 'http'"),
+        (["send", "http://127.0.0.1", "q", "-m", "x"], "unknown scheme"),
         (["send", "amqp://127.0.0.1?jms.prefech=1", "q", "-m", "x"], "prefetch"),
         (["receive", "vm://x", "q", "--option", "prefetch=many"], "many"),
         (["demo", "--url", "nowhere"], "URL"),
@@ -202,6 +202,13 @@ def test_help_has_examples(command: str, capsys: pytest.CaptureFixture[str]) -> 
         main([command, "--help"] if command else ["--help"])
     assert end.value.code == 0
     assert f"jmsish {command}".strip() in capsys.readouterr().out.partition("examples:")[2]
+
+
+def test_property_name_validation_can_be_disabled(broker, run, run_failing):
+    command = ("send", broker.url, "q", "-m", "x", "--property", "x-request-id=7")
+    assert "validatePropertyNames" in run_failing(*command)[1]
+    run(*command, "--option", "validatePropertyNames=false")
+    assert json.loads(run("browse", broker.url, "q", "--json"))["properties"] == {"x-request-id": "7"}
 
 
 def test_browse_does_not_create_queue(broker, run_failing):

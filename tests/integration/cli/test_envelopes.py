@@ -30,9 +30,15 @@ def test_saved_output_is_restored(broker, run):
 
 def test_base64_values_become_bytes(broker, run):
     run("send", broker.url, "q", "--envelope", str(SAVED))
-    messages = broker.queue("q").messages()
+    messages = list(broker.queue("q").messages())
     assert {"lines": [{"n": 1, "x": b"\3"}]} in [message.body for message in messages]
     assert b"\xff" in [message.properties.get("raw") for message in messages]
+
+
+def test_compressed_body_keeps_content_encoding(broker, run):
+    headers = {"content-type": "application/x-orders", "content-encoding": "br"}
+    run("send", broker.url, "q", "--envelope", stdin=json.dumps({"headers": headers, "body": {"base64": "AAEC"}}))
+    assert json.loads(run("browse", broker.url, "q", "--json"))["headers"].items() >= headers.items()
 
 
 def test_serialized_object_keeps_content_type(broker, run):
@@ -41,7 +47,7 @@ def test_serialized_object_keeps_content_type(broker, run):
     with jmsish.connect(broker.url) as connection:
         connection.create_session().create_producer(jmsish.Queue("q")).send(message)
     run("send", broker.url, "copy", "--envelope", stdin=run("browse", broker.url, "q", "--json"))
-    assert broker.queue("copy").messages()[0].unpickle(allow=[]) == {1, 2}
+    assert next(broker.queue("copy").messages()).unpickle(allow=[]) == {1, 2}
 
 
 @pytest.mark.parametrize(

@@ -111,7 +111,7 @@ def test_to_url_keeps_content_and_order(broker, other, run):
     run("send", broker.url, "q", "--json", *extras, stdin='{"a": [1]}\n"b"\n"c"\n')
     assert run("move", broker.url, "q", "--to-url", other.url, "-n", "2") == "2 to queue://q\n"
     assert (bodies(other, "q"), bodies(broker, "q")) == ([{"a": [1]}, "b"], ["c"])
-    first = other.queue("q").messages()[0]
+    first = next(other.queue("q").messages())
     assert (first.jms_priority, first.jms_correlation_id, type(first.properties["n"])) == (7, "c", jmsish.Long)
 
 

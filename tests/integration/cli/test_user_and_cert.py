@@ -184,7 +184,7 @@ def test_tls_arguments(tmp_path: Path, run: Run, run_failing: RunFailing) -> Non
             ((*send, ""), "tls_ca is empty"),
             ((*send, certs["ca.pem"], *identity), "the key is encrypted, and there is no tls_key_password"),
             ((*send, certs["ca.pem"], *identity[2:]), "tls_key is the key of tls_certificate"),
-            (("send", broker.listen().url, "q", "-m", "x", "--ca", certs["ca.pem"]), "tls_ca is for TLS"),
+            (("send", broker.listen().url, "q", "-m", "x", "--ca", certs["ca.pem"]), "tls_ca requires TLS"),
         ):
             status, output = run_failing(*arguments)
             assert status and text in output
@@ -214,7 +214,7 @@ def test_missing_cryptography_names_extra(
 def test_insecure_public_listener_is_refused(run_failing: RunFailing) -> None:
     status, output = run_failing("broker", "--host", "0.0.0.0", "--port", "0")
     assert status == 1 and output.count("\n") == 1
-    assert "no users" in output and "no TLS" in output and "--allow-insecure" in output
+    assert "no authentication" in output and "no TLS" in output and "--allow-insecure" in output
 
 
 @pytest.mark.parametrize(
