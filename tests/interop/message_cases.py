@@ -14,6 +14,7 @@ from uuid import UUID
 
 import jmsish
 from jmsish import Byte, Char, Double, Float, Int, Long, Short
+from jmsish.message import json_message
 from jmsish.types import Decimal32, Decimal64, Decimal128, Symbol, Timestamp, UByte, UInt, ULong, UShort
 
 Description = dict[str, Any]
@@ -119,6 +120,7 @@ REPLIES: dict[str, jmsish.Destination] = {
 
 
 def _bodies() -> Iterator[Case]:
+    yield Case("text-json", lambda session: json_message({"city": "Zürich", "lines": [1]}))
     for name, text in TEXTS.items():
         yield Case(f"text-{name}", lambda session, text=text: session.create_text_message(text))  # type: ignore[misc]
     for name, data in BINARIES.items():

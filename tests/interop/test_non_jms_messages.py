@@ -44,6 +44,7 @@ BODIES: dict[str, tuple[Any, bool, str | None, str]] = {
     "data-octets": (b"\x00\xff", True, "application/octet-stream", "BytesMessage"),
     "data-text": ("Grüße".encode(), True, "text/plain", "TextMessage"),
     "data-text-charset": ("Grüße".encode("utf-16-be"), True, "text/plain;charset=utf-16be", "TextMessage"),
+    "data-utf-16-without-bom": ("Grüße".encode("utf-16-be"), True, "text/plain;charset=UTF-16", "TextMessage"),
     "data-json": (b'{"a": 1}', True, "application/json", "TextMessage"),
     "data-xml": (b"<a/>", True, "application/xml", "TextMessage"),
     "data-image": (b"\x00\xff", True, "image/png", "BytesMessage"),

@@ -114,6 +114,9 @@ class ReceivedMessage:
                 raise DecodeError("the body text is not utf-8", pos + 5 + error.start) from None
         else:
             check_sections(payload, pos, PROPERTIES)
+            if payload.startswith(_BODY_DESCRIPTORS, pos):
+                self._body_offset = pos
+                return
             end = offset_behind(payload, APPLICATION_PROPERTIES, pos)
             self.has_application_properties = end > pos
             # Leave anything but a compact body descriptor to body_offset().
@@ -196,7 +199,9 @@ class ReceivedMessage:
 
     def body_section(self) -> int:
         """Return ``DATA``, ``AMQP_SEQUENCE`` or ``AMQP_VALUE``, or 0 if there is no body."""
-        pos = self.body_offset()
+        pos = self._body_offset if self._body_offset >= 0 else self.body_offset()
+        if self.payload.startswith(_BODY_DESCRIPTORS, pos):
+            return self.payload[pos + 2]
         if pos == len(self.payload):
             return 0
         code = section_at(self.payload, pos)[0]

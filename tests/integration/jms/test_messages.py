@@ -97,7 +97,7 @@ async def test_rule_161_rule_169_conversions_of_what_came(face: Face) -> None:
     assert (received.get_long("b"), received.get_string("b"), received.get_int("s")) == (7, "7", 7)
     assert (received.get_string("c"), received.get_double("s"), received.get_boolean("s")) == ("7", 7.0, False)
     for read in (received.get_boolean, received.get_double, received.get_char):
-        with pytest.raises(jmsish.MessageFormatError, match="item b is a byte and cannot be read as"):
+        with pytest.raises(jmsish.MessageFormatError, match="item b has type byte and cannot be read as"):
             read("b")
     assert (received.get_int_property("b"), received.get_double_property("s")) == (7, 7.5)
     with pytest.raises(jmsish.MessageFormatError, match="property b is a short and cannot be read as byte"):
@@ -388,7 +388,7 @@ async def test_a_pickle_comes_out_only_for_classes_that_are_named(face: Face) ->
     (received,) = await sent(play, message)
     assert isinstance(received.body, bytes) and received.content_type == "application/x-python-serialize"
     assert received.unpickle(allow=[datetime.date]) == value
-    with pytest.raises(jmsish.MessageFormatError, match=r"asks for datetime\.date, which is not among"):
+    with pytest.raises(jmsish.MessageFormatError, match=r"datetime\.date, which is not among"):
         received.unpickle(allow=[])
 
 

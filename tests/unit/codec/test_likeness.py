@@ -172,7 +172,7 @@ def test_a_likeness_says_where_the_body_is():
     assert like.is_short_text
     assert payload[like.end : like.end + 4] == SHORT_TEXT
     assert payload[like.id_start : like.id_end] == f"{PREFIX}100".encode()
-    assert like.known == "known"
+    assert like.result == "known"
 
 
 def test_learning_from_each_of_many_unlike_messages_is_not_tried(monkeypatch):
