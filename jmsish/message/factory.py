@@ -62,8 +62,8 @@ def message_from(
     try:
         code = jms_annotations(source).type_code
         cls = _infer_class(source) if code is None else _CLASSES[code]
-        if source.text is None and cls is TextMessage and _has_compressed_body(source):
-            cls = BytesMessage
+        if source.text is None and cls is TextMessage and source.body_section() == DATA:
+            cls = BytesMessage if is_compressed(to_string(source.property(CONTENT_ENCODING))) else TextMessage
     except ValueError as error:
         raise MessageFormatError(f"the message cannot be read: {error}") from error
     message = cls.__new__(cls)
@@ -98,10 +98,6 @@ def decode_message(
         message._properties = read_properties(source)
     message._load()
     return message
-
-
-def _has_compressed_body(source: MessageSource) -> bool:
-    return source.body_section() == DATA and is_compressed(to_string(source.property(CONTENT_ENCODING)))
 
 
 def _infer_class(source: MessageSource) -> type[Message]:

@@ -160,8 +160,11 @@ class ReceivedMessage:
         if not data:
             return {}
         properties, _ = decode(data, section_at(data, 0)[1])
-        if not isinstance(properties, dict) or not all(isinstance(name, str) for name in properties):
-            raise DecodeError("the application properties are not a map with string keys", self.bare)
+        if not isinstance(properties, dict):
+            raise DecodeError("the application properties are not a map", self.bare)
+        for name in properties:
+            if not isinstance(name, str):
+                raise DecodeError(f"an application property name has type {type(name).__name__}, not str", self.bare)
         return properties
 
     def encoded_application_properties(self) -> bytes:

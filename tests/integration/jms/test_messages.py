@@ -100,7 +100,7 @@ async def test_rule_161_rule_169_conversions_of_what_came(face: Face) -> None:
         with pytest.raises(jmsish.MessageFormatError, match="item b has type byte and cannot be read as"):
             read("b")
     assert (received.get_int_property("b"), received.get_double_property("s")) == (7, 7.5)
-    with pytest.raises(jmsish.MessageFormatError, match="property b is a short and cannot be read as byte"):
+    with pytest.raises(jmsish.MessageFormatError, match="property b has type short and cannot be read as byte"):
         received.get_byte_property("b")
     with pytest.raises(ValueError, match="not a valid int"):
         received.get_int_property("s")
