@@ -9,7 +9,7 @@ from jmsish.codec.conditions import PeerLimitError
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import InvalidClientIDError
 from jmsish.options import ConnectionOptions
-from jmsish.options.validators import HALF_CHARACTER
+from jmsish.options.validators import SURROGATE
 
 
 def check_client_id(client_id: Any) -> str:
@@ -18,7 +18,7 @@ def check_client_id(client_id: Any) -> str:
         raise TypeError(f"a client id is a str, not {type(client_id).__name__}")
     if not client_id:
         raise InvalidClientIDError("a client id is a text of at least one character")
-    if HALF_CHARACTER.search(client_id):
+    if SURROGATE.search(client_id):
         raise InvalidClientIDError("a client id has no lone surrogates, which nothing can be made of")
     return client_id
 

@@ -35,7 +35,7 @@ from jmsish.codec.transactions import (
     Rejected,
 )
 from jmsish.errors import JMSError, MessageFormatError
-from jmsish.message import BytesMessage, read_in
+from jmsish.message import BytesMessage, decode_message
 from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import MODIFIED
 
@@ -115,7 +115,9 @@ class ClientLedger:
                         received.prefix = type(received.prefix)(
                             header._replace(delivery_count=1), received.prefix.annotations
                         )
-                    delivery.context = read_in(received, consumer.destination, connection.prefixes, arrival)
+                    delivery.context = decode_message(received, consumer.destination, connection.prefixes, arrival)
+                    if not connection.options.validate_property_names:
+                        delivery.context.validate_property_names = False
                     return True
                 outcome = OUTCOMES_OF_POLICY[connection.options.redelivery_outcome]
         except (DecodeError, MessageFormatError) as fault:

@@ -27,7 +27,7 @@ from typing import Any
 
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, JMSSecurityError
 from jmsish.options import ConnectionTarget
-from jmsish.options.validators import NO_HOST
+from jmsish.options.validators import INVALID_HOST_CHARACTER
 
 _log = logging.getLogger("jmsish.client")
 
@@ -228,7 +228,7 @@ class Reconnection:
         said = {str(key): value for key, value in named.items()}
         host = said.get("network-host") or said.get("hostname")
         port, scheme = said.get("port"), said.get("scheme")
-        if not isinstance(host, str) or NO_HOST.search(host):
+        if not isinstance(host, str) or INVALID_HOST_CHARACTER.search(host):
             return None
         if port is not None and not (isinstance(port, int) and 0 < port <= 0xFFFF):
             return None

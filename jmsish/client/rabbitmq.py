@@ -8,7 +8,7 @@ from hashlib import blake2b
 
 from jmsish.codec import NULL, decode, encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.message.sections import PROPERTIES, bare_offset, offset_behind, section_at, split_header, with_header
+from jmsish.codec.message.sections import PROPERTIES, bare_offset, offset_after, section_at, split_header, with_header
 from jmsish.codec.transactions import DecodeError
 from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA, MESSAGE_TYPE
 from jmsish.types import Symbol
@@ -57,7 +57,7 @@ def convert_body(payload: bytes) -> bytes:
     return (
         payload[:start]
         + encode_described(PROPERTIES, encode(properties))
-        + payload[offset_behind(payload, PROPERTIES, start) : message.body_offset()]
+        + payload[offset_after(payload, PROPERTIES, start) : message.body_offset()]
         + encode_described(DATA, encode(text.encode()))
     )
 

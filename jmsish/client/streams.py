@@ -52,7 +52,7 @@ class ArrivingMessage(ReceivedMessage):
     def body(self) -> tuple[int, Any]:
         raise IllegalStateError("the body of this message is still arriving: message.open() reads it")
 
-    def body_octets(self) -> bytes:
+    def encoded_body(self) -> bytes:
         self.body()
         return b""
 

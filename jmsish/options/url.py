@@ -13,7 +13,7 @@ from jmsish.options.connection import CONNECTION_FIELDS, CREDENTIALS, TLS_OPTION
 from jmsish.options.failover import FAILOVER_FIELDS, FailoverOptions
 from jmsish.options.parameters import read_parameter
 from jmsish.options.suggestions import closest_name
-from jmsish.options.validators import NO_HOST, PicklableFields
+from jmsish.options.validators import INVALID_HOST_CHARACTER, PicklableFields
 from jmsish.profiles.shared_access import is_connection_string, read_connection_string
 
 _DEFAULT_PORTS = {"amqp": 5672, "amqps": 5671, "amqpws": 80, "amqpwss": 443}
@@ -265,7 +265,7 @@ class _Parser:
             if not authority:
                 raise self._error(url, "it does not name an embedded broker")
             return {"name": unquote(authority)}
-        if NO_HOST.search(authority) or "=" in authority:
+        if INVALID_HOST_CHARACTER.search(authority) or "=" in authority:
             raise self._error(url, "invalid host name; for several brokers, use failover:(amqp://a,amqp://b)")
         match = re.fullmatch(r"(?:\[(?P<ipv6>[:.%\w]+)\]|(?P<host>[^:\[\]]*))(?::(?P<port>[^:]*))?", authority)
         if match is None:

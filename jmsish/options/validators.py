@@ -17,7 +17,7 @@ from jmsish import _pickling
 from jmsish.options.suggestions import unknown_name
 
 _MAX_HOST_BYTES = 255
-HALF_CHARACTER = re.compile("[\ud800-\udfff]")
+SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 @dataclass(frozen=True)
@@ -156,7 +156,7 @@ def _check_str(name: str, value: Any) -> str | None:
 def _check_text(name: str, value: Any) -> str | None:
     # A later UnicodeEncodeError would carry the whole string, which may be a password.
     text = _check_str(name, value)
-    if HALF_CHARACTER.search(text or ""):
+    if SURROGATE.search(text or ""):
         raise ValueError(f"{name} contains an unpaired surrogate")
     return text
 
@@ -205,7 +205,7 @@ class Proxy(PicklableFields):
     password: str | None = field(default=None, repr=False)
 
 
-NO_HOST = re.compile(r"[\s,;()\x00-\x1f\x7f\ud800-\udfff]")
+INVALID_HOST_CHARACTER = re.compile(r"[\s,;()\x00-\x1f\x7f\ud800-\udfff]")
 """Characters that a host name cannot contain. A NUL would truncate it in the resolver or the certificate check."""
 
 
@@ -231,10 +231,17 @@ def read_proxy(name: str, url: str) -> Proxy:
     host, port = address
     if parts.scheme != "http":
         raise ValueError(f"{requirement}; the scheme {parts.scheme!r} is not supported")
-    if not host or NO_HOST.search(host) or port == 0 or parts.path.strip("/") or parts.query or "@" in parts.fragment:
+    if (
+        not host
+        or INVALID_HOST_CHARACTER.search(host)
+        or port == 0
+        or parts.path.strip("/")
+        or parts.query
+        or "@" in parts.fragment
+    ):
         raise ValueError(requirement)
     user, secret = (None if text is None else unquote(text) for text in (parts.username, parts.password))
-    if HALF_CHARACTER.search(f"{user}{secret}"):
+    if SURROGATE.search(f"{user}{secret}"):
         raise ValueError(f"{name} contains an unpaired surrogate in its user name or password")
     return Proxy(host, port or 80, user, secret)
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from jmsish.broker.server.broker import Broker
 from jmsish.codec import NULL, encode_described, encode_int, encode_list, encode_map, encode_string
-from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_behind
+from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_after
 from jmsish.codec.transactions import ACCEPTED, RELEASED
 from jmsish.message.fields import AMQP_VALUE, GROUP_ID
 from tests.bench.inmemory import TEXT, Peer, payload
@@ -22,7 +22,7 @@ GROUPS = 10
 def numbered(number: int) -> bytes:
     """A message of a JMS client with a property n."""
     octets = payload()
-    at = offset_behind(octets, PROPERTIES)
+    at = offset_after(octets, PROPERTIES)
     section = encode_described(APPLICATION_PROPERTIES, encode_map([encode_string("n"), encode_int(number)]))
     return octets[:at] + section + octets[at:]
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from jmsish.broker.common.annotations import annotated, reset_header
 from jmsish.broker.queues.entries import Arrival, Entry, History
 from jmsish.codec.message import bare_offset, message_annotations_at, split_header
-from jmsish.codec.message.sections import asked_of, without_expiry
+from jmsish.codec.message.sections import read_expiry_and_group, without_expiry
 from jmsish.codec.transactions import AmqpError
 from jmsish.types import Symbol, Timestamp, UInt
 
@@ -79,7 +79,7 @@ def dead_letter(
 
 def _expiry_of(payload: bytes, history: History) -> int | None:
     """Return the expiry in epoch milliseconds: the sender's absolute time, or else the one derived from the ttl."""
-    fields = asked_of(payload, bare_offset(payload))
+    fields = read_expiry_and_group(payload, bare_offset(payload))
     expiry = None if fields is None else fields[0]
     if isinstance(expiry, int) and expiry > 0:
         return int(expiry)

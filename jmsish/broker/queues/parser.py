@@ -14,8 +14,8 @@ from jmsish.broker.queues.entries import History
 from jmsish.broker.queues.queue import Arrival
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import SUBJECT, TO, bare_offset, message_annotations_at, property_at, split_header
-from jmsish.codec.message.prefix_cache import LEARNING, SAVED_AT_MOST, Likeness, likeness_of
-from jmsish.codec.message.sections import Asked, asked_of, skip
+from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern
+from jmsish.codec.message.sections import ExpiryAndGroup, read_expiry_and_group, skip
 
 DEFAULT_PRIORITY: Final = 4
 HIGHEST_PRIORITY: Final = 9
@@ -38,7 +38,7 @@ def read(payload: bytes, now: float) -> int | Arrival:
     malformed.
     """
     bare = _bare_offset(payload)
-    fields = asked_of(payload, bare)
+    fields = read_expiry_and_group(payload, bare)
     if fields is None:
         priority = _plain_prefixes.get(payload[:bare])
         if priority is not None:
@@ -60,8 +60,8 @@ class MessageParser:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._pattern: Likeness | None = None
-        self._saved = LEARNING
+        self._pattern: PrefixPattern | None = None
+        self._saved = PATTERN_COST
 
     def read(self, payload: bytes) -> int | Arrival:
         """Parse a message like the module-level function."""
@@ -69,18 +69,18 @@ class MessageParser:
         if pattern is not None:
             head, _, id_end, middle, times_end, tail, _, _, priority = pattern
             if payload.startswith(head) and payload.startswith(middle, id_end) and payload.startswith(tail, times_end):
-                if self._saved < SAVED_AT_MOST:
+                if self._saved < MAX_CREDIT:
                     self._saved += 1
                 return priority  # type: ignore[no-any-return]
         arrival = read(payload, self._now())
         self._saved += 1
-        if self._saved > LEARNING and isinstance(arrival, int):
-            self._saved -= LEARNING
-            self._pattern = likeness_of(payload, bare_offset(payload), arrival) or pattern
+        if self._saved > PATTERN_COST and isinstance(arrival, int):
+            self._saved -= PATTERN_COST
+            self._pattern = build_pattern(payload, bare_offset(payload), arrival) or pattern
         return arrival
 
 
-def _read_in_full(payload: bytes, bare: int, fields: Asked, now: float) -> int | Arrival:
+def _read_in_full(payload: bytes, bare: int, fields: ExpiryAndGroup, now: float) -> int | Arrival:
     expiry, name, sequence = fields
     header, rest = split_header(payload)
     annotations, _ = message_annotations_at(payload, rest)

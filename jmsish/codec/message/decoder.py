@@ -7,7 +7,7 @@ from typing import Any
 
 from jmsish import _pickling
 from jmsish.codec.decoder import DecodeError, decode
-from jmsish.codec.message.prefix_cache import LEARNING, SAVED_AT_MOST, Likeness, likeness_of
+from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
     DELIVERY_ANNOTATIONS,
@@ -19,7 +19,7 @@ from jmsish.codec.message.sections import (
     check_properties,
     check_sections,
     message_annotations_at,
-    offset_behind,
+    offset_after,
     property_at,
     section_at,
     skip,
@@ -117,7 +117,7 @@ class ReceivedMessage:
             if payload.startswith(_BODY_DESCRIPTORS, pos):
                 self._body_offset = pos
                 return
-            end = offset_behind(payload, APPLICATION_PROPERTIES, pos)
+            end = offset_after(payload, APPLICATION_PROPERTIES, pos)
             self.has_application_properties = end > pos
             # Leave anything but a compact body descriptor to body_offset().
             self._body_offset = end if payload.startswith(_BODY_DESCRIPTORS, end) else -1
@@ -182,7 +182,7 @@ class ReceivedMessage:
         """Return the offset of the body, or the end of the payload if there is no body."""
         if self._body_offset < 0:
             payload = self.payload
-            pos = offset_behind(payload, APPLICATION_PROPERTIES, self.bare)
+            pos = offset_after(payload, APPLICATION_PROPERTIES, self.bare)
             if pos < len(payload):
                 code, value_pos = section_at(payload, pos)
                 if code == FOOTER:  # Some clients, such as rhea, write the footer before the body.
@@ -210,7 +210,7 @@ class ReceivedMessage:
         code = section_at(self.payload, pos)[0]
         return 0 if code == FOOTER else code
 
-    def body_octets(self) -> bytes:
+    def encoded_body(self) -> bytes:
         """Return the encoded body for forwarding. Null data and sequence sections are invalid, so they become empty."""
         payload, pos = self.payload, self.body_offset()
         parts, start = [], pos
@@ -273,8 +273,8 @@ class Reader:
     __slots__ = ("_credit", "_pattern")
 
     def __init__(self) -> None:
-        self._pattern: Likeness | None = None
-        self._credit = LEARNING
+        self._pattern: PrefixPattern | None = None
+        self._credit = PATTERN_COST
 
     def read(self, payload: bytes) -> tuple[ReceivedMessage, int | None]:  # hot path
         """Return the validated message and its absolute expiry time, if any."""
@@ -297,7 +297,7 @@ class Reader:
                 except (IndexError, UnicodeDecodeError, DecodeError):
                     pass  # The full parse below reorders the sections or reports the error.
                 else:
-                    if self._credit < SAVED_AT_MOST:
+                    if self._credit < MAX_CREDIT:
                         self._credit += 1
                     return received, None
         try:
@@ -308,7 +308,7 @@ class Reader:
             received = ReceivedMessage(sort_sections(payload))
             return received, received.check()
         self._credit += 1
-        if self._credit > LEARNING and expiry is None:
-            self._credit -= LEARNING
-            self._pattern = likeness_of(payload, received.bare, (received.bare, received.prefix)) or pattern
+        if self._credit > PATTERN_COST and expiry is None:
+            self._credit -= PATTERN_COST
+            self._pattern = build_pattern(payload, received.bare, (received.bare, received.prefix)) or pattern
         return received, expiry

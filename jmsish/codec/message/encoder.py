@@ -147,7 +147,7 @@ def encode_body(section: int, value: Any) -> bytes:
 def _encode_message_body(message: Message) -> bytes:
     source = message._source
     if source is not None and message._locked_body:
-        return source.body_octets()
+        return source.encoded_body()
     return encode_body(*message._outgoing_body())
 
 

@@ -15,14 +15,14 @@ from jmsish.message.fields import ABSOLUTE_EXPIRY_TIME, CREATION_TIME, MESSAGE_I
 
 SHORT_TEXT = b"\x00Sw\xa1"
 """The start of an amqp-value section that holds a string of fewer than 256 bytes."""
-LEARNING = 16
+PATTERN_COST = 16
 """Building a pattern costs as much as parsing several messages. Each message earns one credit; a pattern costs this."""
-SAVED_AT_MOST = 64
+MAX_CREDIT = 64
 """The most credit that a link can accumulate."""
 _MAX_PATTERN_BYTES = 1024
 
 
-class Likeness(NamedTuple):
+class PrefixPattern(NamedTuple):
     """The bytes that messages share, with gaps for the message ID and the creation time.
 
     Callers inline the comparison for speed: ``head`` at offset 0, ``middle`` at ``id_end`` and ``tail`` at
@@ -44,7 +44,7 @@ class Likeness(NamedTuple):
     """The caller's cached parse result."""
 
 
-def likeness_of(payload: bytes, bare: int, result: Any) -> Likeness | None:
+def build_pattern(payload: bytes, bare: int, result: Any) -> PrefixPattern | None:
     """Build the pattern of a valid message. Return None if it is too large or unlikely to recur."""
     try:
         return _build_pattern(payload, bare, result)
@@ -52,7 +52,7 @@ def likeness_of(payload: bytes, bare: int, result: Any) -> Likeness | None:
         return None
 
 
-def _build_pattern(payload: bytes, bare: int, result: Any) -> Likeness | None:
+def _build_pattern(payload: bytes, bare: int, result: Any) -> PrefixPattern | None:
     if payload[bare : bare + 3] != b"\x00Ss" or payload[bare + 3] not in (0xC0, 0xD0):
         return None
     is_list8 = payload[bare + 3] == 0xC0
@@ -77,4 +77,4 @@ def _build_pattern(payload: bytes, bare: int, result: Any) -> Likeness | None:
     if time_end + len(tail) > _MAX_PATTERN_BYTES:
         return None
     middle = payload[id_end:time_start]
-    return Likeness(payload[:id_start], id_start, id_end, middle, time_end, tail, pos, is_short_text, result)
+    return PrefixPattern(payload[:id_start], id_start, id_end, middle, time_end, tail, pos, is_short_text, result)

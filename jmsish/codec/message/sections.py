@@ -346,7 +346,7 @@ def message_annotations_at(payload: bytes, pos: int) -> tuple[dict[str, Any], in
     return {str(key): item for key, item in annotations.items() if isinstance(key, str)}, end
 
 
-def offset_behind(payload: bytes, last: int, pos: int = 0) -> int:
+def offset_after(payload: bytes, last: int, pos: int = 0) -> int:
     """Return the offset of the first section whose code is above ``last``, or the end of the payload."""
     size, previous = len(payload), 0
     try:
@@ -376,7 +376,7 @@ def offset_behind(payload: bytes, last: int, pos: int = 0) -> int:
 
 def bare_offset(payload: bytes) -> int:
     """Return the offset of the bare message, which follows the header and annotations."""
-    return offset_behind(payload, MESSAGE_ANNOTATIONS)
+    return offset_after(payload, MESSAGE_ANNOTATIONS)
 
 
 def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  # hot path
@@ -514,10 +514,10 @@ def is_expired(payload: bytes, now: int) -> bool:
 _unpack_list8, _unpack_list32 = Struct(">BB").unpack_from, Struct(">II").unpack_from
 _pack_list8, _pack_list32 = Struct(">BBB").pack, Struct(">BII").pack
 
-Asked = tuple[object, object, object]
+ExpiryAndGroup = tuple[object, object, object]
 
 
-def asked_of(payload: bytes, bare: int) -> Asked | None:
+def read_expiry_and_group(payload: bytes, bare: int) -> ExpiryAndGroup | None:
     """Return the absolute expiry time, group ID and group sequence in one pass, or None if none is set."""
     try:
         location = field_at(payload, bare, ABSOLUTE_EXPIRY_TIME)
@@ -531,7 +531,7 @@ def asked_of(payload: bytes, bare: int) -> Asked | None:
         raise DecodeError("the message ends inside the properties", len(payload)) from None
 
 
-def _read_group_fields(payload: bytes, pos: int, count: int) -> Asked | None:
+def _read_group_fields(payload: bytes, pos: int, count: int) -> ExpiryAndGroup | None:
     expiry = decode(payload, pos)[0]
     for _ in range(ABSOLUTE_EXPIRY_TIME, GROUP_ID):
         pos = skip(payload, pos)

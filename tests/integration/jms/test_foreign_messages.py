@@ -94,7 +94,7 @@ async def test_rule_178_foreign_messages_get_the_type_that_fits(
     (message,) = await came(face, play, payload)
     assert kind(message) == name and message.body == body and type(message.body) is type(body)
     octets = await leaves(face, play, message)
-    assert octets.body_octets() == ReceivedMessage(payload).body_octets()
+    assert octets.encoded_body() == ReceivedMessage(payload).encoded_body()
     number = ["Message", "ObjectMessage", "MapMessage", "BytesMessage", "StreamMessage", "TextMessage"].index(name)
     assert octets.message_annotations()["x-opt-jms-msg-type"] == number
     (again,) = await sent(play, message)
@@ -165,7 +165,7 @@ async def test_m02_m29_rule_179_a_message_is_sent_on_by_any_session(face: Face) 
     with ForeignClient(face) as client:
         octets = ReceivedMessage(client.take("out")[0])
     was = ReceivedMessage(payload)
-    assert octets.body_octets() == was.body_octets()
+    assert octets.encoded_body() == was.encoded_body()
     assert octets.encoded_application_properties() == was.encoded_application_properties()
     assert octets.message_annotations() == {
         "x-opt-jms-msg-type": 5, "x-opt-jms-dest": 0, "x-opt-jms-reply-to": 0, "x-opt-qpid-tracestate": {"span": 1},

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec import decode, encode_described, encode_list, encode_string
-from jmsish.codec.message.sections import offset_behind
+from jmsish.codec.message.sections import offset_after
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected, Target
 from tests.support.broker.world import message
 from tests.support.router.world import Network
@@ -23,7 +23,7 @@ def line() -> Network:
 
 
 def bodies(deliveries: list[Any]) -> list[str]:
-    return [decode(delivery.payload, offset_behind(delivery.payload, 0x76))[0].value for delivery in deliveries]
+    return [decode(delivery.payload, offset_after(delivery.payload, 0x76))[0].value for delivery in deliveries]
 
 
 def test_a_receiver_anywhere_makes_its_address_reachable_everywhere(line: Network) -> None:

@@ -136,7 +136,7 @@ def test_nothing_at_all_has_neither_header_nor_body() -> None:
     assert split_header(b"") == (None, 0) and bare_offset(b"") == 0
     received = ReceivedMessage(b"")
     assert (received.body(), received.properties(), received.application_properties()) == ((0, None), [None] * 13, {})
-    assert (received.property(TO), received.body_octets(), received.body_section()) == (None, b"", 0)
+    assert (received.property(TO), received.encoded_body(), received.body_section()) == (None, b"", 0)
 
 
 def test_annotations_are_added_or_replaced_before_the_bare_message() -> None:
@@ -283,7 +283,7 @@ BODIES: list[tuple[bytes, tuple[int, Any]]] = [
 def test_bodies(octets: bytes, body: tuple[int, Any]) -> None:
     received = ReceivedMessage(encode_header(Header()) + section(0x73, ["id"]) + section(0x74, {}) + octets)
     assert received.body() == body and received.body_section() == body[0]
-    assert received.body_octets() == octets.removesuffix(FOOTER)
+    assert received.encoded_body() == octets.removesuffix(FOOTER)
 
 
 def test_each_reading_of_a_body_is_a_value_of_its_own() -> None:

@@ -56,7 +56,7 @@ SENT = [
 @pytest.mark.parametrize(("message", "number", "body"), SENT)
 def test_m01_m09_types_and_bodies_that_are_sent(message: Message, number: int, body: bytes) -> None:
     received = ReceivedMessage(sent(message))
-    assert received.body_octets() == body
+    assert received.encoded_body() == body
     annotations = received.message_annotations()
     assert annotations == {"x-opt-jms-msg-type": number, "x-opt-jms-dest": 0}
     assert {type(value) for value in annotations.values()} == {Byte}
@@ -251,7 +251,7 @@ FORWARDED = (
 def test_a_received_message_goes_on_with_the_octets_of_its_body_and_properties() -> None:
     message = message_from(ReceivedMessage(FORWARDED), Queue("old"))
     received = ReceivedMessage(sent(message, destination=Queue("new"), message_id="ID:new"))
-    assert received.body_octets() == section(DATA, b"\xe9")
+    assert received.encoded_body() == section(DATA, b"\xe9")
     assert received.encoded_application_properties() == section(0x74, {"a": UInt(1), "odd name": Timestamp(2)})
     assert received.header() == Header(durable=True)
     assert received.properties() == [

@@ -10,7 +10,7 @@ import pytest
 from jmsish.broker.queues.parser import MessageParser, read
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import MessageTemplate, Reader, ReceivedMessage, encode_for_send
-from jmsish.codec.message.prefix_cache import LEARNING, SHORT_TEXT, likeness_of
+from jmsish.codec.message.prefix_cache import PATTERN_COST, SHORT_TEXT, build_pattern
 from jmsish.destination import Queue, Topic
 from jmsish.message import BytesMessage, Message, TextMessage
 
@@ -162,12 +162,12 @@ def test_an_id_beyond_ascii_is_read():
 def test_what_expires_is_not_alike():
     """Each such message has an expiry time of its own."""
     payload = text(100, ttl=1000)
-    assert likeness_of(payload, ReceivedMessage(payload).bare, None) is None
+    assert build_pattern(payload, ReceivedMessage(payload).bare, None) is None
 
 
 def test_a_likeness_says_where_the_body_is():
     payload = text(100)
-    like = likeness_of(payload, ReceivedMessage(payload).bare, "known")
+    like = build_pattern(payload, ReceivedMessage(payload).bare, "known")
     assert like is not None
     assert like.is_short_text
     assert payload[like.end : like.end + 4] == SHORT_TEXT
@@ -180,10 +180,10 @@ def test_learning_from_each_of_many_unlike_messages_is_not_tried(monkeypatch):
 
     def likeness(payload, bare, known):
         learnt.append(payload)
-        return likeness_of(payload, bare, known)
+        return build_pattern(payload, bare, known)
 
-    monkeypatch.setattr("jmsish.codec.message.decoder.likeness_of", likeness)
+    monkeypatch.setattr("jmsish.codec.message.decoder.build_pattern", likeness)
     reader = Reader()
-    for number in range(LEARNING * 10):
+    for number in range(PATTERN_COST * 10):
         reader.read(text(100, priority=number % 10))
     assert 1 <= len(learnt) <= 12
