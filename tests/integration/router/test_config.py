@@ -74,7 +74,7 @@ WRONG: list[tuple[dict[str, Any], str]] = [
     ({**INTERIOR, **connector(role="edge")}, "role 'edge' requires an edge router"),
     ({**EDGE, **connector(name="")}, "name must be a non-empty string without control characters, not ''"),
     ({**EDGE, **connector(name="x" * 256)}, "[[connectors]] 1 name must be at most 255 bytes, not 256"),
-    ({**EDGE, **STORE, **route(prefix="x" * 1025)}, "[[link_routes]] 1 prefix has 1024 bytes"),
+    ({**EDGE, **STORE, **route(prefix="x" * 1025)}, "[[link_routes]] 1 prefix must be at most 1024 bytes"),
     ({"router": {"id": "a/b", "mode": "edge"}}, "[router] id must be a name without control characters or slashes"),
     ({**EDGE, **connector(name="a\nb")}, "name must be a non-empty string without control characters, not 'a\\nb'"),
     ({**EDGE, "connectors": [{"role": "edge"}]}, "url is missing"),

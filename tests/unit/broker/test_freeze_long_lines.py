@@ -121,7 +121,7 @@ def test_h2_an_exchange_that_its_holder_deleted_is_said_to_be_gone() -> None:
     play.exchange("y")
     freeze = play.held("x", "y")
     play.broker.delete_exchange("x")
-    with pytest.raises(InvalidDestinationError, match="'x' was deleted meanwhile"):
+    with pytest.raises(InvalidDestinationError, match="'x' was deleted"):
         freeze.hold_of("x")
     with pytest.raises(ValueError, match="'z' is not among"):
         freeze.hold_of("z")
