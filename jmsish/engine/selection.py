@@ -6,25 +6,23 @@ import os
 
 from jmsish.engine.native.backend import BackendFactory, NativeBackend
 
+ENGINES = ("native", "proton")
+
 
 def resolve_engine(name: str | None) -> str:
-    """Return ``name``, or else ``$JMSISH_ENGINE``, or else ``"native"``, after checking that the engine is usable."""
+    """Return ``name``, or else ``$JMSISH_ENGINE``, or else ``"native"``. Raise ValueError for an unknown engine."""
+    origin = "engine"
     if name is None:
-        name = os.environ.get("JMSISH_ENGINE") or "native"
-        if name not in ("native", "proton"):
-            raise ValueError(f"invalid JMSISH_ENGINE {name!r}: expected 'native' or 'proton'")
-    load_backend(name)
+        origin, name = "JMSISH_ENGINE", os.environ.get("JMSISH_ENGINE") or "native"
+    if name not in ENGINES:
+        raise ValueError(f"invalid {origin} {name!r}: expected 'native' or 'proton'")
     return name
 
 
-def load_backend(name: str) -> BackendFactory:
-    """Return an engine's backend. Raise ValueError for an unknown name and ImportError if Proton is unavailable."""
-    if name == "native":
+def load_backend(name: str | None) -> BackendFactory:
+    """Return the backend of the named or default engine. Raise ImportError if that is Proton and it is unavailable."""
+    if resolve_engine(name) == "native":
         return NativeBackend
-    if name != "proton":
-        raise ValueError(f"invalid engine {name!r}: expected 'native' or 'proton'")
-    try:
-        from jmsish.engine.proton.backend import ProtonBackend  # An optional dependency.
-    except ImportError as error:
-        raise ImportError(f"cannot use engine 'proton': {error}") from error
+    from jmsish.engine.proton.backend import ProtonBackend  # An optional dependency.
+
     return ProtonBackend

@@ -109,6 +109,10 @@ class ConnectionOptions(ValidatedOptions):
     """A test clock from ``jmsish.testing``, used for timestamps and waits. None uses real time. Keyword only."""
     profile: str | None = option(None, optional(choice(*PROFILE_NAMES)))
     """Name of the broker profile, such as ``"artemis"`` or ``"rabbitmq"``. None detects it when connecting."""
+    engine: str | None = option(None, optional(choice("native", "proton")))
+    """AMQP engine: ``"native"``, or ``"proton"``, which needs the ``proton`` extra. None uses the ``JMSISH_ENGINE``
+    environment variable, or else the native engine.
+    """
     queue_prefix: str | None = option(None, TEXT)
     """Prefix that turns a queue name into an address. None takes it from the broker or its profile."""
     topic_prefix: str | None = option(None, TEXT)

@@ -34,6 +34,7 @@ class OptionKeywords(TypedDict, total=False):
     max_frame_size: int
     clock: object
     profile: str | None
+    engine: Literal["native", "proton"] | None
     queue_prefix: str | None
     topic_prefix: str | None
     stream_threshold: int | None

@@ -36,6 +36,7 @@ class Backend(Protocol):
     of its own needs to override them.
     """
 
+    name: str
     inline: bool
     """Whether the engine's hot paths may bypass the backend and handle frames themselves."""
 
@@ -126,6 +127,8 @@ BackendFactory = Callable[[list[bytes]], Backend]
 
 class NativeBackend(Backend):
     """Encodes frames with :mod:`jmsish.codec`."""
+
+    name = "native"
 
     def __init__(self, output: list[bytes]) -> None:
         self.inline = True

@@ -78,6 +78,8 @@ class _Link:
 class ProtonBackend(Backend):
     """The backend of the ``"proton"`` engine."""
 
+    name = "proton"
+
     def __init__(self, output: list[bytes]) -> None:
         self.inline = False
         self._output = output

@@ -9,7 +9,7 @@ from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
-from jmsish.engine.selection import load_backend, resolve_engine
+from jmsish.engine.selection import load_backend
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, read, trace, write
 
 SOURCE = Source(address="q")
@@ -18,7 +18,7 @@ TARGET = Target(address="q")
 
 def create_engine(**settings: Any) -> Engine:
     """Create the engine that ``JMSISH_ENGINE`` selects, unless ``backend`` is given."""
-    return Engine(**{"backend": load_backend(resolve_engine(None)), **settings})
+    return Engine(**{"backend": load_backend(None), **settings})
 
 
 class Pair:

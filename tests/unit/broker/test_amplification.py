@@ -326,7 +326,7 @@ def test_a_large_control_message_is_not_read() -> None:
     controller.link.send(b"\x00\x53\x77" + encode(["x"] * CONTROL_LIMIT), context=[])
     peer.world.run()
     assert controller.error is not None and controller.error.condition == "amqp:decode-error"
-    assert f"where {CONTROL_LIMIT} are the most" in str(controller.error)
+    assert f"limit of {CONTROL_LIMIT}" in str(controller.error)
 
 
 def test_a_query_for_a_hundred_thousand_attributes_is_not_done() -> None:

@@ -45,7 +45,7 @@ def test_frames_of_both_ends_go_to_standard_error() -> None:
 
 def test_no_secret_is_told() -> None:
     told = run("raw")
-    assert "sasl-init mechanism=PLAIN initial-response=(11 octets, not shown)" in told
+    assert "sasl-init mechanism=PLAIN initial-response=(11 bytes, not shown)" in told
     assert "a-secret" not in told and b"a-secret".hex(" ") not in told
     assert "000000  41 4d 51 50 03 01 00 00" in told, "raw shows octets"
     assert "a body" not in run("frm"), "a trace of frames shows no message"

@@ -1,0 +1,77 @@
+"""Encode a message as it is now, without assigning the headers that a send would."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from jmsish.codec import encode, encode_described
+from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.codec.message.encoder import encode_message
+from jmsish.codec.message.sections import DELIVERY_ANNOTATIONS, Header, encode_header
+from jmsish.destination import wire_name
+from jmsish.message import Message, fields
+from jmsish.message.factory import message_from
+from jmsish.message.ids import id_from_text
+from jmsish.modes import DeliveryMode
+from jmsish.types import Byte, Long, Symbol, Timestamp, UInt
+
+
+def encode_snapshot(message: Message) -> bytes:
+    """Encode every section of a message except the footer, joining its body sections into one."""
+    header, annotations, properties = _header(message), _annotations(message), _properties(message)
+    source, delivery_annotations = message._source, b""
+    if isinstance(source, ReceivedMessage):
+        # The JMS view loses detail, such as a priority above 9, so fields that were not changed keep their AMQP value.
+        original = message_from(source, message._default_destination, message._prefixes)
+        header = Header(*_keep_unchanged(list(header), list(_header(original)), list(source.header())))
+        properties = _keep_unchanged(properties, _properties(original), source.properties())
+        before = _annotations(original)
+        changed = {key: value for key, value in annotations.items() if before.get(key) != value}
+        annotations = {**source.message_annotations(), **changed}
+        if instructions := source.delivery_annotations():
+            delivery_annotations = encode_described(DELIVERY_ANNOTATIONS, encode(instructions))
+    body = source.body() if source is not None and message._locked_body else message._outgoing_body()
+    rest = encode_message(
+        annotations=annotations, properties=properties, application_properties=message._properties, body=body
+    )
+    return encode_header(header) + delivery_annotations + rest
+
+
+def _keep_unchanged(current: list[Any], original: list[Any], received: list[Any]) -> list[Any]:
+    return [raw if now == before else now for now, before, raw in zip(current, original, received, strict=True)]
+
+
+def _header(message: Message) -> Header:
+    durable = message.delivery_mode == DeliveryMode.PERSISTENT
+    return Header(durable, message.priority, message._ttl, False, max(message._delivery_count - 1, 0))
+
+
+def _annotations(message: Message) -> dict[str, Any]:
+    annotations: dict[str, Any] = {fields.MESSAGE_TYPE: Byte(message.type_code)}
+    if message.destination is not None:
+        annotations[fields.DESTINATION_KIND] = Byte(message.destination.kind_byte)
+    if message.reply_to is not None:
+        annotations[fields.REPLY_TO_KIND] = Byte(message.reply_to.kind_byte)
+    if message._delivery_time > message._timestamp:
+        annotations[fields.DELIVERY_TIME] = Long(message._delivery_time)
+    return annotations
+
+
+def _properties(message: Message) -> list[Any]:
+    """Return the fields of the properties section (AMQP 3.2.4)."""
+    prefixes = ("", "") if message._source is None else message._prefixes
+    return [
+        None if message.message_id is None else id_from_text(message.message_id),
+        None if message._user_id is None else message._user_id.encode(),
+        None if message.destination is None else wire_name(message.destination, prefixes),
+        message._type,
+        None if message.reply_to is None else wire_name(message.reply_to, prefixes),
+        message._correlation_id,
+        Symbol(message._content_type) if message._content_type else None,
+        Symbol(message._content_encoding) if message._content_encoding else None,
+        Timestamp(message._expiration) if message._expiration else None,
+        Timestamp(message._timestamp) if message._timestamp else None,
+        message._group_id,
+        None if message._group_sequence is None else UInt(message._group_sequence & UInt.MAX),
+        message._reply_to_group_id,
+    ]
