@@ -28,6 +28,14 @@ MARKS = {
 }
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.getgroup("jmsish").addoption(
+        "--jms-engine",
+        choices=("native", "proton"),
+        help="AMQP engine of the jms_broker and jms_connection fixtures (default: $JMSISH_ENGINE, or native)",
+    )
+
+
 def pytest_configure(config: pytest.Config) -> None:
     for name, meaning in MARKS.items():
         config.addinivalue_line("markers", f"{name}(**arguments): {meaning}")
@@ -36,6 +44,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def marked(request: pytest.FixtureRequest, name: str) -> dict[str, Any]:
     """The arguments of the marks of this name, the nearest to the test winning."""
     arguments: dict[str, Any] = {}
+    if engine := request.config.getoption("jms_engine", None):
+        arguments["engine"] = engine
     for mark in reversed(list(request.node.iter_markers(name))):
         arguments.update(mark.kwargs)
     return arguments

@@ -36,6 +36,7 @@ from jmsish.drivers.transports.websocket import ClientWebSocket, WebSocketCodec
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.session import INCOMING_WINDOW
 from jmsish.engine.native.transfers import SHARED_WINDOWS, STREAM_FRAME, STREAM_WINDOW
+from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.events import ConnectionEvent
@@ -95,6 +96,7 @@ def check_places(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) -
     for place in target.targets:
         tls_context(place, ssl_context)
         layers(place)
+        load_backend(place.options.engine)
 
 
 def make_core(
@@ -135,6 +137,7 @@ def make_engine(
     streams = options.stream_threshold is not None
     return engine_kind()(
         server=False,
+        backend=load_backend(options.engine),
         container_id=container_id or f"jmsish:{uuid.uuid4()}",
         hostname=(options.vhost or None) if options.vhost is not None else target.host,
         max_frame_size=min(options.max_frame_size, STREAM_FRAME) if streams else options.max_frame_size,

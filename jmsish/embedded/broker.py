@@ -37,6 +37,7 @@ from jmsish.embedded.policy import Policy
 from jmsish.embedded.router import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
 from jmsish.embedded.views import ExchangeView, QueueView
+from jmsish.engine.selection import resolve_engine
 from jmsish.errors import IllegalStateError, UnsupportedFeatureError
 from jmsish.freezing import Freeze, Name, change, current_owner, name_of
 
@@ -85,10 +86,12 @@ class EmbeddedBroker:
             the mechanism and the initial response (see :func:`jmsish.broker.read_bearer`) and returns a user name, or
             None to reject the login. It runs in a separate thread and may block.
         profile: Emulate the limits and errors of another broker, such as ``"artemis"`` or ``"rabbitmq"``, for tests.
+        engine: ``"native"`` or ``"proton"``. None uses the ``JMSISH_ENGINE`` environment variable, or else native.
 
     Raises:
         ConfigurationError: The configuration is invalid.
-        ValueError: The name, profile, TOML syntax or users file is invalid.
+        ImportError: The Proton engine was requested, but the ``proton`` extra is not installed.
+        ValueError: The name, profile, engine, TOML syntax or users file is invalid.
         TypeError: An argument has the wrong type.
         OSError: The configuration file cannot be read.
         UnsupportedFeatureError: ``store`` was given.
@@ -103,6 +106,7 @@ class EmbeddedBroker:
         clock: Callable[[], float] | None = None,
         authenticator: Authenticator | None = None,
         profile: str | None = None,
+        engine: str | None = None,
     ) -> None:
         if store is not None:
             raise UnsupportedFeatureError(
@@ -118,6 +122,7 @@ class EmbeddedBroker:
         self._directory = os.path.dirname(os.fspath(config)) if isinstance(config, (str, os.PathLike)) else ""
         self._clock = time.time if clock is None else clock
         self._profile = profile
+        self._engine = resolve_engine(engine)
         self._listeners: list[Listener] = []
         self._running = False
         self._lifecycle_lock = threading.RLock()  # serialises start, stop and listen
@@ -140,11 +145,16 @@ class EmbeddedBroker:
     def _create_core(self, config: BrokerConfig) -> Broker | RouterNode:
         if not config.router.is_router:
             return create_broker(
-                self._name, config, clock=self._clock, authenticator=self._authenticator, profile=self._profile
+                self._name,
+                config,
+                clock=self._clock,
+                authenticator=self._authenticator,
+                engine=self._engine,
+                profile=self._profile,
             )
         if self._profile is not None:
             raise ValueError(f"profile={self._profile!r} emulates a broker and cannot be used with a router")
-        return RouterNode(self._name, config, clock=self._clock, authenticator=self._authenticator)
+        return RouterNode(self._name, config, clock=self._clock, authenticator=self._authenticator, engine=self._engine)
 
     def _set_file_users(self, users: Mapping[str, User]) -> None:
         self._call(lambda: self._core.authentication.set_file_users(users))
@@ -160,6 +170,11 @@ class EmbeddedBroker:
     def url(self) -> str:
         """The ``vm://NAME`` URL for connections from this process."""
         return f"vm://{quote(self._name, safe='')}"
+
+    @property
+    def engine(self) -> str:
+        """The AMQP engine in use: ``"native"`` or ``"proton"``."""
+        return self._engine
 
     @property
     def is_running(self) -> bool:

@@ -67,6 +67,11 @@ class Connection(Closing):
         self._driver.call(self._core.set_client_id, client_id)
 
     @property
+    def engine(self) -> str:
+        """The AMQP engine in use: ``"native"`` or ``"proton"``."""
+        return self._core.engine.backend.name
+
+    @property
     def metadata(self) -> ConnectionMetaData:
         """What this library is, and what the broker says of itself."""
         self._driver.run(self._core.open())

@@ -6,12 +6,26 @@ import argparse
 import sys
 from types import ModuleType
 
-from tests.bench import broker, depth, engine, exchanges, load, rates, routers, selector, soak, startup, transactions
+from tests.bench import (
+    broker,
+    depth,
+    engine,
+    exchanges,
+    load,
+    proton_engine,
+    rates,
+    routers,
+    selector,
+    soak,
+    startup,
+    transactions,
+)
 
 BENCHES: dict[str, ModuleType] = {
     "rates": rates,
     "broker": broker,
     "engine": engine,
+    "proton": proton_engine,
     "depth": depth,
     "transactions": transactions,
     "selector": selector,

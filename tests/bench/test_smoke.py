@@ -84,5 +84,9 @@ def test_broker(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert "Profile: message in" in capsys.readouterr().out
 
 
+def test_proton_engine(figures: str) -> None:
+    assert bench.main(["proton", *FEW, "--repeat", "1", "--json", figures]) == 0
+
+
 def test_engine(figures: str) -> None:
     assert bench.main(["engine", *FEW, "--repeat", "1", "--seconds", "0.05", "--json", figures]) == 0

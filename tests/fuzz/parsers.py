@@ -25,6 +25,7 @@ from jmsish.codec.message.selectors import predicate
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketFailure
 from jmsish.engine.native.connection import Engine
+from jmsish.engine.selection import load_backend
 from jmsish.errors import InvalidSelectorError, JMSError
 from jmsish.message import read_in
 from jmsish.options import parse_url
@@ -100,7 +101,7 @@ def message(data: bytes) -> None:
 def engine(data: bytes) -> None:
     """The whole engine at either end: the error may be any but an internal one."""
     for server in (True, False):
-        subject = Engine(server=server, container_id="e")
+        subject = Engine(server=server, container_id="e", backend=load_backend(None))
         if not server:
             subject.open()
         subject.receive(data)

@@ -7,8 +7,12 @@ from tests.interop.support import on_brokers
 
 
 @on_brokers("artemis")
-def test_demo_keeps_order_and_delivery_counts(server):
+@pytest.mark.parametrize("engine", ["native", "proton"])
+def test_demo_keeps_order_and_delivery_counts(server, engine, monkeypatch):
     """About one run in twenty is out of order, because Artemis can handle new credit before a preceding release."""
+    if engine == "proton":
+        pytest.importorskip("proton", reason="needs the proton extra")
+    monkeypatch.setenv("JMSISH_ENGINE", engine)
     for _ in range(4):
         summary = run_demo(server)
         assert summary["wrong_count"] == summary["left_over"] == 0

@@ -36,6 +36,7 @@ from jmsish.broker.server.connection import REFUSED_PROPERTY, product_properties
 from jmsish.broker.server.memory import estimate_blocks
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.connection import Engine
+from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
 from jmsish.sasl.negotiation import SaslClient
 
@@ -72,13 +73,20 @@ class RouterNode:
     """A router has no large tables, so management queries are not run incrementally."""
 
     def __init__(
-        self, name: str, config: BrokerConfig, *, clock: Callable[[], float], authenticator: AskToken | None = None
+        self,
+        name: str,
+        config: BrokerConfig,
+        *,
+        clock: Callable[[], float],
+        authenticator: AskToken | None = None,
+        engine: str | None = None,
     ) -> None:
         self.name = name
         self.config = config
         self.router = config.router.id
         self.mode = config.router.mode
         self.now = clock
+        self._backend = load_backend(engine)
         if config.queues or config.exchanges or config.bindings:
             _log.warning("router %r ignores the configured queues, exchanges and bindings: it stores no messages", name)
         self.routing_table: RoutingTable[LinkHost] = RoutingTable(self.router)
@@ -172,6 +180,7 @@ class RouterNode:
             idle_timeout=caps.idle_timeout or None,
             opening_timeout=caps.opening_timeout or None,
             limits=self._engine_limits,
+            backend=self._backend,
             properties={**properties, **identity_properties(self.router, self.mode)},
             incoming_window=INCOMING_WINDOW,
             **options,

@@ -38,6 +38,7 @@ from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, product_properties
 from jmsish.broker.server.memory import estimate_blocks
 from jmsish.codec.transactions import AmqpError
+from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
 from jmsish.errors import InvalidDestinationError
 from jmsish.sasl.negotiation import Question
@@ -68,10 +69,12 @@ class Broker:
         *,
         clock: Callable[[], float],
         authenticator: AskToken | None = None,
+        engine: str | None = None,
     ) -> None:
         self.name = name
         self.config = BrokerConfig.from_mapping(config)
         self.now = clock
+        self._backend = load_backend(engine)
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
         self.slowing = LoginThrottle()
         self.questions: list[tuple[ServerConnection, Question]] = []
@@ -129,6 +132,7 @@ class Broker:
             server=True,
             container_id=f"jmsish-broker-{self.name}",
             limits=self._engine_limits,
+            backend=self._backend,
             sasl=sasl,
             **self._open_fields(),
         )

@@ -15,6 +15,7 @@ from jmsish.cli.output import print_error
 from jmsish.cli.parsing import OneLineParser, add_command, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_limit
+from jmsish.engine.selection import ENGINES
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -78,6 +79,7 @@ def add_parser(commands: Any) -> None:
     checking.add_argument("--check", metavar="FILE", help="validate FILE, or the --config file if omitted, and exit")
     checking.add_argument("--as", metavar="USER", dest="user", help="also show this user's permissions")
     checking.add_argument("--vhost", metavar="NAME", help="virtual host for --as; --host gives the user's address")
+    parser.add_argument("--engine", choices=ENGINES, help="AMQP engine (default: $JMSISH_ENGINE, or native)")
     parser.add_argument("--profile", metavar="NAME", help="emulate another broker, such as rabbitmq or servicebus")
 
 
@@ -93,7 +95,9 @@ def run(arguments: argparse.Namespace) -> int:
     config = read_config(arguments.config)
     has_listeners = bool(config.get("listeners"))
     tls = tls_settings(arguments)
-    broker = jmsish.EmbeddedBroker(arguments.name, config=arguments.config, profile=arguments.profile)
+    broker = jmsish.EmbeddedBroker(
+        arguments.name, config=arguments.config, profile=arguments.profile, engine=arguments.engine
+    )
     with handle_signals(lambda: reload(broker)) as signals, broker:
         if not has_listeners or arguments.host is not None or arguments.port is not None:
             tcp_port = DEFAULT_PORT if arguments.port is None else arguments.port

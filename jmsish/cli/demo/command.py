@@ -30,6 +30,7 @@ from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import add_command, non_negative_int, positive_int, seconds
+from jmsish.engine.selection import ENGINES
 
 DEFAULT_FILE = "orders.csv"
 DEFAULT_TRACED_ORDERS = 12
@@ -71,6 +72,7 @@ def add_parser(commands: Any) -> None:
     parser.add_argument("--url", metavar="URL", help="use this broker instead of an embedded one")
     parser.add_argument("--tcp", action="store_true", help="connect to the embedded broker over TCP")
     parser.add_argument("--aio", action="store_true", help="use the asyncio API")
+    parser.add_argument("--engine", choices=ENGINES, help="AMQP engine (default: $JMSISH_ENGINE, or native)")
     add_encoding_argument(parser)
     add_work_arguments(parser)
     add_output_arguments(parser)
@@ -186,13 +188,16 @@ def prepare(arguments: argparse.Namespace, file: OrderFile, stack: ExitStack) ->
     embedded = arguments.url is None
     url = url_with_options(start_broker(arguments, queues, stack) if embedded else arguments.url, arguments.option)
     parse_target(url, {})
+    options = {"prefetch": arguments.prefetch, **({} if embedded else connection_options(arguments))}
+    if arguments.engine is not None:
+        options["engine"] = arguments.engine
     return Run(
         url=url,
         orders=file.orders,
         plan=plan,
         tracker=OrderTracker(total, arguments.max_attempts, broker_limit=embedded),
         queues=queues,
-        options={"prefetch": arguments.prefetch, **({} if embedded else connection_options(arguments))},
+        options=options,
         batch=arguments.batch,
         timeout=arguments.timeout,
         strict_counts=embedded,
@@ -205,7 +210,7 @@ def start_broker(arguments: argparse.Namespace, queues: Queues, stack: ExitStack
         logger = logging.getLogger("jmsish")
         stack.callback(logger.setLevel, logger.level)
         logger.setLevel(logging.ERROR)
-    broker = stack.enter_context(jmsish.EmbeddedBroker())
+    broker = stack.enter_context(jmsish.EmbeddedBroker(engine=arguments.engine))
     broker.declare_queue(queues.orders, max_delivery_attempts=arguments.max_attempts, dead_letter=queues.dead)
     return broker.listen().url if arguments.tcp else broker.url
 

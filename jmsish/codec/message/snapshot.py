@@ -42,16 +42,16 @@ def _keep_unchanged(current: list[Any], original: list[Any], received: list[Any]
 
 
 def _header(message: Message) -> Header:
-    durable = message.delivery_mode == DeliveryMode.PERSISTENT
-    return Header(durable, message.priority, message._ttl, False, max(message._delivery_count - 1, 0))
+    durable = message.jms_delivery_mode == DeliveryMode.PERSISTENT
+    return Header(durable, message.jms_priority, message._ttl, False, max(message._delivery_count - 1, 0))
 
 
 def _annotations(message: Message) -> dict[str, Any]:
     annotations: dict[str, Any] = {fields.MESSAGE_TYPE: Byte(message.type_code)}
-    if message.destination is not None:
-        annotations[fields.DESTINATION_KIND] = Byte(message.destination.kind_byte)
-    if message.reply_to is not None:
-        annotations[fields.REPLY_TO_KIND] = Byte(message.reply_to.kind_byte)
+    if message.jms_destination is not None:
+        annotations[fields.DESTINATION_KIND] = Byte(message.jms_destination.kind_byte)
+    if message.jms_reply_to is not None:
+        annotations[fields.REPLY_TO_KIND] = Byte(message.jms_reply_to.kind_byte)
     if message._delivery_time > message._timestamp:
         annotations[fields.DELIVERY_TIME] = Long(message._delivery_time)
     return annotations
@@ -61,11 +61,11 @@ def _properties(message: Message) -> list[Any]:
     """Return the fields of the properties section (AMQP 3.2.4)."""
     prefixes = ("", "") if message._source is None else message._prefixes
     return [
-        None if message.message_id is None else id_from_text(message.message_id),
+        None if message.jms_message_id is None else id_from_text(message.jms_message_id),
         None if message._user_id is None else message._user_id.encode(),
-        None if message.destination is None else wire_name(message.destination, prefixes),
+        None if message.jms_destination is None else wire_name(message.jms_destination, prefixes),
         message._type,
-        None if message.reply_to is None else wire_name(message.reply_to, prefixes),
+        None if message.jms_reply_to is None else wire_name(message.jms_reply_to, prefixes),
         message._correlation_id,
         Symbol(message._content_type) if message._content_type else None,
         Symbol(message._content_encoding) if message._content_encoding else None,

@@ -124,15 +124,14 @@ class ProtonBackend(Backend):
         exact = {
             0: values.set_text(pn.connection_set_container, connection, engine.container_id),
             1: values.set_text(pn.connection_set_hostname, connection, engine.hostname),
+            2: False,  # max-frame-size: the engine enforces it, and a normalized frame may be slightly larger.
             4: False,  # idle-time-out: the engine runs the timers.
             7: values.set_symbols(pn.connection_offered_capabilities(connection), engine.offered_capabilities),
             8: values.set_symbols(pn.connection_desired_capabilities(connection), engine.desired_capabilities),
             9: values.set_map(pn.connection_properties(connection), engine.properties),
         }
         pn.transport_set_channel_max(transport, engine.channel_max)
-        pn.transport_set_max_frame(transport, engine.max_frame_size)
         data = patch_frame(self._open(), _missing_fields(body, exact))
-        pn.transport_set_max_frame(transport, 0)  # A normalized frame may be slightly larger than the original.
         return self._write(data if len(data) <= MIN_MAX_FRAME_SIZE else frame(0, body))
 
     def _open(self) -> bytes:

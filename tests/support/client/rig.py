@@ -13,6 +13,7 @@ from jmsish.codec.message.sections import delivery_count_of
 from jmsish.destination import Destination, Queue
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.selection import load_backend
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionOptions
@@ -27,7 +28,7 @@ class Rig:
         self.pairs: list[tuple[ClientConnection, Any]] = []
 
     def connect(self, **options: Any) -> ClientConnection:
-        engine = Engine(server=False, container_id=f"client-{len(self.pairs)}")
+        engine = Engine(server=False, container_id=f"client-{len(self.pairs)}", backend=load_backend(None))
         core = ClientConnection(engine, ConnectionOptions(**options), lambda: self.time, "rig")
         self.pairs.append((core, self.broker.accept(trusted=True)))
         self.run(core.open())

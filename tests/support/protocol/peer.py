@@ -26,6 +26,7 @@ from jmsish.destination import Queue
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link
+from jmsish.engine.selection import load_backend
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionOptions
@@ -44,7 +45,7 @@ class Peer:
         **options: Any,
     ) -> None:
         self.engine = Engine(server=True, container_id="peer", offered_capabilities=offers, properties=properties)
-        near = Engine(server=False, container_id=client_id or "client")
+        near = Engine(server=False, container_id=client_id or "client", backend=load_backend(None))
         self.core = ClientConnection(near, ConnectionOptions(**options), lambda: 1_700_000_000.0, "peer")
         self.core.client_id = client_id
         self.log: list[str] = []

@@ -23,6 +23,7 @@ from jmsish.codec.transactions import (
 from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
 from jmsish.types import Described, Symbol, ULong
+from tests.support.engine.markers import ON_PROTON
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiving, sending
 from tests.support.protocol.frames import RECEIVER, SENDER, Raw, composite, write
 
@@ -37,7 +38,15 @@ def deliver(peer: RawPeer, count: int, first: int = 0, handle: int = 0) -> list[
 def written_ranges(peer: RawPeer) -> list[tuple[int, int, bool, str]]:
     frames = peer.read()
     assert {frame.name for frame in frames} <= {"disposition"}
-    return [(frame.first, frame.last, frame.settled, frame.state and frame.state.name) for frame in frames]
+    return [
+        (
+            frame.first,
+            frame.first if frame.last is None else frame.last,
+            bool(frame.settled),
+            frame.state and frame.state.name,
+        )
+        for frame in frames
+    ]
 
 
 def test_consecutive_dispositions_make_one_range() -> None:
@@ -48,6 +57,8 @@ def test_consecutive_dispositions_make_one_range() -> None:
     assert not link.session.incoming and all(delivery.settled for delivery in deliveries)
     [frame] = peer.read()
     assert (frame.role, frame.first, frame.last, frame.settled) == (RECEIVER, 0, 4, True)
+    if ON_PROTON:
+        return  # Only the native engine uses the fixed layout.
     assert frame.octets == write("disposition", role=RECEIVER, first=Raw(b"\x70\0\0\0\0"), last=Raw(b"\x70\0\0\0\4"),
                                  settled=True, state=composite("accepted"))  # fmt: skip
 

@@ -9,6 +9,7 @@ from jmsish.codec.transactions import AmqpError
 from jmsish.engine import events
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.types import Symbol
+from tests.support.engine.markers import native_only
 from tests.support.engine.pair import Pair, RawPeer, create_engine, event_names, expect
 from tests.support.protocol.frames import AMQP_HEADER, SASL_HEADER, Raw, composite, read, wrap, write
 
@@ -259,6 +260,7 @@ def test_open_twice_or_after_failure_raises() -> None:
     assert failed.take_output() == AMQP_HEADER and failed.closed
 
 
+@native_only("the size of transfers still inside Proton is an estimate")
 def test_output_size_matches_pending_output() -> None:
     pair = Pair()
     assert pair.client.output_size == 8

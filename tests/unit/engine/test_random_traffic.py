@@ -13,6 +13,7 @@ from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
+from tests.support.engine.markers import ON_PROTON
 from tests.support.engine.pair import Pair
 
 STATES = (ACCEPTED, RELEASED, MODIFIED_FAILED, TransactionalState(b"txn", ACCEPTED))
@@ -127,7 +128,7 @@ class Traffic:
     st.randoms(use_true_random=False),
     st.integers(1, 40),
     st.sampled_from([512, 700, 5000]),
-    st.sampled_from([0, 0xFFFFFFF0]),
+    st.sampled_from([0] if ON_PROTON else [0, 0xFFFFFFF0]),  # Proton's outgoing ids always start at 0.
     st.integers(1, 150),
 )
 def test_both_ends_agree(rng: random.Random, window: int, frame_size: int, start: int, steps: int) -> None:

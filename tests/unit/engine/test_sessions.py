@@ -7,6 +7,7 @@ import pytest
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.transactions import ACCEPTED, AmqpError
 from jmsish.engine import events
+from tests.support.engine.markers import native_only
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect
 from tests.support.protocol.frames import RECEIVER, SENDER, write
 
@@ -329,6 +330,7 @@ def test_first_delivery_id_is_recorded() -> None:
     assert event_names(peer.engine) == ["DELIVERED"] * 4 and session.next_incoming_id == 5
 
 
+@native_only("Proton's outgoing ids always start at 0")
 def test_outgoing_ids_wrap_around() -> None:
     start = 0xFFFFFFFE
     pair = Pair().open()

@@ -98,7 +98,7 @@ def test_parts_are_frames_of_one_delivery() -> None:
     pair.pump()
     ((_, _, delivery),) = expect(pair.server, events.DELIVERED)
     assert delivery.payload == b"onetwo" and delivery.id == out.delivery.id
-    assert [frame.more for frame in pair.sent(">", "transfer")] == [True, True, False]
+    assert [bool(frame.more) for frame in pair.sent(">", "transfer")] == [True, True, False]
     delivery.link.session.disposition(delivery, ACCEPTED)
     pair.pump()
     assert out.delivery.remote_state == ACCEPTED and event_names(pair.client) == ["DISPOSED"]

@@ -9,6 +9,7 @@ import pytest
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.transactions import ACCEPTED, AmqpError, Rejected, TransactionalState
 from jmsish.engine import events
+from tests.support.engine.markers import native_only
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiving, sending
 from tests.support.protocol.frames import SENDER, Raw, composite, read, write
 
@@ -68,6 +69,7 @@ def test_all_transfer_encodings_are_accepted(fields: dict[str, Any], wide: bool,
     assert not delivery.settled and link.credit == 99 and link.session.incoming == {0: delivery}
 
 
+@native_only("Proton has its own frame layout")
 def test_native_transfers_use_the_fast_layout() -> None:
     peer, link = sending()
     link.send(b"payload")
@@ -87,7 +89,7 @@ def test_transactional_transfers_round_trip() -> None:
             link.send(b"payload", state=state, settled=settled)
             data = peer.engine.take_output()
             [frame] = read(data)
-            assert frame.payload == b"payload" and frame.settled == settled
+            assert frame.payload == b"payload" and bool(frame.settled) == settled
             assert frame.state.txn_id == state.txn_id and bool(frame.state.outcome) == (number == 2)
             receiver, other = receiving()
             receiver.raw(data)
