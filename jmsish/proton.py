@@ -40,7 +40,24 @@ def to_proton(message: Message) -> Any:
         converted.decode(encode_snapshot(message))
     except (ValueError, TypeError, KeyError, bindings.ProtonException) as error:
         raise MessageFormatError(f"cannot convert the message to a proton.Message: {error}") from error
+    for section in ("instructions", "annotations", "properties", "body"):
+        setattr(converted, section, _copy_binaries(getattr(converted, section)))
     return converted
+
+
+def _copy_binaries(value: Any) -> Any:
+    """Replace memoryviews with bytes. Proton 0.40 decodes binary values as views of memory that it later frees."""
+    if isinstance(value, memoryview):
+        return bytes(value)
+    if isinstance(value, dict):
+        return {_copy_binaries(key): _copy_binaries(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_copy_binaries(item) for item in value]
+    if isinstance(value, bindings.Described):
+        value.value = _copy_binaries(value.value)
+    elif isinstance(value, bindings.Array):
+        value.elements = tuple(map(_copy_binaries, value.elements))
+    return value
 
 
 def from_proton(message: Any) -> Message:

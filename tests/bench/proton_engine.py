@@ -35,7 +35,7 @@ def measure_clients(messages: int, repeat: int) -> dict:
     results = {}
     with ExitStack() as stack:
         url = stack.enter_context(programs.our_broker())
-        clients = {name: programs.python_client(name, "jmsish_sync", f"{url}?engine={name}") for name in ENGINES}
+        clients = {name: programs.python_client(name, "jmsish_sync", f"{url}?jms.engine={name}") for name in ENGINES}
         clients[PROTON_API] = programs.python_client(PROTON_API, "proton_python", url)
         for client in clients.values():
             stack.enter_context(closing(client))

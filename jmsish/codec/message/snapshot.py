@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish.codec import encode, encode_described
+from jmsish.codec import decode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_message
-from jmsish.codec.message.sections import DELIVERY_ANNOTATIONS, Header, encode_header
+from jmsish.codec.message.sections import DELIVERY_ANNOTATIONS, MESSAGE_ANNOTATIONS, Header, encode_header, section_at
+from jmsish.codec.states import encode_fields
 from jmsish.destination import wire_name
 from jmsish.message import Message, fields
 from jmsish.message.factory import message_from
@@ -19,7 +20,7 @@ from jmsish.types import Byte, Long, Symbol, Timestamp, UInt
 def encode_snapshot(message: Message) -> bytes:
     """Encode every section of a message except the footer, joining its body sections into one."""
     header, annotations, properties = _header(message), _annotations(message), _properties(message)
-    source, delivery_annotations = message._source, b""
+    source, delivery_annotations = message._source, {}
     if isinstance(source, ReceivedMessage):
         # The JMS view loses detail, such as a priority above 9, so fields that were not changed keep their AMQP value.
         original = message_from(source, message._default_destination, message._prefixes)
@@ -27,14 +28,26 @@ def encode_snapshot(message: Message) -> bytes:
         properties = _keep_unchanged(properties, _properties(original), source.properties())
         before = _annotations(original)
         changed = {key: value for key, value in annotations.items() if before.get(key) != value}
-        annotations = {**source.message_annotations(), **changed}
-        if instructions := source.delivery_annotations():
-            delivery_annotations = encode_described(DELIVERY_ANNOTATIONS, encode(instructions))
+        annotations = {**_received_map(source, MESSAGE_ANNOTATIONS), **changed}
+        delivery_annotations = _received_map(source, DELIVERY_ANNOTATIONS)
     body = source.body() if source is not None and message._locked_body else message._outgoing_body()
-    rest = encode_message(
-        annotations=annotations, properties=properties, application_properties=message._properties, body=body
-    )
-    return encode_header(header) + delivery_annotations + rest
+    parts = [encode_header(header)]
+    for code, section in ((DELIVERY_ANNOTATIONS, delivery_annotations), (MESSAGE_ANNOTATIONS, annotations)):
+        if section:
+            parts.append(encode_described(code, encode_fields(section)))
+    parts.append(encode_message(properties=properties, application_properties=message._properties, body=body))
+    return b"".join(parts)
+
+
+def _received_map(source: ReceivedMessage, wanted: int) -> dict[Any, Any]:
+    """Decode an annotations section, including the numeric keys that the JMS view omits."""
+    pos = 0
+    while pos < source.bare:
+        code, pos = section_at(source.payload, pos)
+        value, pos = decode(source.payload, pos)
+        if code == wanted:
+            return value or {}
+    return {}
 
 
 def _keep_unchanged(current: list[Any], original: list[Any], received: list[Any]) -> list[Any]:

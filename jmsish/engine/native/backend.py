@@ -37,6 +37,8 @@ class Backend(Protocol):
     """
 
     name: str
+    size_margin: int
+    """Bytes by which a frame may exceed its native encoding."""
     inline: bool
     """Whether the engine's hot paths may bypass the backend and handle frames themselves."""
 
@@ -129,6 +131,7 @@ class NativeBackend(Backend):
     """Encodes frames with :mod:`jmsish.codec`."""
 
     name = "native"
+    size_margin = 0
 
     def __init__(self, output: list[bytes]) -> None:
         self.inline = True

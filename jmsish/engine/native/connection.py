@@ -457,9 +457,10 @@ class Engine(Endpoint):
 
     def check_size(self, name: str, body: bytes) -> None:
         """Raise PeerLimitError if a frame with this body is too large for the peer."""
-        if len(body) + 8 > self.max_frame_out:
+        size = len(body) + 8 + self.backend.size_margin
+        if size > self.max_frame_out:
             when = "" if self.remote is not None else " before open"
-            text = f"{name} frame of {len(body) + 8} bytes exceeds the peer's limit of {self.max_frame_out}{when}"
+            text = f"{name} frame of {size} bytes exceeds the peer's limit of {self.max_frame_out}{when}"
             raise PeerLimitError(FRAME_SIZE_TOO_SMALL, text)
 
     def fit(self, error: AmqpError | None) -> AmqpError | None:

@@ -70,7 +70,8 @@ class Outgoing:
         if not self.started:
             self._assign_id(session)
         # `more` is one byte whether true or false. Link.send has checked that some payload fits.
-        room = session.engine.max_frame_out - 8 - len(transfer_performative(self.delivery, not self.started, True))
+        engine, performative = session.engine, transfer_performative(self.delivery, not self.started, True)
+        room = engine.max_frame_out - 8 - len(performative) - engine.backend.size_margin
         remaining = size - self.offset
         last = remaining <= room
         part = self._part(min(room, remaining))

@@ -79,6 +79,7 @@ class ProtonBackend(Backend):
     """The backend of the ``"proton"`` engine."""
 
     name = "proton"
+    size_margin = 4  # Proton assigns its own handles, whose encoding may be longer.
 
     def __init__(self, output: list[bytes]) -> None:
         self.inline = False
@@ -385,6 +386,7 @@ class ProtonBackend(Backend):
         changes = {
             3: encode_uint(delivery.message_format),
             4: encode_boolean(delivery.settled),
+            5: encode_boolean(more),
             7: NULL if delivery.state is None else delivery.state.encoded,
         }
         pointer, pn_link.partial = pn_link.partial, None
@@ -520,8 +522,13 @@ class ProtonBackend(Backend):
         if not data:  # The delivery is incomplete, the peer has ended the session, or Proton lacks the state.
             return self._write(disposition_frame(pn_session.channel, is_receiver, first, last, settled, state))
         size = HEADER.unpack_from(data)[0]
-        if not exact or pn_session.renumbered or size != len(data) or size > MIN_MAX_FRAME_SIZE:
-            changes = {1: encode_uint(first), 2: encode_uint(last), 4: NULL if state is None else state.encoded}
+        if not (exact and settled) or pn_session.renumbered or size != len(data) or size > MIN_MAX_FRAME_SIZE:
+            changes = {
+                1: encode_uint(first),
+                2: encode_uint(last),
+                3: encode_boolean(settled),
+                4: NULL if state is None else state.encoded,
+            }
             data = patch_frame(data[:size], changes)
         return self._write(data)
 

@@ -25,6 +25,8 @@ if (_version := tuple(getattr(proton, "VERSION", ())))[:2] != (0, 40):
 
 from cproton_ffi import ffi, lib  # noqa: E402 - absent from older versions
 
+Array = proton.Array
+Described = proton.Described
 Message = proton.Message
 ProtonException = proton.ProtonException
 

@@ -80,7 +80,7 @@ def test_argument_overrides_the_environment(monkeypatch):
 def test_sync_entry_points_accept_the_engine():
     with jmsish.EmbeddedBroker() as broker:
         with (
-            jmsish.connect(f"{broker.url}?engine=proton") as by_url,
+            jmsish.connect(f"{broker.url}?jms.engine=proton") as by_url,
             jmsish.ConnectionFactory(broker.url, engine="proton").create_connection() as by_factory,
             jmsish.create_context(broker.url, engine="proton") as context,
         ):
