@@ -161,6 +161,10 @@ class ClientCore(Protocol):
     def peer(self) -> str:
         """The broker's address, for errors and logs."""
 
+    @property
+    def unconfirmed_sends(self) -> int:
+        """The number of sent messages whose outcome is not yet known."""
+
     def close(self) -> Steps[None]: ...
 
     def reconnect(self) -> Steps[None]: ...

@@ -57,7 +57,7 @@ def start_daemon(log: logging.Logger, target: Callable[..., object], name: str, 
     try:
         thread.start()
     except RuntimeError:
-        log_exception(log, "the thread %r cannot begin, and is tried again", name)
+        log_exception(log, "cannot start thread %r; will retry", name)
         return None
     return thread
 

@@ -121,7 +121,7 @@ class LoopDriver(BaseDriver):
         except asyncio.CancelledError as cancelled:
             await _wait_uncancellable(task)
             if not task.cancelled() and task.exception() is not None:
-                log.warning("an operation that was cancelled failed: %s", task.exception())
+                log.warning("a cancelled operation failed: %s", task.exception())
             raise cancelled
 
     async def _finish(self, steps: Steps[T], future: Future[Any], deadline: float | None, wait: Wait) -> T:
@@ -171,7 +171,7 @@ class LoopDriver(BaseDriver):
                     timer.cancel()
                     self._timed_waiters.pop(wake, None)
             if not future.done():
-                raise OperationTimeoutError("no answer from the broker within the time allowed")
+                raise OperationTimeoutError("timed out waiting for a response from the broker")
         return future.result()
 
     # Input and output.
@@ -181,7 +181,7 @@ class LoopDriver(BaseDriver):
         try:
             self.core.receive(data)
         except BaseException as failure:  # the stream cannot continue after partly processed input
-            text = f"what the broker said could not be taken in: {failure!r}"
+            text = f"cannot process data from the broker: {failure!r}"
             self.core.fail(ConnectionLostError(text, scope="connection"))
             raise
         finally:
@@ -296,8 +296,8 @@ class LoopDriver(BaseDriver):
         except StopIteration:
             pass
         except Exception as failure:
-            log_exception(log, "a fault inside the client ends the connection")
-            self.core.fail(ConnectionLostError(f"a fault inside the client: {failure!r}", scope="connection"))
+            log_exception(log, "an internal client error closed the connection")
+            self.core.fail(ConnectionLostError(f"internal client error: {failure!r}", scope="connection"))
         finally:
             self._reconnecting = None
             if self.core.failure is not None:
@@ -380,7 +380,7 @@ class LoopDriver(BaseDriver):
         try:
             self.loop.call_soon_threadsafe(self._start_closing)
         except RuntimeError:  # the loop is closed
-            shutdown.warn_unflushed(self.core.peer, "its event loop is closed")
+            shutdown.warn_unflushed(self.core.peer, "its event loop is closed", self.core.unconfirmed_sends)
             self._stopped = self._left_open = True
             if transport is not None:
                 transport.abandon()
@@ -394,7 +394,7 @@ class LoopDriver(BaseDriver):
         if not self.loop.is_running():
             self.loop.run_until_complete(closing)
         elif concurrent.futures.wait([asyncio.run_coroutine_threadsafe(closing, self.loop)], timeout).not_done:
-            shutdown.warn_unflushed(self.core.peer, "timed out")
+            shutdown.warn_unflushed(self.core.peer, "timed out", None)
 
     async def _close_at_loop_shutdown(self) -> AsyncGenerator[None, None]:
         """Act as a shutdown hook: ``asyncio.run`` finalizes suspended generators just before it closes the loop."""
@@ -419,17 +419,18 @@ class LoopDriver(BaseDriver):
         async with self._closing:
             if self._stopped:
                 return
+            unconfirmed = self.core.unconfirmed_sends
             try:
                 if self.core.failure is None:
                     self._left_open = True
                     if not self.core.offline:
                         await self.run(self.core.close(), cancellable=True, wait=wait)
                     if self.core.offline or self.core.failure is not None:
-                        shutdown.warn_unflushed(self.core.peer, self.core.failure or "it was reconnecting")
+                        shutdown.warn_unflushed(self.core.peer, self.core.failure or "it was reconnecting", unconfirmed)
                     with suppress(asyncio.TimeoutError):
                         await asyncio.wait_for(self.finish_callbacks(), max(deadline - self.time(), 0.001))
             except JMSError as error:
-                shutdown.warn_unflushed(self.core.peer, error)
+                shutdown.warn_unflushed(self.core.peer, error, unconfirmed)
             finally:
                 self.stop()
             await self.closed()

@@ -69,10 +69,10 @@ class CallbackTask:
                 if is_cancelled():
                     raise
                 log_exception(
-                    log, "a callback of the application awaited what was cancelled: %r", user_callback(self._calling)
+                    log, "an application callback awaited a cancelled task or future: %r", user_callback(self._calling)
                 )
             except Exception:
-                log_exception(log, "a callback of the application failed: %r", user_callback(self._calling))
+                log_exception(log, "an application callback failed: %r", user_callback(self._calling))
             finally:
                 _CURRENT_CALL.reset(token)
                 self._calling = self._call = None

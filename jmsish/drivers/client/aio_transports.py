@@ -351,7 +351,7 @@ async def connect_layered(
     transport = LayeredSocket(driver, address)
     try:
         layer = combine_layers(create_client_tls(ssl_context, server_hostname or host, address), websocket)
-        route = address if proxy is None else f"{address} by the proxy {address_text(proxy.host, proxy.port)}"
+        route = address if proxy is None else f"{address} through the proxy {address_text(proxy.host, proxy.port)}"
         await await_connect(_connect(transport, host, port, layer, proxy), route, timeout, lambda: transport.stage)
     except BaseException:
         transport.cut()

@@ -74,7 +74,7 @@ class CallbackThread:
             try:
                 reject_coroutine(self._calling(*args))
             except BaseException:  # even SystemExit must not stop later callbacks
-                log_exception(log, "a callback of the application failed: %r", user_callback(self._calling))
+                log_exception(log, "an application callback failed: %r", user_callback(self._calling))
             finally:
                 self._calling = None
         self._stopped = True

@@ -37,13 +37,14 @@ open_drivers: weakref.WeakSet[ClientDriver] = weakref.WeakSet()
 before_close: list[Callable[[], None]] = []
 
 
-def warn_unflushed(peer: str, reason: object) -> None:
+def warn_unflushed(peer: str, reason: object, unconfirmed_sends: int | None) -> None:
     """Log that an abandoned connection could not be closed cleanly."""
     _log.warning(
-        "the connection to %s was left open and could not be flushed (%s): unconfirmed sends may be lost and "
+        "the connection to %s was left open and could not be flushed (%s): %s unconfirmed sends may be lost and "
         "received messages may be redelivered; call close() before the program ends",
         peer,
         str(reason),
+        "any" if unconfirmed_sends is None else f"up to {unconfirmed_sends}",
     )
 
 

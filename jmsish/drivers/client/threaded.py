@@ -94,6 +94,7 @@ class ThreadedDriver(BaseDriver):
         self._io_error: JMSError | None = None  # once set, nothing more is written
         self._stopped = False
         self._abandoned = False  # the standby thread must close the connection
+        self._unconfirmed_at_close: int | None = None
         self._unflushed_warning = threading.Lock()  # taken by the thread that logs it
         self._standby_signal = threading.Lock()
         self._standby_signal.acquire()
@@ -108,7 +109,9 @@ class ThreadedDriver(BaseDriver):
             self._standby.start()
         except RuntimeError as error:
             self.stop()
-            raise ResourceAllocationError(f"no thread for the connection to {self.transport.peer}: {error}") from error
+            raise ResourceAllocationError(
+                f"cannot start a thread for the connection to {self.transport.peer}: {error}"
+            ) from error
 
     # Running operations.
 
@@ -166,7 +169,7 @@ class ThreadedDriver(BaseDriver):
 
     def _interrupted(self) -> None:
         """Fail the connection after an interrupt, such as Ctrl-C, left the core half updated. Requires the lock."""
-        self.core.fail(ConnectionLostError("the program was interrupted amid a step", scope="connection"))
+        self.core.fail(ConnectionLostError("an interrupt left the connection in an unknown state", scope="connection"))
         self._wake()
 
     def wait(self, future: Future[T], deadline: float | None) -> T:
@@ -177,7 +180,7 @@ class ThreadedDriver(BaseDriver):
                 now = self.time()
                 until = deadline if self._stepped is None else self._to_driver_time(deadline)
                 if until is not None and now >= until:
-                    raise OperationTimeoutError("no answer from the broker within the time allowed")
+                    raise OperationTimeoutError("timed out waiting for a response from the broker")
                 if self._reader or (self.core.offline and self._reconnecting_elsewhere()):
                     self._wait_for_reader(future, until, now)
                 elif self._read(until, now, future) == b"" and not (
@@ -273,7 +276,7 @@ class ThreadedDriver(BaseDriver):
 
     def _on_receive_error(self, raised: BaseException) -> None:
         """Fail the connection, because the stream cannot continue after partly processed input."""
-        text = f"what the broker said could not be taken in: {raised!r}"
+        text = f"cannot process data from the broker: {raised!r}"
         self.core.fail(ConnectionLostError(text, scope="connection"))
         self._wake()
 
@@ -367,7 +370,7 @@ class ThreadedDriver(BaseDriver):
                 self._sending = False
             if isinstance(blocked, InputPending):
                 return
-            raise OperationTimeoutError(f"{self.transport.peer} takes no more octets: not all is written") from None
+            raise OperationTimeoutError(f"{self.transport.peer} is not reading: the write timed out") from None
         except BaseException as error:
             if not is_writer:
                 raise
@@ -472,9 +475,9 @@ class ThreadedDriver(BaseDriver):
                 self._warn_unflushed(self.core.failure)
                 self.stop()
         except Exception as failure:
-            log_exception(log, "a fault inside the client ends the connection to %s", self.transport.peer)
+            log_exception(log, "an internal client error closed the connection to %s", self.transport.peer)
             with self.lock:
-                self.core.fail(ConnectionLostError(f"a fault inside the client: {failure!r}", scope="connection"))
+                self.core.fail(ConnectionLostError(f"internal client error: {failure!r}", scope="connection"))
                 self._wake()
         finally:
             self.transport.close()
@@ -539,7 +542,7 @@ class ThreadedDriver(BaseDriver):
                 raise _Stopped
             remaining = None if deadline is None else deadline - self.time()
             if remaining is not None and remaining <= 0:
-                raise OperationTimeoutError("the pause is over")
+                raise OperationTimeoutError("the reconnect delay has elapsed")
             if self.core.calls:
                 self._dispatch_callbacks()
             self._standby_signal.acquire(timeout=TICK if remaining is None else min(remaining, TICK))
@@ -606,6 +609,8 @@ class ThreadedDriver(BaseDriver):
 
     def _close_abandoned(self) -> None:
         deadline = self.time() + shutdown.CLOSE_TIMEOUT
+        with self.lock:
+            self._unconfirmed_at_close = self.core.unconfirmed_sends
         try:
             if not self.core.offline:
                 self.run(self.core.close(), lambda future, _: self.wait(future, deadline))
@@ -619,7 +624,7 @@ class ThreadedDriver(BaseDriver):
 
     def _warn_unflushed(self, reason: object) -> None:
         if self._unflushed_warning.acquire(False):
-            shutdown.warn_unflushed(self.core.peer, reason)
+            shutdown.warn_unflushed(self.core.peer, reason, self._unconfirmed_at_close)
 
     def disown(self) -> None:
         """Fail the connection in a forked child without disturbing the parent's use of it."""
@@ -630,7 +635,7 @@ class ThreadedDriver(BaseDriver):
         self._sending = True  # prevent all writes
         self.core.exception_listener = None
         if self.core.failure is None:
-            text = f"the connection to {self.transport.peer} belongs to the process that made it, not to its child"
+            text = f"the connection to {self.transport.peer} belongs to the parent process; create a new one after fork"
             with suppress(Exception):  # a parent thread may have left the core half updated
                 self.core.fail(ConnectionLostError(text, scope="connection"))
         self.core.calls.clear()

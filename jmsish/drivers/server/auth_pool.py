@@ -58,7 +58,7 @@ class WorkerPool:
                 self._changed.notify()  # this task may be runnable even if older ones are at their host's limit
             if self._idle < self._count and self._threads < _MAX_THREADS:
                 self._threads += 1
-                if start_daemon(_log, self._run, f"jmsish-broker-{self._name}-asks") is None:
+                if start_daemon(_log, self._run, f"jmsish-broker-{self._name}-worker") is None:
                     self._threads -= 1
 
     def stop(self) -> None:
@@ -75,7 +75,7 @@ class WorkerPool:
             try:
                 task()
             except BaseException:  # even SystemExit must not shrink the pool
-                log_exception(_log, "a question of the broker %r failed", self._name)
+                log_exception(_log, "a background task of broker %r failed", self._name)
             with self._changed:
                 self._running[host] -= 1
                 if not self._running[host]:
@@ -139,13 +139,13 @@ class BlockingTasks:
             result = task()
         except BaseException as error:  # even SystemExit fails only this login
             # The error's text may contain credentials, so log only its type and location.
-            _log.error("who wants to log in could not be judged: %s", _error_location(error))
+            _log.error("the authenticator raised an exception: %s", _error_location(error))
             result = trouble(error)
         self._call(lambda: connection.login.answered(result))
 
 
 def _reject_dial(dial: Any) -> None:
-    dial.connector.failed("this broker dials nobody")
+    dial.connector.failed("this broker does not make outbound connections")
 
 
 def _error_location(error: BaseException) -> str:

@@ -120,7 +120,7 @@ class BridgeEnd:
         return True
 
     def __repr__(self) -> str:
-        return f"<SpanEnd to {self.peer}>"
+        return f"<BridgeEnd to {self.peer}>"
 
 
 def connect_drivers(local: BrokerDriver, factory: Callable[[], ServerConnection | None], remote: BrokerDriver) -> None:

@@ -291,8 +291,8 @@ class SocketOutlet:
         elif self._progress != before:
             self._start_stall_timer()
         else:
-            text = f"it has taken nothing for {self._reactor.stall_timeout:g} s"
-            _log.warning("the connection from %s is given up: %s", self.peer, text)
+            text = f"the peer has read nothing for {self._reactor.stall_timeout:g} s"
+            _log.warning("dropping the connection from %s: %s", self.peer, text)
             self._fail(TimeoutError(text))
 
     def writable(self) -> None:
@@ -320,7 +320,7 @@ class SocketOutlet:
                 self.readable()
             self._watch()
         except Exception:
-            log_exception(_log, "a fault met %s", self)
+            log_exception(_log, "internal error while serving %s", self)
             self.close()
 
     def readable(self) -> None:

@@ -63,7 +63,7 @@ class OutboundOutlet(SocketOutlet):
     ) -> None:
         super().__init__(reactor, connected, peer, layer)
         self._listener = listener
-        self._reason = " ended the connection before it began"
+        self._reason = " closed the connection during the handshake"
 
     def start(self) -> None:
         self._watch()
@@ -141,6 +141,6 @@ class Dialer:
             layer = combine_layers(TlsCodec(context, server_hostname=tls_hostname), None)
         reactor = self._reactor()
         if reactor.driver is not self._driver:
-            raise IllegalStateError(f"the broker {self._driver.name!r} was stopped, and started anew")
+            raise IllegalStateError(f"the broker {self._driver.name!r} was restarted while connecting")
         outlet = OutboundOutlet(reactor, connected, peer, layer, request.connector)
         reactor.post(partial(reactor.serve, outlet))

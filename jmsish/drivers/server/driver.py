@@ -220,9 +220,11 @@ class BrokerDriver:
                 or a signal handler), or the broker belongs to the parent of this forked process.
         """
         if self._disowned:
-            raise IllegalStateError(f"the broker {self.name!r} belongs to the process that made it, not to its child")
+            raise IllegalStateError(
+                f"the broker {self.name!r} belongs to the parent process; create a new one after fork"
+            )
         if self._lock.locked() and self.runs_here():
-            raise IllegalStateError("this was called from inside the broker, while it works: it would wait for itself")
+            raise IllegalStateError("cannot make this call from inside the broker: it would deadlock")
         to_wake: dict[Outlet, None] = {}
         try:
             try:
@@ -409,7 +411,9 @@ class BrokerDriver:
             if data:
                 entry.outlet.deliver(data)
         except Exception:
-            log_exception(_log, "a fault inside the broker %r met the last words of %s", self.name, entry.connection)
+            log_exception(
+                _log, "internal error in broker %r while collecting final output for %s", self.name, entry.connection
+            )
         entry.outlet.end()
         to_wake[entry.outlet] = None
         entry.backlog = None
@@ -419,12 +423,12 @@ class BrokerDriver:
         """End a connection after an internal error, so that the broker requeues its unsettled messages."""
         if entry.removed:
             return
-        log_exception(_log, "a fault inside the broker %r ends the connection %s", self.name, entry.connection)
+        log_exception(_log, "internal error in broker %r; closing the connection %s", self.name, entry.connection)
         try:
             if not entry.eof_delivered:
                 entry.connection.receive_eof()
         except Exception:
-            log_exception(_log, "and its end met another one")
+            log_exception(_log, "another error occurred while closing that connection")
         self._finish(entry, to_wake)
 
     def runs_here(self) -> bool:
@@ -474,7 +478,7 @@ class BrokerDriver:
             wall = self._clock()
             self._deadline = self._broker.tick(wall)
         except Exception:
-            log_exception(_log, "a fault inside the broker %r, or of its clock", self.name)
+            log_exception(_log, "error in the timers or clock of broker %r", self.name)
             self._deadline, at = None, min(at, now + _RETRY_DELAY)
         if self._deadline is not None and self._stepped is None:
             at = min(at, now + self._deadline - wall)

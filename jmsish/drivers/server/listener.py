@@ -81,6 +81,7 @@ class Listener:
 
     @property
     def url(self) -> str:
+        """The URL that clients connect to."""
         scheme = ("amqp" if self._websocket is None else "amqpws") + ("" if self._tls is None else "s")
         return f"{scheme}://{address_text(self.host, self.port)}"
 
@@ -91,6 +92,7 @@ class Listener:
 
     @property
     def closed(self) -> bool:
+        """Whether ``close`` has been called."""
         return self._closed
 
     def close(self) -> None:
@@ -135,6 +137,8 @@ class Listener:
         try:
             accepted.setblocking(False)
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # An authenticated client may delay its open indefinitely, and has no AMQP heartbeats until then.
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             context = self._tls() if callable(self._tls) else self._tls
             tls = None if context is None else TlsCodec(context, server_side=True)
             layer = combine_layers(tls, None if self._websocket is None else self._websocket())
@@ -233,7 +237,7 @@ class SocketReactor:
             name = f"jmsish-broker-{self.driver.name}-io"
             self._thread = start_daemon(_log, self._run, name)
             if self._thread is None:
-                raise ResourceAllocationError(f"the thread {name!r} cannot begin")
+                raise ResourceAllocationError(f"cannot start thread {name!r}")
             self.driver.delegate_timers(self._wake)
 
     def post(self, action: Callable[[], None]) -> None:
@@ -313,7 +317,7 @@ class SocketReactor:
             try:
                 self._refresh()
             except Exception:
-                log_exception(_log, "what may have changed could not be looked at")
+                log_exception(_log, "cannot check for changed configuration files")
 
     def _add(self, listener: Listener) -> None:
         self._listeners.add(listener)
@@ -326,10 +330,10 @@ class SocketReactor:
             return False
         evicted = self._pending.choose_eviction(host)
         if isinstance(evicted, SocketOutlet):
-            self.warn("too many connections have not opened: that from %s makes room", evicted.peer)
+            self.warn("too many pending connections (max_opening): closing the one from %s", evicted.peer)
             evicted.close()
         elif evicted is False:
-            self.warn("too many connections from %s have not opened: another one is closed", host)
+            self.warn("too many pending connections from %s (max_opening_per_host): rejecting a new one", host)
         return evicted is not False
 
     def warn(self, text: str, *args: object) -> None:
@@ -352,7 +356,7 @@ class SocketReactor:
         try:
             outlet.start()
         except Exception as error:
-            _log.warning("the broker does not take the connection from %s: %s", outlet.peer, error)
+            _log.warning("cannot serve the connection from %s: %s", outlet.peer, error)
             outlet.close()
 
     def watch(self, outlet: SocketOutlet, *, reading: bool, writing: bool) -> None:
@@ -399,7 +403,7 @@ class SocketReactor:
             except Exception:
                 # Probably from an application's clock or log handler. Retry after a pause.
                 self._backlog_delay = _ERROR_PAUSE
-                log_exception(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
+                log_exception(_log, "internal error in the I/O thread of broker %r", self.driver.name)
         self._close_all()
 
     def _run_once(self) -> None:
@@ -427,7 +431,7 @@ class SocketReactor:
             if mask & selectors.EVENT_WRITE:
                 selectable.writable()
         except Exception:
-            log_exception(_log, "a fault met %s", selectable)
+            log_exception(_log, "internal error while serving %s", selectable)
             selectable.close()
 
     def _serve_pending(self) -> None:
@@ -451,7 +455,7 @@ class SocketReactor:
         try:
             action()
         except Exception:
-            log_exception(_log, "a fault in the I/O thread of the broker %r", self.driver.name)
+            log_exception(_log, "internal error in the I/O thread of broker %r", self.driver.name)
 
     def _timeout(self) -> float:
         if self._posted:

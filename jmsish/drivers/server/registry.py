@@ -19,7 +19,7 @@ def register(driver: BrokerDriver) -> None:
     """Register a broker under its name, which must be unique."""
     with _lock:
         if _running.get(driver.name, driver) is not driver:
-            raise IllegalStateError(f"a broker named {driver.name!r} runs in this process already")
+            raise IllegalStateError(f"a broker named {driver.name!r} is already running in this process")
         _running[driver.name] = driver
 
 

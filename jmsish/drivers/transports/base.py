@@ -102,7 +102,7 @@ def wake_all(outlets: Collection[Outlet]) -> None:
             try:
                 outlet.wake()
             except Exception:
-                log_exception(_log, "a fault met %s", outlet)
+                log_exception(_log, "internal error while serving %s", outlet)
     except BaseException:
         for outlet in outlets:  # a second wake-up is harmless
             outlet.wake()

@@ -119,7 +119,7 @@ class PipeEnd:
             woken = self._signal.acquire(timeout=min(max(deadline - monotonic(), 0.0), threading.TIMEOUT_MAX))
         self._waiting = False
         if not woken and not (self._chunks or self._ended or self._closed):
-            raise TimeoutError(f"nothing from {self.peer} in time")
+            raise TimeoutError(f"timed out waiting for data from {self.peer}")
 
     def set_reader(self, callback: Callable[[], None] | None) -> None:
         """Set a callback for the arrival of data or end of input. It runs at once if either is pending.
@@ -164,4 +164,4 @@ class PipeEnd:
 
     def __repr__(self) -> str:
         state = "closed" if self._closed else "ended" if self._ended else "open"
-        return f"<PipeEnd to {self.peer}, {state}, {self.delivered - self.consumed} octets unread>"
+        return f"<PipeEnd to {self.peer}, {state}, {self.delivered - self.consumed} bytes unread>"

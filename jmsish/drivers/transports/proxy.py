@@ -35,11 +35,11 @@ class ProxyTunnel:
         head, separator, rest = self._response.partition(b"\r\n\r\n")
         if not separator:
             if len(self._response) > _MAX_RESPONSE_BYTES or not b"HTTP/1.".startswith(self._response[:7]):
-                raise ProxyFailure("the proxy's answer is no HTTP")
+                raise ProxyFailure("the proxy's response is not valid HTTP")
             return b""
         version, _, status = head.partition(b"\r\n")[0].decode("latin-1").partition(" ")
         if not version.startswith("HTTP/1.") or not status[:3].isdigit():
-            raise ProxyFailure("the proxy's answer is no HTTP")
+            raise ProxyFailure("the proxy's response is not valid HTTP")
         # Any 2xx status opens the tunnel (RFC 9110, 9.3.6).
         if status[0] != "2":
             raise ProxyFailure(f"the proxy answered HTTP {printable(status[:100])}")

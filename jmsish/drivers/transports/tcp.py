@@ -89,7 +89,7 @@ def connect_tcp(
         connected = _connect(host, port, deadline) if proxy is None else _connect(proxy.host, proxy.port, deadline)
         transport = SocketTransport(connected, peer)
     except (OSError, UnicodeError) as error:
-        route = peer if proxy is None else f"{peer} by the proxy {first_hop}"
+        route = peer if proxy is None else f"{peer} through the proxy {first_hop}"
         raise ConnectionLostError(f"cannot connect to {route}: {describe_connect_error(error, timeout)}") from error
     layer: Layer | None = None
     try:
@@ -144,9 +144,9 @@ def _connect(host: str, port: int, deadline: float | None) -> socket.socket:
 def describe_connect_error(error: BaseException, timeout: float | None = None, stage: str = " (stage: connect)") -> str:
     """Describe the cause and stage of a failed connect attempt."""
     if isinstance(error, socket.gaierror):
-        return f"the name of the host cannot be resolved ({error.strerror}; stage: resolve)"
+        return f"the host name cannot be resolved ({error.strerror}; stage: resolve)"
     if isinstance(error, UnicodeError):
-        return "this is no name of a host (stage: resolve)"
+        return "invalid host name (stage: resolve)"
     # asyncio replaces strerror with its own text. On Windows, os.strerror does not know socket error numbers.
     if os.name == "posix" and isinstance(error, OSError) and error.errno and not isinstance(error, TimeoutError):
         return f"{os.strerror(error.errno)}{stage}"
@@ -289,7 +289,7 @@ class SocketTransport:
             remaining = stall if deadline is None else min(stall, deadline - now)
             ready = wait_writable(self._socket, max(remaining, 0.0), yield_to_input)
             if not ready and remaining == stall:
-                raise TimeoutError(f"the peer has taken nothing for {self.stall_timeout:g} s")
+                raise TimeoutError(f"the peer has read nothing for {self.stall_timeout:g} s")
             if ready != selectors.EVENT_WRITE:
                 self._unsent = data
                 raise InputPending if ready else SendBlocked
@@ -343,7 +343,7 @@ class SocketTransport:
         if not ready:
             ready = self._poll.poll(None if deadline is None else max(deadline - monotonic(), 0.0) * 1000)
         if not ready:
-            raise TimeoutError(f"nothing from {self.peer} in time")
+            raise TimeoutError(f"timed out waiting for data from {self.peer}")
         if len(ready) > 1 or ready[0][0] != self._descriptor:
             self._wakeup.clear()
         if self._interrupted and not self._closed:

@@ -46,9 +46,9 @@ def client_context(
             _PasswordCallback("tls_key_password", key_password),
         )
     elif key is not None:
-        raise ValueError("tls_key is the key of tls_certificate, which is not given")
+        raise ValueError("tls_key requires tls_certificate")
     elif key_password is not None:
-        raise ValueError("tls_key_password opens the key of tls_certificate, which is not given")
+        raise ValueError("tls_key_password requires tls_certificate")
     return context
 
 
@@ -63,7 +63,7 @@ def server_context(
 ) -> ssl.SSLContext:
     """Build a listener's context. Raises ``ValueError`` naming the file or setting that is invalid."""
     if require_client_certificate and client_ca is None:
-        raise ValueError("require_client_certificate needs client_ca: the certificates of those who may issue them")
+        raise ValueError("require_client_certificate needs client_ca, the CA file that verifies client certificates")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     # OpenSSL before 3 lets a TLS 1.2 client renegotiate without limit, at ten times the cost to the server.
@@ -91,7 +91,7 @@ class _PasswordCallback:
     def __call__(self) -> str:
         self.was_called = True
         if self._password is None:
-            raise ValueError(f"the key is encrypted, and there is no {self.name}")
+            raise ValueError(f"the key is encrypted; set {self.name}")
         return self._password
 
 
@@ -104,10 +104,10 @@ def _load_certificate(
 
 
 _OPENSSL_REASONS: Final = {
-    "no start line": "there is no certificate in it (PEM)",
-    "no certificate or crl found": "there is no certificate in it (PEM)",
-    "key values mismatch": "the key is not that of the certificate",
-    "bad decrypt": "the password does not open the key",
+    "no start line": "no PEM certificate found",
+    "no certificate or crl found": "no PEM certificate found",
+    "key values mismatch": "the key does not match the certificate",
+    "bad decrypt": "incorrect password for the key",
 }
 
 
@@ -123,9 +123,9 @@ def _file_errors(
         reason = (error.reason or "").replace("_", " ").lower()
         detail = _OPENSSL_REASONS.get(reason, reason)
         if not reason or reason == "pem lib":  # OpenSSL gives no detail for unreadable input
-            detail = f"there is no certificate {'with its key ' if key_name else ''}in it (PEM)"
+            detail = f"no PEM certificate {'and key ' if key_name else ''}found"
             if password is not None and password.was_called:
-                detail = "the password does not open the key"
+                detail = "incorrect password for the key"
         raise ValueError(f"{setting}: {detail}") from error
     except OSError as error:
         raise ValueError(f"{setting}: {error.strerror or error}") from error
@@ -245,7 +245,9 @@ def sentence(error: ssl.SSLError, first: bytes) -> str:
     _, alert, detail = (error.reason or "").partition("_ALERT_")
     if alert:
         text = detail.replace("_", " ").lower()
-        return f"the peer {'did not accept the certificate' if detail in _CERTIFICATE_ALERTS else 'ended it'}: {text}"
+        return (
+            f"the peer {'did not accept the certificate' if detail in _CERTIFICATE_ALERTS else 'sent an alert'}: {text}"
+        )
     return (error.reason or str(error)).replace("_", " ").lower()
 
 
@@ -301,9 +303,9 @@ class ServerCertificates:
             try:
                 self._context = self._load()
             except ValueError as error:
-                _log.warning("the certificate before is shown on, for the new one is no good: %s", error)
+                _log.warning("keeping the previous certificate because the new one is invalid: %s", error)
             else:
-                _log.info("the certificate %s is read anew", self.certificate)
+                _log.info("reloaded the certificate %s", self.certificate)
         return self._context
 
     def reload(self) -> None:

@@ -36,7 +36,9 @@ _END_OF_HEAD = b"\r\n\r\n"
 
 _RESPONSE_PREFIX = b"HTTP"
 
-_BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nhere is AMQP 1.0 over WebSocket: %b\n"
+_BAD_REQUEST = (
+    b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis endpoint serves AMQP 1.0 over WebSocket: %b\n"
+)
 
 
 _EVENTS_PER_CALL = 16
@@ -169,7 +171,7 @@ class WebSocketCodec:
             self.ended = True
             if not self._close_sent:
                 self._close(_UNSUPPORTED, "AMQP is binary")
-            raise WebSocketFailure("the peer sent text, where AMQP is binary")
+            raise WebSocketFailure("the peer sent text, but AMQP requires binary messages")
         elif isinstance(event, events.CloseConnection):
             self._on_close(event, parts)
         else:
@@ -186,7 +188,7 @@ class WebSocketCodec:
         code = int(event.code)
         if code not in (_NORMAL, _GOING_AWAY, _NO_STATUS) and not parts:
             if detected_locally:
-                raise WebSocketFailure(f"the peer breaks the protocol: {event.reason}")
+                raise WebSocketFailure(f"the peer violated the protocol: {event.reason}")
             reason = f": {printable(event.reason)}" if event.reason else ""
             raise WebSocketFailure(f"the peer closed with the code {code}{reason}")
 
@@ -322,13 +324,15 @@ class ServerWebSocket(WebSocketCodec):
             return
         origin = next((value for name, value in event.extra_headers if name.lower() == b"origin"), b"")
         if origin and not self._is_allowed(origin.decode("latin-1"), event.host):
-            self._reject(403, f"pages of {origin.decode('latin-1')} may not connect here")
+            self._reject(403, f"the origin {origin.decode('latin-1')} is not allowed")
         for name in (SUBPROTOCOL, OLD_SUBPROTOCOL):
             if name in event.subprotocols:
                 self._send_event(events.AcceptConnection(subprotocol=name))
                 self.established = True
                 return
-        self._reject(400, f"here is AMQP 1.0 over WebSocket: the subprotocol {SUBPROTOCOL!r} was not asked for")
+        self._reject(
+            400, f"this endpoint serves AMQP 1.0 over WebSocket: the subprotocol {SUBPROTOCOL!r} was not requested"
+        )
 
     def _is_allowed(self, origin: str, host: str) -> bool:
         if "*" in self._origins or origin in self._origins:
@@ -363,6 +367,8 @@ class ServerWebSocket(WebSocketCodec):
             super()._send_error(error)
             return
         try:
-            self._send_response(hint.status_code, list(hint.headers), f"here is AMQP 1.0 over WebSocket: {error}")
+            self._send_response(
+                hint.status_code, list(hint.headers), f"this endpoint serves AMQP 1.0 over WebSocket: {error}"
+            )
         except self._ws.utilities.LocalProtocolError:
             pass  # the input was not HTTP, so no response is possible

@@ -131,7 +131,7 @@ def test_two_never_meet() -> None:
 def test_two_of_one_name() -> None:
     with EmbeddedBroker("same"):
         other = EmbeddedBroker("same")
-        with pytest.raises(IllegalStateError, match="'same' runs in this process already"):
+        with pytest.raises(IllegalStateError, match="'same' is already running in this process"):
             other.start()
         assert not other.is_running
     with other:

@@ -265,7 +265,7 @@ async def test_a_certificate_logs_in(face: Face, files: Path) -> None:
     context = client_context(ca=str(files / "ca.pem"))
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     said = await place.refused(jmsish.ConnectionLostError, ssl_context=context, tls_ca=None)
-    assert "localhost" in said and "TLS: the peer ended it: handshake failure" in said
+    assert "localhost" in said and "TLS: the peer sent an alert: handshake failure" in said
 
 
 @tcp_only
@@ -308,9 +308,9 @@ async def test_verification_can_be_taken_away_by_name(face: Face, files: Path, o
     ("options", "said"),
     [
         ({"tls_ca": "none.pem"}, "tls_ca='.*none.pem': No such file"),
-        ({"tls_certificate": "ca.pem"}, "tls_certificate='.*ca.pem': there is no certificate with its key"),
-        ({"tls_key": "client.pem"}, "tls_key is the key of tls_certificate"),
-        ({"tls_key_password": "client.pem"}, "tls_key_password opens the key of tls_certificate"),
+        ({"tls_certificate": "ca.pem"}, "tls_certificate='.*ca.pem': no PEM certificate and key"),
+        ({"tls_key": "client.pem"}, "tls_key requires tls_certificate"),
+        ({"tls_key_password": "client.pem"}, "tls_key_password requires tls_certificate"),
     ],
 )
 async def test_files_that_are_no_good_are_named(face: Face, files: Path, options: dict[str, str], said: str) -> None:
@@ -349,7 +349,7 @@ async def test_a_new_certificate_is_shown_without_a_restart(
     await place.connect(tls_ca=str(files / "other-ca.pem"))
     replace_file(str(shown), "half a file")
     await place.connect(tls_ca=str(files / "other-ca.pem"))
-    assert "the new one is no good" in caplog.text
+    assert "keeping the previous certificate" in caplog.text
     with pytest.raises(ValueError, match="certificate"):
         face.broker.reload()
     replace_file(str(shown), (files / "server.pem").read_text())
@@ -445,7 +445,7 @@ async def test_a_listener_of_the_configuration_has_the_same_rule_and_files_besid
     [
         ({"key": "x"}, "require certificate"),
         ({"certificate": "none.pem"}, "No such file"),
-        ({"certificate": "ca.pem"}, "no certificate with its key"),
+        ({"certificate": "ca.pem"}, "no PEM certificate and key"),
         ({"certificate": "server.pem", "require_client_certificate": True}, "needs client_ca"),
         ({"certificate": "server.pem", "ssl_context": ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)}, "both given"),
     ],

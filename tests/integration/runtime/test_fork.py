@@ -126,7 +126,7 @@ def test_in_a_child_the_broker_is_not_there_and_its_name_is_free() -> None:
             assert not broker.is_running and not broker.listeners
             with pytest.raises(jmsish.ConnectionLostError, match="no broker of that name"):
                 jmsish.connect(broker.url)
-            with pytest.raises(jmsish.IllegalStateError, match="belongs to the process that made it"):
+            with pytest.raises(jmsish.IllegalStateError, match="belongs to the parent process"):
                 broker.queues()
             broker.stop()
             listener.close()

@@ -79,3 +79,15 @@ def test_coroutine_returned_by_async_listener_is_not_acknowledged(broker):
 def test_failing_transacted_listener_warns(connection, next_warning):
     connection.create_session(transacted=True).create_consumer(WORK).listener = lambda _: 1 / 0
     assert "rollback()" in next_warning()
+
+
+def test_connection_loss_without_exception_listener_warns(broker, connection, next_warning):
+    connection.create_session().create_consumer(jmsish.Queue("idle")).listener = print
+    broker.stop()
+    assert "no exception listener" in next_warning()
+
+
+def test_closing_with_uncommitted_sends_warns(connection, next_warning):
+    with connection.create_session(transacted=True) as session:
+        session.create_producer(WORK).send("forgotten")
+    assert "1 uncommitted" in next_warning()

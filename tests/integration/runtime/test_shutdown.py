@@ -87,7 +87,7 @@ def test_exit_lets_a_running_listener_finish(broker):
 def test_exit_warns_when_the_broker_is_silent(api):
     program = """
         from tests.support.drivers.mute import MutableProxy
-        jmsish.drivers.client.shutdown.CLOSE_TIMEOUT = 0.1
+        jmsish.drivers.client.shutdown.CLOSE_TIMEOUT = 0.5
         broker = jmsish.EmbeddedBroker(); broker.start()
         proxy = MutableProxy(broker.listen().port)
         async def work():
@@ -103,6 +103,7 @@ def test_exit_warns_when_the_broker_is_silent(api):
         program = program.replace(word, "")
     log = run_program(IMPORTS, program).stderr
     assert log.count("could not be flushed") == 1 and "Traceback" not in log
+    assert "up to 1 unconfirmed" in log
 
 
 def test_exit_with_an_embedded_broker_is_quiet():

@@ -88,7 +88,7 @@ def test_many_questions_have_few_threads_and_all_are_asked() -> None:
         asking.submit(question)
     for _ in range(100):
         assert done.acquire(timeout=PATIENCE)
-    assert asking._threads <= 8 and threads == {"jmsish-broker-test-asks"}
+    assert asking._threads <= 8 and threads == {"jmsish-broker-test-worker"}
     asking.stop()
     asking.submit(question)
     assert not asking._waiting

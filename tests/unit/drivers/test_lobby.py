@@ -93,7 +93,7 @@ def test_a_host_that_opens_nothing_gets_no_more_and_those_who_are_in_work_on(
         with good.create_session() as session:
             session.create_producer(session.create_queue("q")).send("works")
         assert [r.getMessage() for r in caplog.records] == [
-            "too many connections from 127.0.0.1 have not opened: another one is closed"
+            "too many pending connections from 127.0.0.1 (max_opening_per_host): rejecting a new one"
         ]
         silent[0].close()
         silent[1].close()
@@ -136,7 +136,7 @@ def test_a_peer_that_takes_nothing_is_given_up_and_the_others_run_on(caplog: pyt
             hog.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             hog.sendall(_greedy())
             hog.settimeout(PATIENCE)
-            while not any("it has taken nothing for 0.3 s" in record.getMessage() for record in caplog.records):
+            while not any("the peer has read nothing for 0.3 s" in record.getMessage() for record in caplog.records):
                 producer.send("tick")
             while broker.queue("q").acquired:
                 producer.send("tick")

@@ -121,7 +121,7 @@ def test_an_unknown_name_names_those_there_are(named: BrokerDriver) -> None:
 
 def test_two_of_one_name_never_meet(named: BrokerDriver) -> None:
     other = BrokerDriver(ToyBroker(time), name="registry-test", clock=time)
-    with pytest.raises(IllegalStateError, match="'registry-test' runs in this process already"):
+    with pytest.raises(IllegalStateError, match="'registry-test' is already running in this process"):
         registry.register(other)
     registry.register(named)  # the same once more is none of its business
     registry.unregister(other)

@@ -188,7 +188,7 @@ def test_a_slow_reader_costs_a_bounded_amount() -> None:
     end, other = connect(driver), connect(driver)
     lines, count = Lines(end), 5000
     end.send(b"flood %d 1000\n" % count)
-    assert ToyBroker.high_water <= end.delivered - end.consumed <= ToyBroker.high_water + 2 * FULL
+    assert ToyBroker().high_water <= end.delivered - end.consumed <= ToyBroker().high_water + 2 * FULL
     assert broker.connections[0].largest_output <= 2 * FULL
     other.send(b"echo untroubled\n")
     assert other.recv_nowait() == b"untroubled\n"

@@ -94,7 +94,7 @@ def test_a_peer_that_stops_reading_fails_the_send_in_time() -> None:
         producer = session.create_producer(queue_of(session))
         waiting = begin(connection.create_session().create_consumer(jmsish.Queue("other")).receive)
         error = prompt(lambda: producer.send(b"x" * 50_000_000))
-        assert isinstance(error, jmsish.ConnectionLostError) and "taken nothing" in str(error)
+        assert isinstance(error, jmsish.ConnectionLostError) and "read nothing" in str(error)
         assert isinstance(waiting.exception(PATIENCE), jmsish.ConnectionLostError)
         assert prompt(connection.close) is None
 

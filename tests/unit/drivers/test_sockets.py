@@ -42,7 +42,7 @@ def test_refused_names_host_and_port() -> None:
 
 @pytest.mark.parametrize("host", ["no.such.host.invalid", "a" * 70 + ".invalid"])
 def test_an_unknown_host(host: str) -> None:
-    with pytest.raises(ConnectionLostError, match=rf"^cannot connect to {host}:5672: .*(resolved|no name of a host)"):
+    with pytest.raises(ConnectionLostError, match=rf"^cannot connect to {host}:5672: .*(resolved|invalid host name)"):
         connect_tcp(host, 5672, timeout=PATIENCE)
 
 
@@ -104,7 +104,7 @@ def test_a_reset_is_an_error_that_names_the_peer(silent: socket.socket) -> None:
 def test_a_peer_that_takes_nothing_is_given_up(silent: socket.socket) -> None:
     transport, peer = pair(silent)
     transport.stall_timeout = 0.02
-    with pytest.raises(ConnectionLostError, match=r"failed: the peer has taken nothing for 0\.02 s"):
+    with pytest.raises(ConnectionLostError, match=r"failed: the peer has read nothing for 0\.02 s"):
         transport.send(bytes(64 << 20))
     transport.close()
     peer.close()

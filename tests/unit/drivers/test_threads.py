@@ -105,7 +105,7 @@ def test_a_trace_without_a_thread_tells_with_the_next(no_threads: NoThreads, cap
 def test_a_listener_without_a_thread_is_an_error_and_the_next_listens(no_threads: NoThreads) -> None:
     with jmsish.EmbeddedBroker() as broker:
         no_threads(1)
-        with pytest.raises(ResourceAllocationError, match="cannot begin"):
+        with pytest.raises(ResourceAllocationError, match="cannot start thread"):
             broker.listen()
         assert not broker.listeners
         with jmsish.connect(broker.listen().url):

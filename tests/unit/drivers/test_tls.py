@@ -304,7 +304,7 @@ def test_a_key_that_is_encrypted_asks_no_terminal_and_says_what_is_wrong(tmp_pat
     locked = key.private_bytes(encoding, form, serialization.BestAvailableEncryption(b"opens-it"))
     (tmp_path / "both.pem").write_bytes(locked + issued.cert_chain_pems[0].bytes())
     file = str(tmp_path / "both.pem")
-    said = {None: "the key is encrypted, and there is no .*key_password", "wrong": "the password does not open the key"}
+    said = {None: "the key is encrypted; set .*key_password", "wrong": "incorrect password for the key"}
     for make in (
         lambda: tls_contexts.server_context(file, key_password=password),
         lambda: tls_contexts.client_context(certificate=file, key_password=password),

@@ -198,7 +198,7 @@ def test_the_words_of_a_peer_are_shown_so_that_a_terminal_takes_no_orders_from_t
 def test_text_is_refused(make: Callable[[], WebSocketCodec]) -> None:
     """AMQP is binary: RFC 6455 has 1003 for a peer that cannot take a type of data."""
     foreign = Foreign(make())
-    with pytest.raises(WebSocketFailure, match="the peer sent text, where AMQP is binary"):
+    with pytest.raises(WebSocketFailure, match="the peer sent text, but AMQP requires binary messages"):
         foreign.say(TextMessage(data="hello"))
     [close] = foreign.hear()
     assert isinstance(close, CloseConnection) and close.code == 1003
@@ -220,7 +220,7 @@ def test_text_is_refused(make: Callable[[], WebSocketCodec]) -> None:
 def test_frames_that_break_the_protocol(frame: bytes, said: str) -> None:
     """Each ends the WebSocket with 1002, protocol error, and a sentence of what was wrong."""
     foreign = Foreign(ServerWebSocket())
-    with pytest.raises(WebSocketFailure, match=f"^the peer breaks the protocol: .*{said}"):  # it has closed nothing
+    with pytest.raises(WebSocketFailure, match=f"^the peer violated the protocol: .*{said}"):  # it has closed nothing
         foreign.ours.receive(frame)
     [close] = foreign.hear()
     assert isinstance(close, CloseConnection) and close.code == 1002
@@ -229,7 +229,7 @@ def test_frames_that_break_the_protocol(frame: bytes, said: str) -> None:
 
 def test_a_client_takes_no_masked_frame() -> None:
     foreign = Foreign(ClientWebSocket("h", "/"))
-    with pytest.raises(WebSocketFailure, match="the peer breaks the protocol: .*masked"):
+    with pytest.raises(WebSocketFailure, match="the peer violated the protocol: .*masked"):
         foreign.ours.receive(b"\x82\x81\x00\x00\x00\x00x")
 
 
@@ -263,7 +263,7 @@ def test_the_subprotocol_is_amqp(name: bytes) -> None:
 @pytest.mark.parametrize("more", [b"", b"Sec-WebSocket-Protocol: mqtt\r\n"])
 def test_without_the_subprotocol_nobody_comes_in(more: bytes) -> None:
     said, answer = asked(UPGRADE + more + b"\r\n")
-    assert "the subprotocol 'amqp' was not asked for" in said
+    assert "the subprotocol 'amqp' was not requested" in said
     assert answer.startswith(b"HTTP/1.1 400 ") and answer.endswith(said.encode() + b"\n")
 
 
@@ -315,7 +315,7 @@ def test_pages_of_other_sites_may_not_connect(origin: bytes, origins: tuple[str,
         assert server.established
     else:
         said, answer = asked(request, server)
-        assert said == f"pages of {origin.decode()} may not connect here" and b" 403 " in answer
+        assert said == f"the origin {origin.decode()} is not allowed" and b" 403 " in answer
 
 
 @pytest.mark.parametrize("size", [1, 7, 10_000])
