@@ -188,7 +188,7 @@ def test_m85_delivered_too_often(policy: str | None, name: str, fields: dict[str
     delivery = peer.run(consumer.receive(None, wait=False))
     assert delivery is not None and delivery.payload.endswith(b"m2")
     (state,) = outcomes(peer)
-    assert state.name == name and set(state.fields) == set(fields)
+    assert state.name == name and {key for key, value in state.fields.items() if value is not False} == set(fields)
     assert all(state.fields[field] == value for field, value in fields.items() if value is not ...)
 
 

@@ -120,6 +120,8 @@ class RandomRun:
         self.rng = random.Random(seed)
         settings = {"backend": load_backend(engine), "max_frame_size": 512, "incoming_window": self.rng.choice([2, 50])}
         self.pair = Pair(settings, settings).open()
+        for side in (self.pair.client, self.pair.server):
+            side.backend.size_margin = load_backend("proton").size_margin  # Split messages at the same points.
         self.sessions, self.links, self.deliveries, self.log = [], [], [], []
         for _ in range(400):
             try:
