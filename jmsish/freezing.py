@@ -107,7 +107,7 @@ def check_seconds(value: float | None, name: str, *, positive: bool = False) -> 
 
 def _call(driver: BrokerDriver, function: Callable[[], _T]) -> _T:
     """Run a function under the broker lock; raise FreezeReentryError if this thread already holds it."""
-    if driver.runs_here():
+    if driver.is_reentered():
         raise FreezeReentryError("cannot freeze or change an exchange from inside the broker: it would deadlock")
     return driver.call(function)
 

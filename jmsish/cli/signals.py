@@ -35,7 +35,7 @@ class SignalWaiter:
 
     @property
     def wakeup_fd(self) -> int:
-        return self._wakeup.written
+        return self._wakeup.write_fd
 
     def stop(self, *_: object) -> None:
         """Request a stop. Safe in any thread and in a signal handler."""

@@ -15,7 +15,7 @@ from importlib.util import find_spec
 LOCK_TIMEOUT = 10.0
 
 
-class Watched:
+class FileWatcher:
     """Detects changes to a set of files by comparing their metadata."""
 
     def __init__(self, *paths: str | None) -> None:
@@ -69,7 +69,7 @@ def replace_file(path: str, text: str, *, mode: int = 0o600) -> None:
 
 
 @contextlib.contextmanager
-def alone_with(path: str) -> Iterator[None]:
+def lock_for_update(path: str) -> Iterator[None]:
     """Exclude other processes that update the same file, following symbolic links.
 
     Updates replace the file, so the lock is on its directory. Without ``flock``, a ``.lock`` file is used.

@@ -188,7 +188,7 @@ def begin(mode: str = "frm") -> None:
     """
     global _current
     if mode not in MODES:
-        raise ValueError(f"{mode!r} is no kind of trace: {' or '.join(MODES)}")
+        raise ValueError(f"unknown trace mode {mode!r}: expected {' or '.join(MODES)}")
     log.setLevel(logging.DEBUG)
     if not log.hasHandlers():
         terminal = logging.StreamHandler(sys.stderr)
@@ -225,7 +225,7 @@ def follow_environment() -> None:
     words = [word.strip().lower() for word in os.environ.get(VARIABLE, "").split(",") if word.strip()]
     known = [word for word in words if word in MODES]
     if len(known) < len(words):
-        log.warning("%s=%s: a trace is %s", VARIABLE, os.environ[VARIABLE], " or ".join(MODES))
+        log.warning("%s=%s: unknown trace mode, expected %s", VARIABLE, os.environ[VARIABLE], " or ".join(MODES))
     if known:
         begin("raw" if "raw" in known else "frm")
         atexit.register(_shut_down)

@@ -76,7 +76,7 @@ class Wakeup:
         return self._reader.fileno()
 
     @property
-    def written(self) -> int:
+    def write_fd(self) -> int:
         """The write end, for ``signal.set_wakeup_fd``."""
         return self._writer.fileno()
 

@@ -92,7 +92,7 @@ def demands_certificate(tls: Tls) -> bool:
     """Return whether clients must present a certificate."""
     if isinstance(tls, ssl.SSLContext):
         return tls.verify_mode == ssl.CERT_REQUIRED
-    return tls is not None and tls.demands_certificate
+    return tls is not None and tls.requires_certificate
 
 
 def check_exposure(host: str, port: int, tls: Tls, *, authenticates: bool) -> None:

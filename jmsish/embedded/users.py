@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from jmsish._textio import read_text
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.users_file import parse_users
-from jmsish.drivers.files import Watched
+from jmsish.drivers.files import FileWatcher
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -21,7 +21,7 @@ class UsersFile:
     def __init__(self, path: str, on_load: Callable[[Mapping[str, User]], None]) -> None:
         self._path = path
         self._on_load = on_load
-        self._watcher = Watched(path or None)
+        self._watcher = FileWatcher(path or None)
         self.reload()
 
     def reload(self) -> None:

@@ -396,7 +396,7 @@ class ExchangeView:
 
 def _view_repr(view: QueueView | ExchangeView, driver: BrokerDriver) -> str:
     """Return a view's repr. Inside the broker, where reading state would deadlock, show only its name."""
-    if driver.runs_here():
+    if driver.is_reentered():
         return f"<{type(view).__name__} {view.name!r}>"
     return driver.call(lambda: repr(view._view))
 

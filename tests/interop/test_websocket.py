@@ -58,3 +58,12 @@ def test_asyncio_api_with_rhea_server(rhea_url: str) -> None:
             return [message.body for message in received if message]
 
     assert asyncio.run(exchange()) == BODIES
+
+
+@pytest.mark.parametrize("size", [70_000, 2_000_000])
+def test_artemis_accepts_messages_above_its_frame_limit(artemis, size):
+    body, queue = os.urandom(size), jmsish.Queue(f"websocket-{size}")
+    with jmsish.connect(artemis.replace("amqp://", "amqpws://")) as connection:
+        session = connection.create_session()
+        session.create_producer(queue).send(body)
+        assert session.create_consumer(queue).receive(timeout=30).body == body

@@ -23,4 +23,4 @@ def hurried(connection: Any, **timeouts: float) -> Iterator[None]:
 def give_up_after(connection: Any, seconds: float) -> None:
     """From now on a peer that says nothing for so long is given up; before, a busy one had its time."""
     heartbeat = connection._core.engine._heartbeat
-    heartbeat.timeout, heartbeat._give_up = seconds, None
+    heartbeat._idle_timeout, heartbeat._idle_deadline = seconds, None

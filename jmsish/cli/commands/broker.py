@@ -14,7 +14,7 @@ from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
 from jmsish.cli.output import print_error
 from jmsish.cli.parsing import OneLineParser, add_command, port
 from jmsish.cli.signals import handle_signals
-from jmsish.drivers.server.accept import raise_limit
+from jmsish.drivers.server.accept import raise_descriptor_limit
 from jmsish.engine.selection import ENGINES
 
 if sys.version_info >= (3, 11):
@@ -91,7 +91,7 @@ def run(arguments: argparse.Namespace) -> int:
         return check(path, read_config(path), arguments.user, arguments.host, arguments.vhost)
     if arguments.user is not None or arguments.vhost is not None:
         raise UsageError("--as and --vhost require --check")
-    raise_limit()
+    raise_descriptor_limit()
     config = read_config(arguments.config)
     has_listeners = bool(config.get("listeners"))
     tls = tls_settings(arguments)

@@ -15,7 +15,7 @@ from jmsish.broker.config.users_file import ITERATIONS, create_user, format_user
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import printable
 from jmsish.cli.parsing import OneLineParser, add_command, positive_int
-from jmsish.drivers.files import alone_with, replace_file
+from jmsish.drivers.files import lock_for_update, replace_file
 
 EPILOG = """\
 examples:
@@ -148,7 +148,7 @@ def read_users(path: str, *, missing_ok: bool = False) -> UserTable:
 
 def edit_users(path: str, edit: Callable[[UserTable], None]) -> None:
     """Read, edit and replace the file while holding its lock."""
-    with alone_with(path):
+    with lock_for_update(path):
         users = read_users(path, missing_ok=True)
         edit(users)
         replace_file(path, format_users(users))

@@ -14,7 +14,7 @@ from jmsish.cli.doctor.protocols import DEFAULT_ADVICE, advice_for, detect_proto
 from jmsish.codec.frames import SASL_FRAME, SASL_HEADER, read_descriptor
 from jmsish.codec.performatives import decode_list
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
-from jmsish.drivers.transports.tls import sentence
+from jmsish.drivers.transports.tls import describe_tls_error
 from jmsish.drivers.transports.websocket import WebSocketCodec, WebSocketFailure
 from jmsish.options import ConnectionTarget
 
@@ -152,7 +152,7 @@ class ConnectionProbe:
         except TimeoutError:
             raise StageError(f"the TLS handshake timed out after {self.timeout:g} s", self._tls_advice()) from None
         except (ssl.SSLError, OSError) as error:
-            reason = sentence(error, b"") if isinstance(error, ssl.SSLError) else error.strerror or error
+            reason = describe_tls_error(error, b"") if isinstance(error, ssl.SSLError) else error.strerror or error
             raise StageError(f"the TLS handshake failed: {reason}", self._tls_advice()) from None
 
     def _raise_for_alert(self, error: Exception) -> None:
@@ -161,7 +161,9 @@ class ConnectionProbe:
             if_rejected = "check that the broker trusts the certificate in --cert"
             if_missing = "the broker may require a client certificate: --cert FILE, --key FILE"
             advice = if_rejected if self.target.options.tls_certificate else if_missing
-            raise StageError(f"{self.endpoint} closed the TLS connection: {sentence(error, b'')}", advice) from None
+            raise StageError(
+                f"{self.endpoint} closed the TLS connection: {describe_tls_error(error, b'')}", advice
+            ) from None
 
     def _tls_advice(self) -> str:
         """Explain a failed TLS handshake by detecting the protocol on the port."""

@@ -13,7 +13,7 @@ DESCRIPTOR_TARGET = 1 << 16
 """More descriptors than a broker needs. Some systems report an infinite hard limit but grant only tens of thousands."""
 
 
-def raise_limit(requested: int = DESCRIPTOR_TARGET) -> int:
+def raise_descriptor_limit(requested: int = DESCRIPTOR_TARGET) -> int:
     """Raise the process's file descriptor limit and return the new limit, or 0 if it is unknown.
 
     Only a standalone broker does this. An application that embeds one may depend on the usual limit, because

@@ -223,7 +223,7 @@ class BrokerDriver:
             raise IllegalStateError(
                 f"the broker {self.name!r} belongs to the parent process; create a new one after fork"
             )
-        if self._lock.locked() and self.runs_here():
+        if self._lock.locked() and self.is_reentered():
             raise IllegalStateError("cannot make this call from inside the broker: it would deadlock")
         to_wake: dict[Outlet, None] = {}
         try:
@@ -431,7 +431,7 @@ class BrokerDriver:
             log_exception(_log, "another error occurred while closing that connection")
         self._finish(entry, to_wake)
 
-    def runs_here(self) -> bool:
+    def is_reentered(self) -> bool:
         """Return whether this thread is already inside the broker. Inspecting the stack spares each round the
         bookkeeping.
         """

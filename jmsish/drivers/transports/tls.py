@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
-from jmsish.drivers.files import Watched
+from jmsish.drivers.files import FileWatcher
 
 ALPN: Final = "amqp"
 """The protocol name negotiated by ALPN (RFC 7301), which lets one port serve several protocols."""
@@ -173,7 +173,7 @@ class TlsCodec:
                     self._incoming.write(data)
                 return self._read() if self.established or self._handshake() else b""
         except ssl.SSLError as error:
-            raise TlsFailure(sentence(error, data if self._first_read else b"")) from error
+            raise TlsFailure(describe_tls_error(error, data if self._first_read else b"")) from error
         finally:
             self._first_read = self._first_read and not data
 
@@ -208,7 +208,7 @@ class TlsCodec:
                 while sent < len(data):
                     sent += self._ssl.write(memoryview(data)[sent:])
         except ssl.SSLError as error:
-            raise TlsFailure(sentence(error, b"")) from error
+            raise TlsFailure(describe_tls_error(error, b"")) from error
 
     def close(self) -> None:
         """Queue ``close_notify`` without waiting for the peer's."""
@@ -232,7 +232,7 @@ class TlsCodec:
         return self._ssl.getpeercert() or None
 
 
-def sentence(error: ssl.SSLError, first: bytes) -> str:
+def describe_tls_error(error: ssl.SSLError, first: bytes) -> str:
     """Explain a TLS error. The peer's ``first`` bytes reveal other protocols, which OpenSSL calls a wrong version."""
     if first.startswith(b"AMQP"):
         return "the peer speaks AMQP without TLS"
@@ -275,12 +275,12 @@ class ServerCertificates:
         alpn: bool = True,
     ) -> None:
         self.certificate = certificate
-        self.demands_certificate = require_client_certificate
+        self.requires_certificate = require_client_certificate
         self._key = key
         self._key_password = key_password
         self._client_ca = client_ca
         self._alpn = alpn
-        self._watcher = Watched(certificate, key, client_ca)
+        self._watcher = FileWatcher(certificate, key, client_ca)
         self._context = self._load()
 
     def _load(self) -> ssl.SSLContext:
@@ -289,7 +289,7 @@ class ServerCertificates:
             self._key,
             key_password=self._key_password,
             client_ca=self._client_ca,
-            require_client_certificate=self.demands_certificate,
+            require_client_certificate=self.requires_certificate,
             alpn=self._alpn,
         )
 

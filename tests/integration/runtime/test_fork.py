@@ -146,7 +146,7 @@ def test_a_child_waits_for_no_lock_of_a_broker() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         broker.listen()
         driver = broker._driver
-        locks = [broker._life, driver._lock, driver._alarm._changed, driver.tasks._pool._changed]
+        locks = [broker._lifecycle_lock, driver._lock, driver._alarm._changed, driver.tasks._pool._changed]
 
         def action() -> None:
             connection.close()

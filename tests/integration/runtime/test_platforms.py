@@ -110,9 +110,9 @@ def test_command_line_without_posix(broker, tmp_path):
 def test_lock_file_excludes_a_second_writer(monkeypatch, tmp_path):
     monkeypatch.setitem(sys.modules, "fcntl", None)
     path = str(tmp_path / "users.toml")
-    with files.alone_with(path):
+    with files.lock_for_update(path):
         monkeypatch.setattr(files, "LOCK_TIMEOUT", 0.05)
-        with pytest.raises(TimeoutError, match=r"users\.toml\.lock"), files.alone_with(path):
+        with pytest.raises(TimeoutError, match=r"users\.toml\.lock"), files.lock_for_update(path):
             pass
     assert list(tmp_path.iterdir()) == []
 

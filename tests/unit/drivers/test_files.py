@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from jmsish.drivers.files import Watched, alone_with, replace_file
+from jmsish.drivers.files import FileWatcher, lock_for_update, replace_file
 from jmsish.drivers.transports.tcp import is_loopback
 
 
 def test_a_change_is_noticed_once(tmp_path: Path) -> None:
     one, two = tmp_path / "one", tmp_path / "two"
     one.write_text("a")
-    watched = Watched(str(one), None, str(two))
+    watched = FileWatcher(str(one), None, str(two))
     assert not watched.changed()
     replace_file(str(one), "b")
     assert watched.changed() and not watched.changed()
@@ -55,7 +55,7 @@ def test_what_cannot_be_written_leaves_the_old_one(tmp_path: Path) -> None:
 
 
 def test_alone_with_a_file_leaves_no_trace(tmp_path: Path) -> None:
-    with alone_with(str(tmp_path / "file")):
+    with lock_for_update(str(tmp_path / "file")):
         assert os.listdir(tmp_path) == []
 
 
@@ -65,7 +65,7 @@ def test_who_comes_by_a_link_is_alone_where_the_file_is(tmp_path: Path) -> None:
     real.mkdir(), other.mkdir()
     (real / "file").write_text("")
     (other / "link").symlink_to(real / "file")
-    with alone_with(str(other / "link")):
+    with lock_for_update(str(other / "link")):
         directory = os.open(real, os.O_RDONLY)
         with pytest.raises(BlockingIOError):
             fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -53,7 +53,7 @@ def test_no_secret_is_told() -> None:
 
 def test_an_unknown_kind_of_trace_is_said_once_and_nothing_is_traced() -> None:
     told = run("frames")
-    assert told.count("a trace is frm or raw") == 1 and "attach" not in told
+    assert told.count("expected frm or raw") == 1 and "attach" not in told
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ def test_a_trace_that_has_ended_leaves_no_thread(traced: pytest.LogCaptureFixtur
 
 
 def test_a_mode_that_is_none_is_refused() -> None:
-    with pytest.raises(ValueError, match="'all' is no kind of trace: frm or raw"):
+    with pytest.raises(ValueError, match="'all': expected frm or raw"):
         frame_trace.begin("all")
 
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from jmsish import EmbeddedBroker, connect
-from jmsish.drivers.server.accept import PendingConnections, raise_limit
+from jmsish.drivers.server.accept import PendingConnections, raise_descriptor_limit
 from tests.unit.drivers.conftest import PATIENCE
 
 
@@ -179,9 +179,9 @@ def test_the_limit_of_descriptors_is_raised_as_far_as_it_goes() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
-        assert raise_limit(300) == 300 and resource.getrlimit(resource.RLIMIT_NOFILE) == (300, hard)
-        assert raise_limit(200) == 300
+        assert raise_descriptor_limit(300) == 300 and resource.getrlimit(resource.RLIMIT_NOFILE) == (300, hard)
+        assert raise_descriptor_limit(200) == 300
         if hard != resource.RLIM_INFINITY:
-            assert raise_limit(hard + 1) == hard
+            assert raise_descriptor_limit(hard + 1) == hard
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

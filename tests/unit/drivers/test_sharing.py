@@ -59,7 +59,7 @@ def test_the_standby_reader_reads_without_resting_as_long_as_there_is_something(
     producer = session.create_producer(queue_of(session))
     for _ in range(100):
         producer.send(b"x" * 300_000)
-    receiver = jmsish.connect(url)
+    receiver = jmsish.connect(url, prefetch_bytes=1 << 30)
     consumer = receiver.create_session().create_consumer(jmsish.Queue("q"))
     reads = []
     rest = receiver._driver._sleep
