@@ -10,6 +10,7 @@ from typing import Any
 import jmsish
 from jmsish.cli.errors import UsageError
 from jmsish.options import ConnectionTarget, parse_url
+from jmsish.profiles.shared_access import is_connection_string
 
 
 def add_connection_arguments(parser: argparse.ArgumentParser) -> None:
@@ -61,6 +62,8 @@ def connection_options(arguments: argparse.Namespace) -> dict[str, Any]:
 
 def url_with_options(url: str, options: Sequence[str]) -> str:
     """Append `--option` values to the URL's query, so that the URL parser converts and validates them."""
+    if options and is_connection_string(url):
+        raise UsageError("--option cannot be added to a connection string; wrap it as 'failover:(CONNECTION_STRING)'")
     for option in options:
         name, equals, value = option.partition("=")
         if not equals or not name:

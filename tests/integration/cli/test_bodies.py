@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from jmsish.cli import bodies
-from jmsish.cli.connection import url_with_options
+from jmsish.cli.connection import parse_target, url_with_options
 from jmsish.cli.errors import UsageError
 from jmsish.cli.parsing import parse_destination
 
@@ -121,6 +121,14 @@ def test_destinations() -> None:
     for wrong in ("http://x", "queue://"):
         with pytest.raises(UsageError, match="destination"):
             parse_destination(wrong)
+
+
+def test_option_does_not_corrupt_connection_string():
+    text = "Endpoint=sb://localhost/;SharedAccessKeyName=a;SharedAccessKey=K"
+    with pytest.raises(UsageError, match="failover:"):
+        url_with_options(text, ["prefetch=5"])
+    (target,) = parse_target(url_with_options(f"failover:({text})", ["prefetch=5"]), {}).alternatives
+    assert (target.password, target.options.prefetch) == ("K", 5)
 
 
 def test_options_are_appended_to_url() -> None:
