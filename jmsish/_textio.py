@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import BinaryIO
+from typing import IO
 
 _CHUNK_SIZE = 1 << 16
 # UTF-32 comes first because its little-endian mark begins with that of UTF-16.
@@ -44,7 +44,7 @@ def decode_text(data: bytes, encoding: str | None = None, *, legacy: bool = True
 
 
 def read_lines(
-    stream: BinaryIO,
+    stream: IO[bytes],
     encoding: str | None = None,
     *,
     legacy: bool = True,

@@ -6,7 +6,7 @@ import argparse
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
-from typing import BinaryIO
+from typing import IO
 
 from jmsish._textio import LineTooLongError, TextError, read_lines
 from jmsish.cli.errors import CommandError
@@ -34,13 +34,18 @@ def input_name(path: str) -> str:
     return "standard input" if path == "-" else path
 
 
-def open_input(path: str) -> AbstractContextManager[BinaryIO]:
+def open_input(path: str) -> AbstractContextManager[IO[bytes]]:
     """Open a file for binary reading; "-" means standard input."""
     return nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb")
 
 
 def input_lines(
-    stream: BinaryIO, path: str, encoding: str | None, max_length: int | None = None, *, translate_newlines: bool = True
+    stream: IO[bytes],
+    path: str,
+    encoding: str | None,
+    max_length: int | None = None,
+    *,
+    translate_newlines: bool = True,
 ) -> Iterator[str]:
     """Yield the decoded lines of the input, with a warning if its encoding had to be guessed."""
     name = input_name(path)

@@ -83,7 +83,7 @@ def destination(stage: Stage) -> None:
     expect_equal(_round_trip(stage, "m1").jms_destination, stage.queue(), "jms_destination")
 
 
-@scenario("a binary correlation ID is preserved", "a correlation id of octets")
+@scenario("message-binary-correlation-id", "a binary correlation ID is preserved")
 def binary_correlation_id(stage: Stage) -> None:
     message = jmsish.TextMessage("m1")
     message.jms_correlation_id_bytes = b"\x00\x01\xff"

@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import Any, BinaryIO
+from typing import IO, Any
 
 import jmsish
 from jmsish.cli import bodies
@@ -83,7 +83,7 @@ class Outgoing:
 
     message: jmsish.Message
     headers: dict[str, str] = field(default_factory=dict)
-    stream: BinaryIO | None = None
+    stream: IO[bytes] | None = None
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -141,7 +141,7 @@ def open_messages(arguments: argparse.Namespace, stack: ExitStack) -> Iterator[O
     return read_messages(stream, path, arguments)
 
 
-def read_messages(stream: BinaryIO, path: str, arguments: argparse.Namespace) -> Iterator[Outgoing]:
+def read_messages(stream: IO[bytes], path: str, arguments: argparse.Namespace) -> Iterator[Outgoing]:
     start = stream.tell() if arguments.count > 1 else 0
     # An envelope holds a whole message, and any message that was saved must be readable again.
     max_length = arguments.max_line_length or (None if arguments.envelope else MAX_LINE_LENGTH)

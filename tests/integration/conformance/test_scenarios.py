@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -35,6 +36,11 @@ def test_redelivery_scenarios_are_registered() -> None:
     assert [each.name for each in conformance.scenarios(["redelivery-*"])] == [
         f"redelivery-{n:03}" for n in range(1, 13)
     ]
+
+
+def test_released_scenario_names_are_stable():
+    released = Path(__file__).with_name("scenarios-0.1.0.txt").read_text("utf-8").split()
+    assert [name for name in REGISTRY if name in released] == released
 
 
 def test_fixed_queue(broker: jmsish.EmbeddedBroker) -> None:
