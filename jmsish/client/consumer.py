@@ -270,7 +270,8 @@ class ClientConsumer(CreditWindow, Reattaching, Waiting):
             self.buffer.append(delivery)
         if len(delivery.payload) > self.budget.threshold:
             self.budget.record(len(delivery.payload))
-            self.session.connection.after_events[self.replenish] = None
+            if not delivery.link.credit or not self.budget.is_limiting:
+                self.session.connection.after_events[self.replenish] = None
         trace = self.session.connection.trace
         if trace is not None and not self.browsing:
             trace.delivery("prefetched", delivery, self.destination, self)
