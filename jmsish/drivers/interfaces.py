@@ -48,10 +48,10 @@ class Login(Protocol):
     """A connection's authentication exchange."""
 
     @property
-    def crowd(self) -> str:
+    def host_key(self) -> str:
         """The peer's host, used to share the worker threads fairly."""
 
-    def answered(self, answer: bytes | Verdict) -> None: ...
+    def resume(self, answer: bytes | Verdict) -> None: ...
 
 
 class BrokerCore(Protocol):

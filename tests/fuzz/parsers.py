@@ -112,12 +112,12 @@ def engine(data: bytes) -> None:
 
 
 def sasl_of_server(data: bytes) -> None:
-    SASL_BROKER.slowing = LoginThrottle()  # else, after a few failures, all further answers would be held back
+    SASL_BROKER.login_throttle = LoginThrottle()  # else, after a few failures, all further answers would be held back
     connection = SASL_BROKER.accept(trusted=False, peer="127.0.0.1:1")
     connection.receive(data)
     while SASL_BROKER.questions:
         asking, question = SASL_BROKER.questions.pop()
-        asking.login.answered(question())
+        asking.login.resume(question())
     SASL_BROKER.step()
     connection.take_output()
     error = connection.engine.error

@@ -98,7 +98,7 @@ class RouterNode:
         self.connectors: dict[str, Connector] = {}
         self.link_routes = LinkRoutes(self)
         self.authentication = Authentication(config.authentication, config.users, authenticator)
-        self.slowing = LoginThrottle()
+        self.login_throttle = LoginThrottle()
         self.questions: list[tuple[RouterConnection, Question]] = []
         """Credential checks for the driver to run outside the lock."""
         self.high_water = HIGH_WATER

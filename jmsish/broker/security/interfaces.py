@@ -15,7 +15,7 @@ class SecurityContext(Protocol):
 
     questions: list[tuple[Any, Question]]
     """Slow credential checks for the driver to run, each with its connection."""
-    slowing: LoginThrottle
+    login_throttle: LoginThrottle
     log_limiter: LogRateLimiter
 
     def now(self) -> float: ...

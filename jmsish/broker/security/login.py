@@ -42,7 +42,7 @@ class Login:
         self._connection = connection
 
     @property
-    def crowd(self) -> str:
+    def host_key(self) -> str:
         """The host that attempts are counted against; empty for in-process connections."""
         connection = self._connection
         return "" if connection.is_trusted else throttle_key(connection.peer)
@@ -54,7 +54,7 @@ class Login:
         else:
             self._connection.broker.questions.append((self._connection, check))
 
-    def answered(self, result: bytes | Verdict) -> None:
+    def resume(self, result: bytes | Verdict) -> None:
         """Continue with the result of a slow check: a challenge or a verdict."""
         if isinstance(result, Verdict):
             self.complete(result)
@@ -71,7 +71,7 @@ class Login:
         if self._is_blocked():
             verdict = THROTTLED
         elif not connection.is_trusted and verdict.code == REFUSED:
-            due = broker.slowing.record_attempt(self.crowd, verdict.identity is not None, now)
+            due = broker.login_throttle.record_attempt(self.host_key, verdict.identity is not None, now)
         if verdict.identity is None:
             # Do not log the user name: people type passwords there by mistake.
             suffix = broker.log_limiter.admit("login", now)
@@ -85,7 +85,7 @@ class Login:
     def _is_blocked(self) -> bool:
         connection = self._connection
         broker = connection.broker
-        return not connection.is_trusted and broker.slowing.is_blocked(self.crowd, broker.now())
+        return not connection.is_trusted and broker.login_throttle.is_blocked(self.host_key, broker.now())
 
     def _send(self, result: bytes | Verdict) -> None:
         self._connection.engine.decide(result)

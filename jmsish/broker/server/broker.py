@@ -76,7 +76,7 @@ class Broker:
         self.now = clock
         self._backend = load_backend(engine)
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
-        self.slowing = LoginThrottle()
+        self.login_throttle = LoginThrottle()
         self.questions: list[tuple[ServerConnection, Question]] = []
         """Credential checks for the driver to run outside the broker lock."""
         self.dials: list[Any] = []

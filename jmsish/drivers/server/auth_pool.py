@@ -125,7 +125,7 @@ class BlockingTasks:
         """Move the broker's queued requests to the pool. Requires the broker lock."""
         tasks, dials = broker.questions, broker.dials
         for connection, task in tasks:
-            self._pool.submit(partial(self._authenticate, connection, task), connection.login.crowd)
+            self._pool.submit(partial(self._authenticate, connection, task), connection.login.host_key)
         for dial in dials:
             self._pool.submit(partial(self.dial, dial))
         tasks.clear()
@@ -141,7 +141,7 @@ class BlockingTasks:
             # The error's text may contain credentials, so log only its type and location.
             _log.error("the authenticator raised an exception: %s", _error_location(error))
             result = trouble(error)
-        self._call(lambda: connection.login.answered(result))
+        self._call(lambda: connection.login.resume(result))
 
 
 def _reject_dial(dial: Any) -> None:

@@ -71,7 +71,7 @@ class World:
             questions = self.broker.questions[:]
             self.broker.questions.clear()
             for connection, question in questions:
-                connection.login.answered(question())
+                connection.login.resume(question())
             self.broker.step()
             for peer in self.peers:
                 moved = peer.hear() or moved

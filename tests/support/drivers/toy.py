@@ -25,7 +25,7 @@ class ToyConnection:
         self.certificate: Mapping[str, Any] | None = None
         self.exposed = False
         self.login = self
-        self.crowd = peer.rpartition(":")[0]
+        self.host_key = peer.rpartition(":")[0]
         self.peer = peer
         self.name = ""
         self.closed = False
@@ -87,7 +87,7 @@ class ToyConnection:
             self.say(b"wrong")
             self.close()
 
-    def answered(self, answer: Any) -> None:
+    def resume(self, answer: Any) -> None:
         self.say(b"answer " + (answer if isinstance(answer, bytes) else repr(answer).encode()))
 
     def say(self, text: bytes) -> None:

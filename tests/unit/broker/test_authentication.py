@@ -346,7 +346,7 @@ def test_a_yes_waits_like_a_no_and_wipes_the_slate() -> None:
     assert not decided(right), "else who hears nothing at once could try the next"
     world.advance(0.26)
     assert decided(right) and not right.failed
-    assert attempt(world, "wrong").failed and len(world.broker.slowing) == 1
+    assert attempt(world, "wrong").failed and len(world.broker.login_throttle) == 1
 
 
 def test_time_forgives() -> None:

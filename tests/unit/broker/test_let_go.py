@@ -134,7 +134,7 @@ class Room:
                 connection.receive(each)
             self.broker.step()
             for asked, question in self.broker.questions:
-                asked.login.answered(question())
+                asked.login.resume(question())
             self.broker.questions.clear()
             heard += connection.take_output()
         return heard
