@@ -1,7 +1,9 @@
 """The library under uvloop, gevent and eventlet, and without the names that Windows lacks."""
 
 import ssl
+import subprocess
 import sys
+import textwrap
 from importlib.util import find_spec
 
 import pytest
@@ -124,3 +126,14 @@ def test_socket_limit_rejects_only_the_new_connection(broker, monkeypatch):
         with pytest.raises(jmsish.ConnectionLostError):
             jmsish.connect(url)
         transactions(connection)
+
+
+def test_broker_command_without_posix():
+    source = textwrap.dedent(HIDE_POSIX) + "from jmsish.cli.main import main; sys.exit(main(['broker', '--port', '0']))"
+    with subprocess.Popen([sys.executable, "-c", source], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            with jmsish.connect(process.stdout.readline().split()[-1]) as connection:
+                transactions(connection)
+        finally:
+            process.terminate()
+        assert process.wait(30) == 0
