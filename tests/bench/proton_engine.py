@@ -27,14 +27,15 @@ WORKLOADS = {
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-n", type=int, default=5000, help="messages per streaming run (default: 5000)")
     parser.add_argument("--repeat", type=int, default=5, help="runs whose median is reported (default: 5)")
+    parser.add_argument("--artemis", action="store_true", help="measure the clients against Artemis")
     parser.add_argument("--json", metavar="FILE", help="also write the figures to this file")
 
 
-def measure_clients(messages: int, repeat: int) -> dict:
-    """Run each client in its own process against one native broker, over TCP."""
+def measure_clients(messages: int, repeat: int, artemis: bool) -> dict:
+    """Run each client in its own process against one broker, over TCP."""
     results = {}
     with ExitStack() as stack:
-        url = stack.enter_context(programs.our_broker())
+        url = stack.enter_context(programs.artemis() if artemis else programs.our_broker())
         clients = {name: programs.python_client(name, "jmsish_sync", f"{url}?jms.engine={name}") for name in ENGINES}
         clients[PROTON_API] = programs.python_client(PROTON_API, "proton_python", url)
         for client in clients.values():
@@ -101,7 +102,7 @@ def measure_embedded(messages: int, repeat: int) -> dict:
 
 def run(options: argparse.Namespace) -> None:
     print(report.machine(), end="\n\n")
-    clients = measure_clients(options.n, options.repeat)
+    clients = measure_clients(options.n, options.repeat, options.artemis)
     rows = [
         [
             title,

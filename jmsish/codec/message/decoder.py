@@ -148,7 +148,11 @@ class ReceivedMessage:
         if self.bare >= len(self.payload):
             return [None] * PROPERTY_COUNT
         code, value_pos = section_at(self.payload, self.bare)
-        fields = decode(self.payload, value_pos)[0] if code == PROPERTIES else []
+        try:
+            fields = decode(self.payload, value_pos)[0] if code == PROPERTIES else []
+        except DecodeError:
+            check_properties(self.payload, self.bare)  # Raises, unless the cause was a non-ASCII symbol.
+            fields = [self.property(index) for index in range(PROPERTY_COUNT)]
         if fields is None:
             fields = []
         if not isinstance(fields, list) or len(fields) > PROPERTY_COUNT:

@@ -415,13 +415,25 @@ def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  
     return pos, count
 
 
+def _decode_property(payload: bytes, pos: int) -> tuple[Any, int]:
+    """Decode a properties field. Proton writes a non-ASCII content type as a symbol in UTF-8; read it as a string."""
+    try:
+        return decode(payload, pos)
+    except DecodeError:
+        string_code = {b"\xa3": b"\xa1", b"\xb3": b"\xb1"}.get(payload[pos : pos + 1])
+        if string_code is None:
+            raise
+        end = skip(payload, pos)
+        return decode(string_code + payload[pos + 1 : end])[0], end
+
+
 def property_at(payload: bytes, bare: int, index: int) -> Any:
     """Decode one field of the properties section. Return None if it is absent."""
     try:
         location = field_at(payload, bare, index)
         if location is None or payload[location[0]] == 0x40:
             return None
-        return decode(payload, location[0])[0]
+        return _decode_property(payload, location[0])[0]
     except (IndexError, struct_error):
         raise DecodeError("the message ends inside the properties", len(payload)) from None
 
@@ -480,7 +492,7 @@ def check_properties(payload: bytes, bare: int) -> tuple[int | None, int]:  # ho
             elif code == 0x83 and index != ABSOLUTE_EXPIRY_TIME:
                 pos += 9
             else:
-                value, pos = decode(payload, pos)
+                value, pos = _decode_property(payload, pos)
                 if index == ABSOLUTE_EXPIRY_TIME and isinstance(value, int):
                     expiry = int(value)
         if pos != end:

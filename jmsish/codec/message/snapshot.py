@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish.codec import decode, encode_described
+from jmsish.codec import decode, encode_described, encode_string
+from jmsish.codec.encoder import Encoded
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_message
 from jmsish.codec.message.sections import DELIVERY_ANNOTATIONS, MESSAGE_ANNOTATIONS, Header, encode_header, section_at
@@ -14,7 +15,7 @@ from jmsish.message import Message, fields
 from jmsish.message.factory import message_from
 from jmsish.message.ids import id_from_text
 from jmsish.modes import DeliveryMode
-from jmsish.types import Byte, Long, Symbol, Timestamp, UInt
+from jmsish.types import Byte, Long, Timestamp, UInt
 
 
 def encode_snapshot(message: Message) -> bytes:
@@ -30,6 +31,10 @@ def encode_snapshot(message: Message) -> bytes:
         changed = {key: value for key, value in annotations.items() if before.get(key) != value}
         annotations = {**_received_map(source, MESSAGE_ANNOTATIONS), **changed}
         delivery_annotations = _received_map(source, DELIVERY_ANNOTATIONS)
+    for index in (fields.CONTENT_TYPE, fields.CONTENT_ENCODING):
+        if isinstance(properties[index], str):  # Encode as a symbol even if it is not ASCII, as Proton does.
+            string = encode_string(properties[index])
+            properties[index] = Encoded(bytes([string[0] + 2]) + string[1:])
     body = source.body() if source is not None and message._locked_body else message._outgoing_body()
     parts = [encode_header(header)]
     for code, section in ((DELIVERY_ANNOTATIONS, delivery_annotations), (MESSAGE_ANNOTATIONS, annotations)):
@@ -80,8 +85,8 @@ def _properties(message: Message) -> list[Any]:
         message._type,
         None if message.jms_reply_to is None else wire_name(message.jms_reply_to, prefixes),
         message._correlation_id,
-        Symbol(message._content_type) if message._content_type else None,
-        Symbol(message._content_encoding) if message._content_encoding else None,
+        message._content_type,
+        message._content_encoding,
         Timestamp(message._expiration) if message._expiration else None,
         Timestamp(message._timestamp) if message._timestamp else None,
         message._group_id,

@@ -38,7 +38,7 @@ class Delivery:
 
     __slots__ = (
         "__dict__",
-        "_tag",
+        "custom_tag",
         "context",
         "id",
         "link",
@@ -80,7 +80,7 @@ class Delivery:
     ) -> None:
         self.link = link
         self.id = id
-        self._tag = tag
+        self.custom_tag = tag
         self.payload = payload
         self.settled = settled
         self.remote_settled = remote_settled
@@ -91,7 +91,7 @@ class Delivery:
     @property
     def tag(self) -> bytes:
         """The delivery-tag, by default the id as four bytes."""
-        tag = self._tag
+        tag = self.custom_tag
         return (self.id & 0xFFFFFFFF).to_bytes(4, "big") if tag is None else tag
 
     def add_part(self, payload: bytes) -> None:

@@ -13,13 +13,14 @@ next frame or when the output is taken.
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from struct import Struct
 from struct import error as StructError
 from typing import TYPE_CHECKING, Any
 
-from jmsish.codec import DecodeError
+from jmsish.codec import TRUE, DecodeError
 from jmsish.codec.conditions import (
     FRAME_SIZE_TOO_SMALL,
     FRAMING_ERROR,
@@ -93,6 +94,12 @@ _DISPOSITION_OVERHEAD = 40
 _ROLES = {b"\x05\x41\x70": True, b"\x05\x42\x70": False}
 _unpack_disposition = Struct(">IBIBB").unpack_from
 _OTHER_LAYOUT = (0, 0, 0, 0, 0)
+
+# The layout of most other peers: a list8 of role, first, last or null, settled and a described state.
+_UINT = rb"\x70....|\x52.|\x43"
+_match_disposition = re.compile(
+    rb"\xc0.\x05([\x41\x42])(%b)(?:\x40|(%b))([\x40-\x42])(?=\x00)" % (_UINT, _UINT), re.DOTALL
+).match
 
 _NO_RANGE = -2  # Differs from every delivery-id and from UNSENT.
 _NO_STATE = DeliveryState()  # Marks a batch without a state, because None means that there is no batch.
@@ -824,6 +831,11 @@ class EngineSession(Endpoint):
             state: DeliveryState | None
             is_receiver, settled = bool(role), settled_code == 0x41
             state, stop = decode_state(data, pos + 15)
+        elif (match := _match_disposition(data, pos, end)) and pos + 2 + data[pos + 1] == end:
+            role_code, first_id, last_id, flag = match.groups()
+            is_receiver, settled = role_code == TRUE, flag == TRUE
+            first, last = int.from_bytes(first_id[1:], "big"), last_id and int.from_bytes(last_id[1:], "big")
+            state, stop = decode_state(data, match.end())
         else:
             fields, stop = read_fields(data, pos, end)
             is_receiver, first, last, settled, state, _ = check_fields(fields, DISPOSITION_FIELDS, "disposition")

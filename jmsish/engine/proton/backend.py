@@ -11,12 +11,14 @@ Integer keys in patches are field positions from Part 2, 2.7. See docs/explanati
 
 from __future__ import annotations
 
+import ctypes
 import uuid
 from dataclasses import dataclass, field
+from typing import NoReturn
 
 from jmsish.codec import NULL, TRUE, encode_binary, encode_boolean, encode_string, encode_uint, encode_ushort
 from jmsish.codec.conditions import FRAMING_ERROR, EngineStateError, Fault
-from jmsish.codec.frames import HEADER, MIN_MAX_FRAME_SIZE, frame, serial_difference
+from jmsish.codec.frames import HEADER, MIN_MAX_FRAME_SIZE, frame
 from jmsish.codec.performatives import (
     ATTACH,
     BEGIN,
@@ -63,6 +65,7 @@ class _Session:
     # Proton insists on consecutive incoming delivery-ids. After a gap, its ids differ from those on the wire.
     next_incoming_id: int | None = None
     renumbered: bool = False
+    saw_disposition: bool = False  # Whether Proton was given the peer's latest disposition.
 
 
 @dataclass(slots=True)
@@ -86,7 +89,8 @@ class ProtonBackend(Backend):
         self._output = output
         self._transport = ProtonTransport()
         self._sessions: dict[EngineSession, _Session] = {}  # In order of creation, as in Proton's own list.
-        self._tag = pn.Tag()
+        self._tag_buffer = ctypes.create_string_buffer(4)  # Reused for default tags; Proton copies it.
+        self._tag = pn.Tag(4, ctypes.addressof(self._tag_buffer))
         self._has_pending = self._opened = self._peer_opened = False
 
     def flush(self) -> None:
@@ -350,6 +354,7 @@ class ProtonBackend(Backend):
             more
             or not first
             or delivery.message_format
+            or delivery.custom_tag is not None
             or size + _TRANSFER_OVERHEAD > link.session.engine.max_frame_out
             or not (
                 state is None
@@ -357,7 +362,8 @@ class ProtonBackend(Backend):
             )
         ):
             return self._write_patched_transfer(pn_session, pn_link, delivery, payload, more)
-        pointer = self._new_delivery(pn_link, delivery)
+        self._tag_buffer.raw = delivery.id.to_bytes(4, "big")
+        pointer = pn.delivery(pn_link.pointer, self._tag)
         if state is not None:  # A shorter form of values.set_state, for a new delivery in a transaction.
             encoded = state.encoded
             pn.data_decode(pn.disposition_data(pn.delivery_local(pointer)), encoded[3:], len(encoded) - 3)
@@ -373,11 +379,6 @@ class ProtonBackend(Backend):
             self._output.append(b"")  # Shows the engine that there is output to take.
         return size + FAST_LAYOUT_SIZE
 
-    def _new_delivery(self, pn_link: _Link, delivery: Delivery) -> Pointer:
-        self._tag.start = tag = delivery.tag
-        self._tag.size = len(tag)
-        return pn.delivery(pn_link.pointer, self._tag)
-
     def _write_patched_transfer(
         self, pn_session: _Session, pn_link: _Link, delivery: Delivery, payload: bytes, more: bool
     ) -> int:
@@ -391,7 +392,10 @@ class ProtonBackend(Backend):
         }
         pointer, pn_link.partial = pn_link.partial, None
         if pointer is None:
-            pointer, unsettled = self._new_delivery(pn_link, delivery), not delivery.settled
+            pointer, unsettled = (
+                pn.delivery(pn_link.pointer, pn.Tag(len(delivery.tag), delivery.tag)),
+                not delivery.settled,
+            )
             values.set_state(pointer, delivery.state)
         else:
             unsettled = delivery.id in delivery.link.session.outgoing
@@ -424,7 +428,7 @@ class ProtonBackend(Backend):
                 link = delivery.link
                 pn_session = self._sessions[link.session]
                 link_pointer = pn_session.links[link].pointer
-            pointer = _current_delivery(link_pointer)
+            pointer = pn.link_current(link_pointer) or _reject_transfer()
             delivery.payload = read_payload(link_pointer, len(delivery.payload))
             if delivery.settled:
                 pn.delivery_settle(pointer)
@@ -434,8 +438,11 @@ class ProtonBackend(Backend):
 
     def _claim_ids(self, deliveries: list[Delivery]) -> bool:
         """Advance the expected delivery-ids if Proton can parse all these transfers unchanged."""
+        link = None
         for index, delivery in enumerate(deliveries):
-            pn_session = self._sessions[delivery.link.session]
+            if delivery.link is not link:
+                link = delivery.link
+                pn_session = self._sessions[link.session]
             if delivery.id != pn_session.next_incoming_id or pn_session.renumbered:
                 for claimed in reversed(deliveries[:index]):
                     self._sessions[claimed.link.session].next_incoming_id = claimed.id
@@ -449,6 +456,8 @@ class ProtonBackend(Backend):
         self._begin(pn_session)
         identity = (NULL, NULL, NULL)
         if pn_link.partial is None:
+            if previous := pn_session.incoming.pop(delivery.id, None):  # The peer reused a delivery-id.
+                self._settle_silently([previous])
             proton_id = delivery.id if pn_session.next_incoming_id is None else pn_session.next_incoming_id
             pn_session.next_incoming_id = (proton_id + 1) & _MASK
             pn_session.renumbered |= proton_id != delivery.id
@@ -466,7 +475,7 @@ class ProtonBackend(Backend):
             TRUE if aborted else NULL,
         )
         self._feed(session.remote_channel, performative + payload)
-        pointer = _current_delivery(pn_link.pointer)
+        pointer = pn.link_current(pn_link.pointer) or _reject_transfer()
         payload = b"" if aborted else self._transport.read_payload(pn_link.pointer, len(payload))
         if more and not aborted:
             # Kept out of the session's table: Proton would drop the rest if the delivery were settled now.
@@ -477,8 +486,6 @@ class ProtonBackend(Backend):
             self._settle_silently([pointer])
         else:
             pn.link_advance(pn_link.pointer)
-            if previous := pn_session.incoming.pop(delivery.id, None):  # The peer reused a delivery-id.
-                self._settle_silently([previous])
             pn_session.incoming[delivery.id] = pointer
         return payload
 
@@ -535,21 +542,26 @@ class ProtonBackend(Backend):
     def on_disposition(
         self, session: EngineSession, deliveries: list[Delivery], settled: bool, state: DeliveryState | None
     ) -> None:
-        pn_session, is_outgoing = self._sessions.get(session), deliveries[0].link.is_sender
-        first, last = deliveries[0].id, deliveries[-1].id
-        if (
-            pn_session is not None
-            and (is_outgoing or not pn_session.renumbered)
-            and serial_difference(last, first) >= 0
-        ):
+        pn_session = self._sessions.get(session)
+        if pn_session is None:
+            return
+        is_outgoing, first, last = deliveries[0].link.is_sender, deliveries[0].id, deliveries[-1].id
+        pn_session.saw_disposition = (is_outgoing or not pn_session.renumbered) and (last - first) & _MASK < 1 << 31
+        if pn_session.saw_disposition:
             self.flush()
             self._transport.feed(disposition_frame(session.remote_channel, is_outgoing, first, last, settled, state))
 
     def release(self, session: EngineSession, deliveries: list[Delivery]) -> None:
         pn_session = self._sessions.get(session)
-        if pn_session is not None:
-            unsettled = pn_session.outgoing if deliveries[0].link.is_sender else pn_session.incoming
-            self._settle_silently([pointer for each in deliveries if (pointer := unsettled.pop(each.id, None))])
+        if pn_session is None:
+            return
+        pop = (pn_session.outgoing if deliveries[0].link.is_sender else pn_session.incoming).pop
+        if deliveries[0].remote_settled and pn_session.saw_disposition:  # Proton will write nothing.
+            for delivery in deliveries:
+                if pointer := pop(delivery.id, None):
+                    pn.delivery_settle(pointer)
+        else:
+            self._settle_silently([pointer for delivery in deliveries if (pointer := pop(delivery.id, None))])
 
     def _settle_silently(self, pointers: list[Pointer]) -> None:
         """Free deliveries, and drop the dispositions that Proton writes unless the peer settled first."""
@@ -559,11 +571,8 @@ class ProtonBackend(Backend):
         self._transport.take_output()
 
 
-def _current_delivery(link: Pointer) -> Pointer:
-    pointer = pn.link_current(link)
-    if not pointer:
-        raise Fault(FRAMING_ERROR, "Proton did not accept a transfer")
-    return pointer
+def _reject_transfer() -> NoReturn:
+    raise Fault(FRAMING_ERROR, "Proton did not accept a transfer")
 
 
 def _missing_fields(body: bytes, exact: dict[int, bool]) -> dict[int, bytes]:

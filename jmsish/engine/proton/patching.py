@@ -34,7 +34,8 @@ def split_fields(data: bytes, pos: int) -> list[bytes]:
     fields, end = [], skip_value(data, pos)
     pos += _LIST_HEADER_SIZES[data[pos]]
     while pos < end:
-        start, pos = pos, skip_value(data, pos)
+        start, category = pos, data[pos] >> 4
+        pos = pos + _FIXED_SIZES[category] if 0 < category < 0xA else skip_value(data, pos)
         fields.append(data[start:pos])
     return fields + [NULL] * (_MAX_FIELDS - len(fields))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import weakref
+from typing import Any
 
 from jmsish.codec.conditions import FRAMING_ERROR, INTERNAL_ERROR, Fault
 from jmsish.codec.frames import AMQP_HEADER, HEADER
@@ -24,9 +25,8 @@ class ProtonTransport:
         self.failed = False
         self._finalizer = weakref.finalize(self, _free, self.pointer, self.connection)
         self._finalizer.atexit = False  # Daemon threads may still use the connection at exit.
-        buffer = ctypes.create_string_buffer(_BUFFER_SIZE)
-        self._view = memoryview(buffer)
-        self._address = Pointer(ctypes.addressof(buffer))
+        self._buffer: Any = ctypes.create_string_buffer(_BUFFER_SIZE)  # Slices are bytes, contrary to the type stubs.
+        self._address = Pointer(ctypes.addressof(self._buffer))
         pn.transport_set_max_frame(self.pointer, 0)  # The engine checks frame sizes.
         pn.transport_bind(self.pointer, self.connection)
         # The engine's handshake exchanges the real headers and runs SASL.
@@ -60,7 +60,7 @@ class ProtonTransport:
             return b""
         chunks = []
         while (size := pn.transport_peek(self.pointer, self._address, _BUFFER_SIZE)) > 0:
-            chunks.append(self._view[:size].tobytes())
+            chunks.append(self._buffer[:size])
             pn.transport_pop(self.pointer, size)
             if size < _BUFFER_SIZE // 2 and len(chunks) == 1:
                 break  # Proton had room for more, so there is no more.
@@ -81,7 +81,8 @@ class ProtonTransport:
         """Read ``size`` bytes from a link's current delivery."""
         if size <= _BUFFER_SIZE:
             if not size or pn.link_recv(link, self._address, size) == size:
-                return self._view[:size].tobytes()
+                payload: bytes = self._buffer[:size]
+                return payload
         else:
             buffer = bytearray(size)
             if pn.link_recv(link, Pointer(ctypes.addressof(ctypes.c_char.from_buffer(buffer))), size) == size:

@@ -97,6 +97,18 @@ def test_changes_to_a_received_message_are_converted():
     )
 
 
+def test_non_ascii_content_type_from_proton_is_readable():
+    from proton.utils import BlockingConnection
+
+    content_type = 'text/plain; name="é"'
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
+        sender = BlockingConnection(broker.listen().url, timeout=30)
+        sender.create_sender("q").send(proton.Message("a", content_type=content_type))
+        sender.close()
+        message = connection.create_session().create_consumer(jmsish.Queue("q")).receive(timeout=30)
+    assert message.content_type == to_proton(message).content_type == content_type
+
+
 def test_data_sections_are_joined():
     footer = b"\x00Sx\xc1\x01\x00"
     message = message_from(ReceivedMessage(b"\x00Su\xa0\x01a\x00Su\xa0\x01b" + footer))
