@@ -25,7 +25,8 @@ from jmsish.client.client_ids import check_client_id
 from jmsish.client.connection import DESIRED, ClientConnection
 from jmsish.client.failover import Reconnection
 from jmsish.client.operations import Answer
-from jmsish.client.producer import ClientProducer, Completion
+from jmsish.client.producer import ClientProducer
+from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
 from jmsish.client.telemetry import telemetry_of
 from jmsish.codec.message import MessageTemplate, encode_for_send

@@ -10,7 +10,9 @@ from jmsish._api.session import CompletionListener, Duration, ProducerFace, forb
 from jmsish._api.streams import Parts, message_size, size_of_stream
 from jmsish.aio.closing import Closing
 from jmsish.aio.streams import awaited_pieces
-from jmsish.client.producer import ClientProducer, StreamedSend, rejection
+from jmsish.client.errors import rejection
+from jmsish.client.producer import ClientProducer
+from jmsish.client.streamed_send import StreamedSend
 from jmsish.destination import Destination
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import DeliveryMode

@@ -1,8 +1,7 @@
-"""Claims-based security: a token for each address, put at the node ``$cbs`` before a link is attached to it.
+"""Claims-based security (CBS): presents a token for each address before a link is attached to it.
 
-Theory of operation.  A pair of links in the connection's own session carries requests (``put-token``) and their
-answers, told apart by message id.  A link to an address waits until the broker has taken a token for it; what was
-taken is put anew when four fifths of its time are over, so that no link ends because a token does.
+A pair of links to the ``$cbs`` node carries ``put-token`` requests and their responses, matched by message ID. Tokens
+are renewed before they expire, so that the broker has no reason to detach a link.
 """
 
 from __future__ import annotations
@@ -11,285 +10,252 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
-from dataclasses import dataclass
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Protocol
 
-from jmsish.client.connection_session import OwnLink
+from jmsish.client.connection_session import ConnectionSession, ControlLink
+from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES
-from jmsish.client.operations import Answer, Interrupted, Procedure, fail, settle
-from jmsish.codec import NULL, encode, encode_described, encode_list, encode_map, encode_string
-from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import ACCEPTED, Source, Target
-from jmsish.destination import wire_name
+from jmsish.client.operations import Answer, CallbackQueue, Procedure, complete, fail
+from jmsish.codec import encode, encode_described
+from jmsish.codec.message import ReceivedMessage
+from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES
+from jmsish.codec.states import ACCEPTED, AmqpError
+from jmsish.codec.termini import Source, Target
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
 from jmsish.errors import ConnectionLostError, JMSError, JMSSecurityError
+from jmsish.message.fields import AMQP_VALUE, CORRELATION_ID
 from jmsish.profiles.shared_access import expiry_of, type_of
-
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
-    from jmsish.client.consumer import ClientConsumer
-    from jmsish.client.producer import ClientProducer
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
 
 NODE = "$cbs"
 LIFETIME = 3600
-"""Seconds that a token holds which is made here, or does not say how long."""
-_SOON = 0.5
-"""Seconds until it is looked whether the application has given a token."""
-_RETRY = 10.0
-"""Seconds until the application is asked again that had none."""
-_RENEWED_AFTER = 0.8
-"""The part of its time after which a token is put anew."""
-_PROPERTIES, _APPLICATION_PROPERTIES, _VALUE = 0x73, 0x74, 0x77
-_CORRELATION_ID = 5
-_TAKEN = (200, 202)
+"""The lifetime, in seconds, of a token that we sign or that states no expiry."""
 
-_NO_TOKEN = (JMSError, TypeError, ValueError)
-"""How it is told that there is none: the callable raised, or gave what is no token."""
+_RENEWAL_FRACTION = 0.8
+_FETCH_POLL_SECONDS = 0.5
+_FETCH_RETRY_SECONDS = 10.0
+_RESPONSE_CREDIT = 100
+_SUCCESS_CODES = (200, 202)
+_FETCH_ERRORS = (JMSError, TypeError, ValueError)  # The callback raised, or returned an invalid token.
 
 _log = logging.getLogger("jmsish.client")
 
 MakeToken = Callable[[str, int], str]
-"""The token for an audience; the second argument is until when one that is made now shall hold."""
+"""Returns a token, given an audience and the requested expiry in seconds since the epoch."""
 
-Fetch = Callable[[], "str | None | Awaitable[str | None]"]
-"""Asks the application for a token: called outside of the ownership, as all code of its own is, where listeners run."""
-
-
-@dataclass(slots=True)
-class _Claim:
-    """A token that the broker has taken."""
-
-    audience: str
-    renewed_at: float
-    """When it is to be put anew, in monotonic seconds."""
+FetchToken = Callable[[], str | Awaitable[str | None] | None]
+"""Gets a new token from the application."""
 
 
-class _Links(OwnLink):
-    """One of the two links."""
+class CbsHost(ConnectionContext, Protocol):
+    """The members of a connection that claims-based security uses."""
 
-    def __init__(self, node: TokenNode, link: Link) -> None:
-        super().__init__(node.connection.own_session, link, "token node")
-        self.node = node
-
-    def on_credit(self) -> None:
-        self.node.flush()
-
-    def on_delivery(self, delivery: Delivery) -> None:
-        delivery.link.session.disposition(delivery, ACCEPTED, True)
-        self.node.answered(delivery.payload)
-
-    def on_detached(self, error: Any) -> None:
-        super().on_detached(error)
-        self.node.detached(self)
-
-    def interrupted(self, broken: JMSError) -> None:
-        super().interrupted(broken)
-        self.node.lost(broken)
-
-    def fail(self, error: JMSError) -> None:
-        super().fail(error)
-        self.node.lost(error)
+    connection_session: ConnectionSession
+    clock: Callable[[], float]
 
 
 class TokenNode:
-    """The tokens of one connection."""
+    """Presents and renews the tokens of one connection."""
 
-    def __init__(self, connection: ClientConnection, make: MakeToken | None, fetch: Fetch | None = None) -> None:
-        self.connection = connection
-        self.make = make
-        """None until a token was fetched for the first connection; each one that is made again brings its own."""
-        self._fetch = fetch
-        self._fetching = False
-        self._fresh: str | None = None
-        self._was_refused = self._complained = False
-        self._ask_from = 0.0
-        self._claims: dict[str, _Claim] = {}
-        self._waiting: dict[str, Future[None]] = {}
+    def __init__(self, connection: CbsHost, create_token: MakeToken | None, fetch: FetchToken | None = None) -> None:
+        self._connection = connection
+        self.make = create_token
+        """None until the first token has been fetched. It is replaced on every reconnect."""
+        self._fetcher = None if fetch is None else _TokenFetcher(fetch, connection.calls)
+        self._renew_at: dict[str, float] = {}
+        """The monotonic time of the next renewal, by audience."""
+        self._responses: dict[str, Future[None]] = {}
         self._unsent: list[bytes] = []
-        self._numbers = count(1)
-        self._pair: tuple[_Links, _Links] | None = None
+        self._request_numbers = count(1)
+        self._reply_address = ""
+        self._links: tuple[_CbsLink, _CbsLink] | None = None  # The sender and the receiver.
 
     def authorise(self, address: str | None) -> Procedure[None]:
-        """Wait until the broker has taken a token for an address.  Raises `JMSSecurityError` where it does not."""
-        audience = f"amqp://{self.connection.engine.hostname or ''}/{address or ''}"
-        if audience in self._claims:
+        """Present a token for `address` if necessary. Raise `JMSSecurityError` if the broker rejects it."""
+        audience = f"amqp://{self._connection.engine.hostname or ''}/{address or ''}"
+        if audience in self._renew_at:
             return
-        for link in self._pair or self._attach():
-            yield from link.until_attached()
-        answer = self._put(audience)
-        yield answer, self.connection.request_deadline()
+        for link in self._links or self._attach():
+            yield from link.wait_attached()
+        yield self._put_token(audience), self._connection.request_deadline()
 
-    def _attach(self) -> tuple[_Links, _Links]:
-        session = self.connection.own_session.begin()
-        here = self.connection.unique_name("cbs")
-        sender = session.sender(
-            f"{here}:requests", source=Source(address=here, outcomes=OUTCOMES), target=Target(address=NODE)
-        )
-        receiver = session.receiver(f"{here}:answers", source=Source(address=NODE), target=Target(address=here))
-        self._here = here
-        self._pair = _Links(self, sender), _Links(self, receiver)
-        receiver.flow(100)
-        return self._pair
-
-    def _put(self, audience: str) -> Future[None]:
-        wall = int(self.connection.clock())
-        assert self.make is not None
-        if self._pair is None:
-            self._attach()
-        token = self.make(audience, wall + LIFETIME)
-        expiry = expiry_of(token) or wall + LIFETIME
-        number = f"{self._here}:{next(self._numbers)}"
-        answer: Future[None] = Answer()
-        self._waiting[number] = answer
-        # Whatever the answer is, the same is not asked again before; a refusal takes the claim away.
-        after = max(expiry - wall, 1) * _RENEWED_AFTER
-        self._claims[audience] = _Claim(audience, self.connection.now + after)
-        answer.add_done_callback(lambda done: self._forget_refused(audience, done))
-        self._unsent.append(_request(number, self._here, audience, token))
-        self.flush()
-        return answer
-
-    def _forget_refused(self, audience: str, done: Future[None]) -> None:
-        if done.cancelled() or done.exception() is not None:
-            self._claims.pop(audience, None)
-
-    def flush(self) -> None:
-        """Send the requests for which there is credit."""
-        pair = self._pair
-        while self._unsent and pair is not None and pair[0].link.credit > 0:
-            pair[0].link.send(self._unsent.pop(0), settled=True)
-
-    def answered(self, payload: bytes) -> None:
-        """An answer has come: 200 or 202 is yes."""
-        received = ReceivedMessage(payload)
-        waiting = self._waiting.pop(str(received.property(_CORRELATION_ID)), None)
-        said = received.application_properties()
-        code = said.get("status-code")
-        if code in _TAKEN:
-            settle(waiting)
-            return
-        why = said.get("status-description") or f"status {code}"
-        error = JMSSecurityError(f"the broker takes no token of ours: {why}", scope="link")
-        fail(waiting, error)
+    def restore(self, addresses: Iterable[str | None]) -> Procedure[None]:
+        """Present the tokens again after a reconnect."""
+        self.reset(ConnectionLostError("the connection was lost"))
+        for address in addresses:
+            yield from self.authorise(address)
 
     def tick(self, now: float, deadline: float | None) -> float | None:
-        """Put anew what is due; when to come back."""
-        if self.connection.offline or self.connection.closed or self.connection.failure is not None:
+        """Renew the tokens that are due. Return the earlier of `deadline` and the next renewal."""
+        connection = self._connection
+        if connection.offline or connection.closed or connection.failure is not None:
             return deadline
-        due = [claim for claim in self._claims.values() if claim.renewed_at <= now]
-        if due and self._fetch is not None and not self._has_fetched(now):
-            return now + _SOON if deadline is None else min(deadline, now + _SOON)
-        for claim in due:
-            self._put(claim.audience).add_done_callback(_tell_refused)
-        moments = [claim.renewed_at for claim in self._claims.values()]
-        return min(moments if deadline is None else [deadline, *moments], default=None)
+        deadlines = [] if deadline is None else [deadline]
+        due = [audience for audience, renew_at in self._renew_at.items() if renew_at <= now]
+        if due and self._fetcher is not None:
+            token = self._fetcher.poll(now)
+            if token is None:
+                return min([*deadlines, now + _FETCH_POLL_SECONDS])
+            self.make = lambda audience, expiry: token
+        for audience in due:
+            self._put_token(audience).add_done_callback(_log_failed_renewal)
+        return min([*deadlines, *self._renew_at.values()], default=None)
 
-    def _has_fetched(self, now: float) -> bool:
-        """Whether the application has given another token; it is asked, where it has not been."""
-        fresh, self._fresh = self._fresh, None
-        if fresh is not None:
-            self.make, self._fetching = lambda audience, expiry: fresh, False
-            return True
-        if self._was_refused:
-            self._was_refused = self._fetching = False
-            self._ask_from = now + _RETRY
-        if not self._fetching and now >= self._ask_from:
-            self._fetching = True
-            self.connection.calls.append((self._ask, ()))
-        return False
+    def _attach(self) -> tuple[_CbsLink, _CbsLink]:
+        owner = self._connection.connection_session
+        session = owner.begin()
+        name = self._reply_address = self._connection.unique_name("cbs")
+        sender = session.sender(
+            f"{name}:requests", source=Source(address=name, outcomes=OUTCOMES), target=Target(address=NODE)
+        )
+        receiver = session.receiver(f"{name}:answers", source=Source(address=NODE), target=Target(address=name))
+        self._links = _CbsLink(self, owner, sender), _CbsLink(self, owner, receiver)
+        receiver.flow(_RESPONSE_CREDIT)
+        return self._links
 
-    def _ask(self) -> Awaitable[None] | None:
-        """Runs where listeners run; an asyncio connection awaits what a coroutine function gives."""
-        assert self._fetch is not None
-        try:
-            found = self._fetch()
-        except _NO_TOKEN as error:
-            self._refuse(error)
-            return None
-        if inspect.isawaitable(found):
-            return self._take_awaited(found)
-        self._take(found)
+    def _put_token(self, audience: str) -> Future[None]:
+        assert self.make is not None
+        if self._links is None:
+            self._attach()
+        wall_time = int(self._connection.clock())
+        token = self.make(audience, wall_time + LIFETIME)
+        lifetime = (expiry_of(token) or wall_time + LIFETIME) - wall_time
+        # Recorded before the response arrives, so that the request is not repeated in the meantime.
+        self._renew_at[audience] = self._connection.now + max(lifetime, 1) * _RENEWAL_FRACTION
+
+        def forget_if_rejected(response: Future[None]) -> None:
+            if response.exception() is not None:
+                self._renew_at.pop(audience, None)
+
+        message_id = f"{self._reply_address}:{next(self._request_numbers)}"
+        response = self._responses[message_id] = Answer()
+        response.add_done_callback(forget_if_rejected)
+        self._unsent.append(_encode_request(message_id, self._reply_address, audience, token))
+        self.flush()
+        return response
+
+    def flush(self) -> None:
+        """Send as many queued requests as the credit allows."""
+        while self._unsent and self._links is not None and self._links[0].link.credit > 0:
+            self._links[0].link.send(self._unsent.pop(0), settled=True)
+
+    def on_response(self, payload: bytes) -> None:
+        message = ReceivedMessage(payload)
+        response = self._responses.pop(str(message.property(CORRELATION_ID)), None)
+        properties = message.application_properties()
+        status, description = properties.get("status-code"), properties.get("status-description")
+        if status in _SUCCESS_CODES:
+            complete(response)
+        else:
+            text = f"the broker rejected the token: {description or f'status {status}'}"
+            fail(response, JMSSecurityError(text, scope="link", description=description))
+
+    def on_link_detached(self, link: _CbsLink) -> None:
+        """Close both links. Accepted tokens stay valid, and the next request attaches a new pair."""
+        if self._links is None or link not in self._links:
+            return
+        pair, self._links = self._links, None
+        for control in pair:
+            if control.link.attached:
+                control.link.detach(closed=True)
+        self._fail_requests(JMSSecurityError("the broker closed the link to its token node", scope="link"))
+
+    def reset(self, error: JMSError) -> None:
+        """Forget the links and accepted tokens after the session or connection has ended."""
+        self._links = None
+        self._renew_at.clear()
+        self._fail_requests(error)
+
+    def _fail_requests(self, error: JMSError) -> None:
+        self._unsent.clear()
+        responses, self._responses = self._responses, {}
+        for response in responses.values():
+            fail(response, error)
+
+
+class _CbsLink(ControlLink):
+    """The request link or the response link."""
+
+    def __init__(self, client: TokenNode, session: ConnectionSession, link: Link) -> None:
+        super().__init__(session, link, "token node")
+        self._client = client
+
+    def on_credit(self) -> None:
+        self._client.flush()
+
+    def on_delivery(self, delivery: Delivery) -> None:
+        self.link.session.disposition(delivery, ACCEPTED, True)
+        if self.link.attached and self.link.credit < _RESPONSE_CREDIT // 2:
+            self.link.flow(_RESPONSE_CREDIT)
+        self._client.on_response(delivery.payload)
+
+    def on_detached(self, error: AmqpError | None) -> None:
+        super().on_detached(error)
+        self._client.on_link_detached(self)
+
+    def fail(self, error: JMSError) -> None:
+        super().fail(error)
+        self._client.reset(error)
+
+
+class _TokenFetcher:
+    """Runs the application's token callback through the callback queue, and holds the result until it is polled."""
+
+    def __init__(self, fetch: FetchToken, callbacks: CallbackQueue) -> None:
+        self._fetch = fetch
+        self._callbacks = callbacks
+        self._token: str | None = None
+        self._in_progress = self._failed = self._warned = False
+        self._retry_at = 0.0
+
+    def poll(self, now: float) -> str | None:
+        """Return a newly fetched token. Otherwise start a fetch if one is due, and return None."""
+        token = self._token
+        if token is not None:
+            self._token, self._in_progress = None, False
+            return token
+        if self._failed:
+            self._failed = self._in_progress = False
+            self._retry_at = now + _FETCH_RETRY_SECONDS
+        if not self._in_progress and now >= self._retry_at:
+            self._in_progress = True
+            self._callbacks.append((self._run, ()))
         return None
 
-    async def _take_awaited(self, found: Awaitable[str | None]) -> None:
+    def _run(self) -> Awaitable[None] | None:
+        """Call the application. The asyncio driver awaits the returned awaitable, if any."""
         try:
-            self._take(await found)
-        except _NO_TOKEN as error:
-            self._refuse(error)
+            result = self._fetch()
+        except _FETCH_ERRORS as error:
+            self._on_failure(error)
+            return None
+        if inspect.isawaitable(result):
+            return self._await_result(result)
+        self._token, self._warned = result, False
+        return None
 
-    def _take(self, token: str | None) -> None:
-        self._complained = False
-        self._fresh = token
+    async def _await_result(self, result: Awaitable[str | None]) -> None:
+        try:
+            self._token, self._warned = await result, False
+        except _FETCH_ERRORS as error:
+            self._on_failure(error)
 
-    def _refuse(self, error: Exception) -> None:
-        if not self._complained:  # once, and not each time it is asked again
-            _log.warning("no token to renew the old one with: %s", error)
-        self._complained = self._was_refused = True
-
-    def detached(self, link: _Links) -> None:
-        """The broker closed a link, being idle perhaps: what it has taken holds on, and is put anew by new links."""
-        if self._pair is None or link not in self._pair:
-            return
-        pair, self._pair = self._pair, None
-        for each in pair:
-            if each.link.attached:
-                each.link.detach(closed=True)
-        self._fail_waiting(JMSSecurityError("the broker closed its token node", scope="link"))
-
-    def lost(self, error: JMSError) -> None:
-        """The links are gone, and with them what the broker knew of us."""
-        self._pair = None
-        self._claims.clear()
-        self._fail_waiting(error)
-
-    def _fail_waiting(self, error: JMSError) -> None:
-        self._unsent.clear()
-        waiting, self._waiting = self._waiting, {}
-        for answer in waiting.values():
-            fail(answer, error)
+    def _on_failure(self, error: Exception) -> None:
+        if not self._warned:
+            _log.warning("could not fetch a new token: %s", error)
+        self._warned = self._failed = True
 
 
-def _tell_refused(renewal: Future[None]) -> None:
-    error = None if renewal.cancelled() else renewal.exception()
-    if error is not None:
-        _log.warning("a token was not renewed: %s", error)
+def _log_failed_renewal(response: Future[None]) -> None:
+    if response.exception() is not None:
+        _log.warning("a token was not renewed: %s", response.exception())
 
 
-def _request(number: str, here: str, audience: str, token: str) -> bytes:
-    properties = encode_list([encode_string(number), NULL, NULL, NULL, encode_string(here)])
-    said = {"operation": "put-token", "type": type_of(token), "name": audience}
-    pairs = [part for name, value in said.items() for part in (encode_string(name), encode(value))]
+def _encode_request(message_id: str, reply_to: str, audience: str, token: str) -> bytes:
+    arguments = {"operation": "put-token", "type": type_of(token), "name": audience}
     return (
-        encode_described(_PROPERTIES, properties)
-        + encode_described(_APPLICATION_PROPERTIES, encode_map(pairs))
-        + encode_described(_VALUE, encode_string(token))
+        encode_described(PROPERTIES, encode([message_id, None, None, None, reply_to]))
+        + encode_described(APPLICATION_PROPERTIES, encode(arguments))
+        + encode_described(AMQP_VALUE, encode(token))
     )
-
-
-def address_of(part: ClientConsumer | ClientProducer) -> str | None:
-    """What a link of ours is attached to, on the wire."""
-    destination = part.destination
-    return None if destination is None else wire_name(destination, part.session.connection.prefixes)
-
-
-def authorised_again(connection: ClientConnection, addresses: Iterable[str | None]) -> Procedure[None]:
-    """The same on a new connection, for all links that are to be attached again: nothing put before counts there."""
-    node = connection.cbs
-    if node is not None:
-        node.lost(ConnectionLostError("the connection was lost"))
-        for address in addresses:
-            yield from node.authorise(address)
-
-
-def authorised(connection: ClientConnection, address: str | None) -> Procedure[None]:
-    """Before a link is attached: nothing to wait for where the broker takes no tokens."""
-    while connection.cbs is not None:
-        yield from connection.until_online()
-        try:
-            yield from connection.cbs.authorise(address)
-        except Interrupted:
-            continue  # the connection went, and is made again: so is the request
-        if not connection.offline:
-            return

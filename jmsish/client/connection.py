@@ -1,234 +1,153 @@
-"""The client's side of one connection: routes the engine's events, opens and closes, keeps the first cause of failure.
-
-Whoever owns the connection (see `drivers/`) feeds it bytes and the time and takes bytes from it.  What has to be done
-outside the ownership, because it runs application code, is collected in `calls` for the driver to take.
-
-A connection of the application outlives its engines: what it is while one is lost and the next is made.
-"""
+"""A JMS connection: dispatches engine events, creates sessions and handles failures."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish._clock import RealMoment
-from jmsish.client.client_ids import check_client_id, say_open
-from jmsish.client.connection_session import OwnSession
-from jmsish.client.operations import Answer, Interrupted, Procedure, fail, settle, silenced
-from jmsish.client.peers import known_as
-from jmsish.client.producer import ClientProducer, unknown_outcome
-from jmsish.client.recovery import Dial, interrupt, reconnect
-from jmsish.client.send_tracker import Outcomes
+from jmsish.client import handshake, links
+from jmsish.client.cbs import TokenNode
+from jmsish.client.client_ids import check_client_id
+from jmsish.client.connection_session import ConnectionSession
+from jmsish.client.consumer import ClientConsumer
+from jmsish.client.errors import error_from_peer, typed_error, unknown_outcome, wrap_error
+from jmsish.client.failover import Reconnection
+from jmsish.client.operations import (
+    Answer,
+    CallbackQueue,
+    Interrupted,
+    Procedure,
+    ReconnectWaiter,
+    close_quietly,
+    complete,
+    fail,
+)
+from jmsish.client.recovery import ConnectionRecovery, ConnectRequest
 from jmsish.client.session import ClientSession
-from jmsish.client.subscriptions import Subscriptions
-from jmsish.client.temporary import TemporaryNodes
-from jmsish.client.trace import trace_if_wanted
-from jmsish.client.transaction import no_coordinator
-from jmsish.client.waiters import someone_waits
+from jmsish.client.subscriptions import SubscriptionRegistry
+from jmsish.client.telemetry import Telemetry
+from jmsish.client.temporary import TemporaryDestinations
+from jmsish.client.trace import DeliveryTrace
+from jmsish.client.transaction import no_coordinator_error
 from jmsish.codec.conditions import EngineStateError, PeerLimitError
-from jmsish.codec.message import split_header
-from jmsish.codec.transactions import AmqpError, TransactionalState
-from jmsish.destination import Prefixes
+from jmsish.codec.performatives import Open
+from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState
+from jmsish.destination import Destination, Prefixes
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.session import EngineSession
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,
-    InvalidClientIDError,
     JMSError,
     JMSSecurityError,
     OperationTimeoutError,
     ResourceAllocationError,
-    error_for,
 )
+from jmsish.events import ConnectionEvent, ConnectionInterrupted, TemporaryDestinationRenamed
 from jmsish.modes import AcknowledgeMode
+from jmsish.options import ConnectionOptions, ConnectionTarget
 from jmsish.profiles import UNKNOWN, Profile
 from jmsish.profiles.profile import TRANSACTIONS
 
-if TYPE_CHECKING:
-    from jmsish.client.cbs import TokenNode
-    from jmsish.client.failover import Reconnection
-    from jmsish.client.telemetry import Telemetry
-    from jmsish.client.waiters import Waiting
-    from jmsish.codec.performatives import Open
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
-    from jmsish.events import ConnectionEvent
-    from jmsish.options import ConnectionOptions, ConnectionTarget
+DESIRED = ("sole-connection-for-container", links.DELAYED_DELIVERY, links.ANONYMOUS_RELAY, links.SHARED_SUBSCRIPTIONS)
+
+_ESTABLISHMENT_FAILED = "amqp:connection-establishment-failed"
+"""A property of the broker's open frame, announcing that a close with the reason follows."""
+
+_DISPOSITION_FRAME_SIZE = 48
+
+_log = logging.getLogger("jmsish.client")
 
 
-class Continuity(Outcomes):
-    """The part of a connection that sees to it."""
-
-    engine: Engine
-    options: ConnectionOptions
-    peer: str
-    now: float
-    closed: bool
-    opening: bool
-    authenticated: Future[None]
-    opened: Future[None]
-    online: Future[None]
-    leaving: Future[None]
-    reconnection: Reconnection | None = None
-    """Where to connect again after a loss; None where a loss is the end."""
-    client_id: str | None
-    offline = False
-    """Lost, and being made again."""
-    dialling: Dial | None = None
-    """What the driver is to connect to now."""
-    remote: Open | None = None
-    """What the broker said when it opened; of the last one, while there is none."""
-    broken: Interrupted | None = None
-    """What ended the attempt to connect that is under way."""
-    waiting_online = 0
-    """How many calls wait for the connection to stand again."""
-
-    def fail(self, error: JMSError) -> None:
-        """Keep the first cause and fail everything that waits with it."""
-        raise NotImplementedError
-
-    def check(self) -> None:
-        """Raise what forbids the use of this connection."""
-        raise NotImplementedError
-
-    def request_deadline(self) -> float | None:
-        """Until when the broker may take over anything but a send."""
-        raise NotImplementedError
-
-    def lose(self, error: JMSError) -> None:
-        """The connection is gone, and nobody here wanted that: it is made again where it may be, else it has failed."""
-        self._name_stage(error)
-        if self.reconnection is None or self.closed or self.failure is not None:
-            self.fail(error)
-        else:
-            interrupt(self._whole, error)
-
-    def _name_stage(self, error: JMSError) -> None:
-        """What ends a connection before it is open says how far it had come."""
-        if not self.opened.done() and "stage: " not in str(error):
-            stage = "open" if self.authenticated.done() else "SASL"
-            error.args = (f"{error} (stage: {stage})", *error.args[1:])
-
-    def go_offline(self, cause: JMSError | None) -> None:
-        """From now on the driver runs `reconnect`; without a cause it is for a first connection."""
-        assert self.reconnection is not None
-        self.offline = True
-        self.online, self.leaving = Answer(), Answer()
-        self.reconnection.lost(self.now, cause)
-
-    def dial_first(self, opening: bool) -> None:
-        """The first connection is made as a lost one is: by the plan.  With `opening` it counts once it is open."""
-        self.opening = opening
-        self.engine.close()
-        self.engine.take_output()
-        self.go_offline(None)
-
-    def join(self, place: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
-        """The driver has reached `place`: a new engine speaks from now on.
-
-        Of the same container where the application named it; else of another one, for the broker may not have missed
-        the last one yet, and would not take two of one name.
-        """
-        self.engine = make_engine(self.client_id or "")
-        self.peer = place.peer
-        self.options = place.options
-        self.authenticated, self.opened = Answer(), Answer()
-        self.broken = None
-
-    def reconnect(self) -> Procedure[None]:
-        """What the driver runs while the connection is offline."""
-        return reconnect(self._whole)
-
-    def until_online(self, deadline: float | None = None, party: Waiting | None = None) -> Procedure[None]:
-        """Wait for a connection that is offline, at most `request_timeout` seconds or to the deadline given.
-
-        For whose sake: a session or consumer that closes meanwhile waits no longer, and `IllegalStateError` is raised.
-        """
-        while self.offline:
-            back = self.online if party is None else party.until_back()
-            self.waiting_online += 1
-            try:
-                yield back, self.request_deadline() if deadline is None else deadline
-            finally:
-                self.waiting_online -= 1
-            self.check()
-
-    def come_back(self) -> None:
-        """The connection stands: whoever waited for that goes on."""
-        self.offline = False
-        settle(self.online)
-        for session in self._whole.sessions:
-            for party in (session, *session.consumers):
-                party.look_again()
-
-    @property
-    def _whole(self) -> ClientConnection:
-        return self  # type: ignore[return-value]  # it is the one heir
-
-
-ESTABLISHMENT_FAILED = "amqp:connection-establishment-failed"
-"""An open property that says: a close with the reason follows (M35)."""
-
-DESIRED = ("sole-connection-for-container", "DELAYED_DELIVERY", "ANONYMOUS-RELAY", "SHARED-SUBS")
-"""M31."""
-
-
-class ClientConnection(Continuity):
-    """One connection of the application, over one engine after the other."""
-
-    client_id: str | None = None
-    """What the application, or its factory, calls this connection; None when nobody named it."""
-    client_id_preset = False
-    telemetry: Telemetry | None = None
-    """Who watches this connection from outside."""
-    _told = False
-    """Whether a call raises the failure: then the exception listener is not told."""
+class ClientConnection:
+    """The state of one JMS connection. With failover, it gets a new engine on every reconnect."""
 
     def __init__(self, engine: Engine, options: ConnectionOptions, clock: Callable[[], float], peer: str) -> None:
         self.engine = engine
         self.options = options
         self.clock = clock
-        self.peer = peer
-        """Whom we talk to, for error texts: host and port, or the broker's name."""
         self.now = 0.0
-        """Monotonic seconds, set by the driver before each step."""
+        """Monotonic time in seconds, which the driver sets before each step."""
         self.shift = 0.0
-        """By how much `now` is ahead of the time that the engine has, whose heartbeats are those of a real wire."""
-        self.sessions: set[ClientSession] = set()
-        self.temporary = TemporaryNodes(self)
-        self.own_session = OwnSession(self, self.temporary.forget)
-        self.subscriptions = Subscriptions(self)
-        self.cbs: TokenNode | None = None
-        self.user_id: str | None = None
-        """What sent messages carry as JMSXUserID (M22), or None."""
+        """How far a virtual clock has moved `now` ahead of real time. Heartbeats use real time."""
+
+        self.peer = peer
+        """The broker's address, for error messages."""
+        self.remote: Open | None = None
+        """The most recent open frame from a broker."""
         self.profile: Profile = UNKNOWN
-        """What kind of broker it is, known when it has opened."""
         self.prefixes: Prefixes = ("", "")
-        self.started = self.was_started = self.opening = self.closed = self._failed = False
+        self.client_id: str | None = None
+        self.client_id_preset = False
+        """Whether the connection factory set the client ID."""
+        self.user_id: str | None = None
+        """The JMSXUserID for sent messages."""
+
+        self.started = self.was_started = self.closed = False
+        self.open_requested = False
         self.authenticated: Future[None] = Answer()
-        """Done when frames may follow: the protocol is agreed upon and SASL, where there is any, went well."""
+        """Completes after the protocol header exchange and SASL, if any."""
         self.opened: Future[None] = Answer()
-        self.shut: Future[None] = Answer()
+        self._close_confirmed: Future[None] = Answer()
+        self.failure: JMSError | None = None
+        """The first error that ended the connection permanently."""
+        self._failure_handled = self._failure_raised_by_call = False
+
+        self.reconnection: Reconnection | None = None
+        self.offline = False
+        """Whether the connection is being established or restored by `reconnect`."""
         self.online: Future[None] = Answer()
-        """Done when a connection that is offline is so no more."""
+        self.online_waiters = 0
         self.leaving: Future[None] = Answer()
-        """Done when the application closes a connection that is offline."""
-        self.calls: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
-        self.trace = trace_if_wanted(self.calls)
+        """Completes when the application closes the connection, which ends the delay between reconnect attempts."""
+        self.dialling: ConnectRequest | None = None
+        self.interruption: Interrupted | None = None
+        """The connection loss that ended the current engine."""
+
+        self.calls: CallbackQueue = []
         self.exception_listener: Callable[[JMSError], Any] | None = None
         self.event_listener: Callable[[ConnectionEvent], Any] | None = None
-        self.failure: JMSError | None = None
-        self._at_hand: list[tuple[Any, ...]] = []
-        """What is being acted on: where that is broken off, some outcomes in it are not told yet."""
-        self._named = 0
-        self.after_events: dict[Callable[[], None], None] = {}
-        self._settling: dict[Link, list[Future[None]]] = {}
+        self.telemetry: Telemetry | None = None
+        self.trace = DeliveryTrace.if_enabled(self.calls)
 
-    # -- bytes and time --------------------------------------------------------------------------------------------
+        self.sessions: set[ClientSession] = set()
+        self.connection_session: ConnectionSession = ConnectionSession(self, lambda: self.temporary.clear())
+        self.temporary = TemporaryDestinations(self.connection_session, self._count_consumers, self._on_renamed)
+        self.subscriptions = SubscriptionRegistry(self.connection_session)
+        self.cbs: TokenNode | None = None
+        self.needs_credit: set[ClientConsumer] = set()
+        """Consumers to replenish after the current events, when every delivery that used credit is in its buffer."""
+        self._current_events: list[tuple[Any, ...]] = []
+        self._name_counter = 0
+
+    @property
+    def unconfirmed_sends(self) -> int:
+        """The number of sent messages that have no outcome yet."""
+        return sum(session.unconfirmed_sends for session in self.sessions)
+
+    def check(self) -> None:
+        """Raise if the connection is closed or has failed."""
+        if self.closed:
+            raise IllegalStateError("the connection is closed") from self.failure
+        if self.failure is not None:
+            raise self.failure
+
+    def offers(self, capability: str) -> bool:
+        """Return whether the broker offered a capability in its open frame."""
+        return self.remote is not None and capability in self.remote.offered_capabilities
+
+    def unique_name(self, label: str) -> str:
+        """Return a link name that is unique within the connection."""
+        self._name_counter += 1
+        return f"jmsish:{self._name_counter}:{label}"
+
+    # Input, output and time
 
     def receive(self, data: bytes) -> None:
         self.engine.receive(data)
@@ -238,40 +157,22 @@ class ClientConnection(Continuity):
         self.engine.receive_eof()
         self.process()
 
-    def process(self) -> None:
-        """Act on what the engine saw, in the order in which it came."""
-        if not self.authenticated.done() and self.engine.negotiated:
-            settle(self.authenticated)
-        self._at_hand = self.engine.take_events()
-        for event in self._at_hand:
-            kind = event[0]
-            if kind == events.DELIVERED:
-                event[1].context.on_delivery(event[2])
-            elif kind == events.DISPOSED:
-                self._on_disposed(*event[1:])
-            else:
-                action = _RARE.get(kind)
-                if action is not None:
-                    action(self, *event[1:])
-        self._at_hand = []
-        while self.after_events:
-            self.after_events.popitem()[0]()
-
     def take_output(self) -> bytes:
         engine = self.engine
         if not engine.throttled:
             return engine.take_output()
-        octets = engine.take_output()
-        self.process()  # what waited for the output to be taken has left
-        return octets
+        data = engine.take_output()
+        self.process()  # Taking output lets throttled transfers proceed, which can produce events.
+        return data
 
     @property
     def output_size(self) -> int:
+        """The approximate number of bytes to write, including dispositions that are not yet encoded."""
         engine = self.engine
-        return engine.out_size + 48 * len(engine.unflushed)  # a range of dispositions not yet a frame counts too
+        return engine.out_size + _DISPOSITION_FRAME_SIZE * len(engine.unflushed)
 
     def tick(self, now: float) -> float | None:
-        """Let time pass; the moment of the next tick, or None."""
+        """Run the timers that are due, and return the time of the next one."""
         self.now = now
         deadline = self.engine.tick(now - self.shift)
         if deadline is not None:
@@ -280,98 +181,102 @@ class ClientConnection(Continuity):
             deadline = self.cbs.tick(now, deadline)
         self.process()
         for session in self.sessions:
-            lazy = session.ledger.lazy_deadline
-            if lazy is not None:
-                if lazy <= now:
-                    session.ledger.flush_lazy()
-                else:
-                    deadline = lazy if deadline is None else min(deadline, lazy)
+            flush_at = session.ledger.lazy_deadline
+            if flush_at is None:
+                continue
+            if flush_at <= now:
+                session.ledger.flush_lazy()
+            else:
+                deadline = flush_at if deadline is None else min(deadline, flush_at)
         return deadline
 
     def wall_milliseconds(self) -> int:
         return int(self.clock() * 1000)
 
     def request_deadline(self) -> float | None:
-        return self._answer_by(self.options.request_timeout)
+        return self._real_time_deadline(self.options.request_timeout)
 
     def close_deadline(self) -> float | None:
-        return self._answer_by(self.options.close_timeout)
+        return self._real_time_deadline(self.options.close_timeout)
 
     def send_deadline(self) -> float | None:
         return self._deadline(self.options.send_timeout)
 
-    def _answer_by(self, seconds: float | None) -> float | None:
-        """Until when a broker that lives may answer: that is a matter of the wire, which no clock of a test hurries."""
-        if seconds is None or self.options.clock is None:
-            return self._deadline(seconds)
-        return RealMoment(self.now - self.shift + seconds)
+    def _real_time_deadline(self, timeout: float | None) -> float | None:
+        """Return a deadline that ignores a virtual clock, because advancing one does not make the broker faster."""
+        if timeout is None or self.options.clock is None:
+            return self._deadline(timeout)
+        return RealMoment(self.now - self.shift + timeout)
 
-    def _deadline(self, seconds: float | None) -> float | None:
-        return None if seconds is None else self.now + seconds
+    def _deadline(self, timeout: float | None) -> float | None:
+        return None if timeout is None else self.now + timeout
 
-    # -- events ----------------------------------------------------------------------------------------------------
+    # Engine events
+
+    def process(self) -> None:
+        """Handle the engine's pending events in order."""
+        if not self.authenticated.done() and self.engine.negotiated:
+            complete(self.authenticated)
+        self._current_events = self.engine.take_events()
+        for event in self._current_events:
+            event_type = event[0]
+            if event_type == events.DELIVERED:
+                event[1].context.on_delivery(event[2])
+            elif event_type in _EVENT_HANDLERS:
+                _EVENT_HANDLERS[event_type](self, *event[1:])
+        self._current_events = []
+        while self.needs_credit:
+            self.needs_credit.pop().replenish()
 
     def _on_opened(self) -> None:
-        remote = self.engine.remote
+        remote = self.remote = self.engine.remote
         assert remote is not None
-        self.remote = remote
         properties = remote.properties or {}
         if self.reconnection is not None:
-            self.reconnection.learned(properties)
-        self.profile, self.prefixes = known_as(self.options, remote, self.engine.hostname)
-        vhost = self.options.vhost
-        if (
-            vhost
-            and vhost != "/"
-            and self.profile.name.startswith("rabbitmq")
-            and not str(self.engine.hostname).startswith("vhost:")
-        ):
+            self.reconnection.update_server_list(properties)
+        self.profile = handshake.select_profile(self.options, remote, self.engine.hostname)
+        self.prefixes = handshake.select_prefixes(self.options, remote, self.profile)
+        if properties.get(_ESTABLISHMENT_FAILED):
+            return
+        error = handshake.virtual_host_error(self.options.vhost, self.engine.hostname, self.profile)
+        if error is None:
+            complete(self.opened)
+        else:
             self.engine.close()
-            self.fail(ConnectionLostError(f"RabbitMQ ignored vhost={vhost!r}: use vhost='vhost:{vhost}'"))
-        if not properties.get(ESTABLISHMENT_FAILED):
-            settle(self.opened)
+            self.fail(error)
 
     def _on_closed(self, error: AmqpError | None) -> None:
         if self.closed:
-            settle(self.shut)
+            complete(self._close_confirmed)
             return
         self.engine.close()
-        self.lose(self._closed_by_peer(error))
-
-    def _closed_by_peer(self, error: AmqpError | None) -> JMSError:
-        if error is None:
-            return ConnectionLostError(f"{self.peer} closed the connection", scope="connection")
-        text = f"{self.peer} closed the connection: {error.description or error.condition}"
-        info = dict(error.info or {})
-        if error.condition == "amqp:invalid-field" and str(info.get("invalid-field")) == "container-id":
-            return InvalidClientIDError(text, scope="connection", condition=error.condition, info=info)
-        return error_for(error.condition, text, scope="connection", info=info, default=ConnectionLostError)
+        self.lose(error_from_peer(f"{self.peer} closed the connection", error, "connection", ConnectionLostError))
 
     def _on_failed(self, error: AmqpError) -> None:
-        if self.closed and self.shut.done():
+        """Handle an error that our own engine detected, such as an idle timeout or an invalid frame."""
+        if self.closed and self._close_confirmed.done():
             return
-        text = f"connection to {self.peer} failed: {error.description or error.condition}"
-        failure = error_for(error.condition, text, scope="connection", default=ConnectionLostError)
+        context = f"connection to {self.peer} failed"
+        failure = error_from_peer(context, error, "connection", ConnectionLostError)
         if not isinstance(failure, JMSSecurityError):
-            # However it is told (silence is amqp:resource-limit-exceeded): nobody closed it, it is lost.
-            failure = ConnectionLostError(text, scope="connection", condition=error.condition)
+            # Ignore the condition: an idle timeout has amqp:resource-limit-exceeded, but is a lost connection.
+            failure = typed_error(ConnectionLostError, context, error, "connection")
+            failure.description = None
         self.lose(failure)
 
     def _on_begun(self, session: EngineSession) -> None:
         if session.context is None:
-            session.end(AmqpError("amqp:not-allowed", "a client does not serve sessions"))
+            session.end(AmqpError("amqp:not-allowed", "this client does not accept incoming sessions"))
         else:
-            settle(session.context.begun)
+            complete(session.context.begun)
 
     def _on_ended(self, session: EngineSession, error: AmqpError | None) -> None:
         if session.context is not None:
-            session.context.lose_transaction(session.context.why_ended(error))
-            self._lose_outcomes(session, ConnectionLostError("the broker ended the session", scope="session"))
             session.context.on_ended(error)
 
     def _on_attached(self, link: Link) -> None:
         if link.context is None:
-            link.refuse(AmqpError("amqp:not-allowed", "a client does not serve links"))
+            link.refuse(AmqpError("amqp:not-allowed", "this client does not accept incoming links"))
         else:
             link.context.on_attached()
 
@@ -379,134 +284,249 @@ class ClientConnection(Continuity):
         if link.context is not None:
             link.context.on_detached(error)
 
-    def _on_flowed(self, link: Link, properties: object) -> None:
+    def _on_flow(self, link: Link, properties: object) -> None:
         if link.context is not None:
             link.context.on_credit()
 
-    def _on_aborted(self, link: Link, delivery: Delivery) -> None:
-        link.context.on_aborted(delivery)
-
-    def _on_oversize(self, link: Link, delivery: Delivery) -> None:
-        link.context.on_oversize(delivery)
-
-    def _on_partial(self, link: Link, delivery: Delivery) -> None:
-        link.context.on_partial(delivery)
-
-    def _on_arrived(self, link: Link, delivery: Delivery) -> None:
-        link.context.on_arrived(delivery)
-
-    def _on_sent(self, link: Link, delivery: Delivery) -> None:
-        settle(link.context.credited)
-
-    def _on_disposed(
-        self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool, sender_role: bool
+    def _on_disposition(
+        self,
+        session: EngineSession,
+        deliveries: list[Delivery],
+        state: DeliveryState | None,
+        settled: bool,
+        from_sender: bool,
     ) -> None:
-        if sender_role:
-            return  # the broker settles what we retired: nothing is left to say
         outcome = state.outcome if isinstance(state, TransactionalState) else state
+        if from_sender or (outcome is None and not settled):
+            return
         for delivery in deliveries:
             if delivery.settled:
-                continue  # the answer came before, in the same octets, and more often than once is as good as once
+                continue  # A repeated disposition in the same batch of events.
             if not settled:
-                if outcome is None:
-                    continue
                 session.disposition(delivery, state, True)
-            self.resolve(delivery, outcome)
+            session.context.sends.resolve(delivery, outcome)
 
-    # -- failure ---------------------------------------------------------------------------------------------------
+    # Notifying the application
 
-    def fail(self, error: JMSError) -> None:
-        """Keep the first cause and fail everything that waits with it; what an interrupt left undone, the next does."""
-        if self._failed:
-            return
-        error = self.failure = self.failure or error
-        self._told = self._told or someone_waits(self) or self.waiting_online > 0
-        for session in list(self.sessions):
-            session.lose_transaction(error)
-            self._lose_outcomes(session.engine_session, error)
-            session.fail(error)
-        self.sessions.clear()
-        for event in self._at_hand:
-            for delivery in event[2] if event[0] == events.DISPOSED else ():
-                if delivery.context is not None and delivery.link.is_sender:
-                    self.resolve(delivery, unknown_outcome(error))
-        for waiting in self.take_settling():
-            fail(waiting, error)
-        self.own_session.fail(error)
-        for future in (self.authenticated, self.opened, self.online, self.dialling):
-            fail(future, error)
-        settle(self.shut)
-        self.offline = False
-        self._failed = True
-        if not self._told:
-            self.report(error)
-
-    def unanswered(self, stage: str, late: OperationTimeoutError) -> ConnectionLostError:
-        """A broker that takes connections and says nothing is left after `connect_timeout`."""
-        within = f"within {self.options.connect_timeout:g} s (stage: {stage})"
-        text = f"{self.peer} accepted the connection and did not answer {within}"
-        error = ConnectionLostError(text, scope="connection")
-        error.__cause__ = late
-        return error
-
-    def tell(self, event: ConnectionEvent) -> None:
-        """Events go to the event listener, and to who watches."""
+    def emit(self, event: ConnectionEvent) -> None:
+        """Pass an event to telemetry and the event listener."""
         if self.telemetry is not None:
             self.calls.append((self.telemetry.told, (self, event)))
         if self.event_listener is not None and not self.closed:
             self.calls.append((self.event_listener, (event,)))
 
-    def report(self, error: JMSError) -> None:
-        """Errors nobody waits for go to the exception listener."""
-        if self.exception_listener is not None and not self.closed:
+    def report(self, error: JMSError, warning: str | None = None) -> None:
+        """Pass an error to the exception listener, or log it if there is none. `warning` is logged in either case.
+
+        The listener is only for errors that no call can raise (JMS 3.1, 6.1.7), so callers first check for a waiting
+        call. A close does not count, because it ignores failures. Neither does an asynchronous send.
+        """
+        if warning is not None:
+            _log.warning("%s", warning)
+        if self.closed:
+            return
+        if self.exception_listener is not None:
             self.calls.append((self.exception_listener, (error,)))
-        elif not self.closed:
-            logging.getLogger("jmsish.client").warning("%s (the connection has no exception listener)", error)
+        elif warning is None:
+            _log.warning("%r (the connection has no exception listener)", error)
 
     @property
-    def unconfirmed_sends(self) -> int:
-        sent = [delivery for session in self.sessions for delivery in session.engine_session.outgoing.values()]
-        kept = sum(len(producer.kept) for session in self.sessions for producer in session.producers)
-        return kept + (0 if self.offline else sum(isinstance(each.link.context, ClientProducer) for each in sent))
+    def _has_waiting_call(self) -> bool:
+        return (
+            not self.authenticated.done()
+            or (self.open_requested and not self.opened.done())
+            or self.online_waiters > 0
+            or self.connection_session.has_waiting_call
+            or any(session.has_waiting_call for session in self.sessions)
+        )
 
-    def check(self) -> None:
-        if self.closed:
-            raise IllegalStateError("the connection is closed") from self.failure
-        if self.failure is not None:
-            raise self.failure
+    # Failure and reconnection
 
-    # -- procedures ------------------------------------------------------------------------------------------------
+    def lose(self, error: JMSError) -> None:
+        """Handle an unexpected disconnect: reconnect if failover is configured, and otherwise fail."""
+        if not self.opened.done() and "stage: " not in str(error):
+            stage = "open" if self.authenticated.done() else "SASL"
+            error.args = (f"{error} (stage: {stage})", *error.args[1:])
+        if self.reconnection is None or self.closed or self.failure is not None:
+            self.fail(error)
+        else:
+            self.interrupt(error)
+
+    def fail(self, error: JMSError) -> None:
+        """Fail the connection permanently, along with all waiting calls.
+
+        If an exception such as `KeyboardInterrupt` stops this method, the next call finishes it with the first error.
+        """
+        if self._failure_handled:
+            return
+        error = self.failure = self.failure or error
+        self._failure_raised_by_call = self._failure_raised_by_call or self._has_waiting_call
+        for session in list(self.sessions):
+            session.fail(error)
+        self.sessions.clear()
+        # If `process` was interrupted, some sends are known only to the events that it had not handled yet.
+        for event in self._current_events:
+            for delivery in event[2] if event[0] == events.DISPOSED else ():
+                if delivery.context is not None and delivery.link.is_sender:
+                    event[1].context.sends.resolve(delivery, unknown_outcome(error))
+        self.connection_session.fail(error)
+        for future in (self.authenticated, self.opened, self.online, self.dialling):
+            fail(future, error)
+        complete(self._close_confirmed)
+        self.offline = False
+        self._failure_handled = True
+        if not self._failure_raised_by_call:
+            self.report(error)
+
+    def unanswered(self, stage: str, cause: OperationTimeoutError) -> ConnectionLostError:
+        """Return the error for a broker that did not finish a handshake stage within `connect_timeout`."""
+        return handshake.timeout_error(self.peer, self.options.connect_timeout, stage, cause)
+
+    def interrupt(self, cause: JMSError) -> None:
+        """Drop all broker-side state after a connection loss or a failed reconnect attempt (see `recovery`)."""
+        was_online = not self.offline
+        if was_online:
+            self._go_offline(cause)
+        self.engine.close()
+        interruption = self.interruption = wrap_error(Interrupted, str(cause), cause, "connection")
+        losses: list[ConnectionEvent] = []
+        unconfirmed = 0
+        for session in list(self.sessions):
+            if was_online and session.controller is not None:
+                session.controller.mark_orphaned()
+            unconfirmed += session.on_interrupted(cause, interruption, losses)
+            if session.closed:
+                self.sessions.discard(session)
+        self.connection_session.on_interrupted(interruption)
+        self.subscriptions.clear()
+        for future in (self.authenticated, self.opened, self.dialling):
+            fail(future, interruption)
+        if was_online:
+            self.emit(ConnectionInterrupted(self.peer, cause, unconfirmed))
+        for event in losses:
+            self.emit(event)
+
+    def dial_first(self, send_open: bool) -> None:
+        """Let `reconnect` establish the first connection. Without `send_open`, it stops after SASL."""
+        self.open_requested = send_open
+        self.engine.close()
+        self.engine.take_output()
+        self._go_offline(None)
+
+    def _go_offline(self, cause: JMSError | None) -> None:
+        assert self.reconnection is not None
+        self.offline = True
+        self.online, self.leaving = Answer(), Answer()
+        self.reconnection.begin_outage(self.now, cause)
+
+    def reconnect(self) -> Procedure[None]:
+        """Return the procedure that the driver runs while the connection is offline."""
+        assert self.reconnection is not None
+        return ConnectionRecovery(self, self.reconnection).run()
+
+    def join(self, target: ConnectionTarget, create_engine: Callable[[str], Engine]) -> None:
+        """Start a new engine after the driver has connected to `target`.
+
+        Without a client ID, the engine gets a new container ID, because the broker may still hold the old connection
+        and would refuse a duplicate.
+        """
+        self.engine = create_engine(self.client_id or "")
+        self.peer = target.peer
+        self.options = target.options
+        self.authenticated, self.opened = Answer(), Answer()
+        self.interruption = None
+
+    def go_online(self) -> None:
+        """Resume the calls that are waiting for a reconnect."""
+        self.offline = False
+        complete(self.online)
+        for session in self.sessions:
+            session.reconnect_waiter.wake()
+            for consumer in session.consumers:
+                consumer.reconnect_waiter.wake()
+
+    def wait_online(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]:
+        """Wait for a reconnect until `deadline`, or by default for `request_timeout`.
+
+        Raise `IllegalStateError` if the session or consumer that owns `waiter` closes first.
+        """
+        while self.offline:
+            future = self.online if waiter is None else waiter.future()
+            self.online_waiters += 1
+            try:
+                yield future, self.request_deadline() if deadline is None else deadline
+            finally:
+                self.online_waiters -= 1
+            self.check()
+
+    # Temporary destinations
+
+    def _count_consumers(self, destination: Destination) -> int:
+        return sum(consumer.destination == destination for session in self.sessions for consumer in session.consumers)
+
+    def _on_renamed(self, old: Destination, new: Destination) -> None:
+        for session in self.sessions:
+            session.rename_destination(old, new)
+        self.emit(TemporaryDestinationRenamed(old, new))
+
+    # Operations
+
+    def set_client_id(self, client_id: str) -> None:
+        """Set the client ID. This is allowed once, before any other use of the connection (JMS 3.1, 6.1.2)."""
+        self.check()
+        if self.open_requested:
+            raise IllegalStateError("client_id can be set only before the connection is used")
+        if self.client_id is not None:
+            reason = "the connection factory set it to" if self.client_id_preset else "it is already"
+            raise IllegalStateError(f"client_id cannot be changed: {reason} {self.client_id!r}")
+        self.client_id = self.engine.container_id = check_client_id(client_id)
 
     def open(self) -> Procedure[None]:
-        """Send open once, and wait for the broker's; of a connection that is offline, for its return."""
+        """Send the open frame if necessary, and wait until the connection is open and online."""
         self.check()
         while not self.opened.done() or self.offline:
             if self.offline:
-                self.opening = True
-                yield from self.until_online()
+                self.open_requested = True
+                yield from self.wait_online()
                 continue
-            if not self.opening:
-                say_open(self.engine, self.options)
-                self.opening = True
+            if not self.open_requested:
+                handshake.send_open(self.engine, self.options)
+                self.open_requested = True
             try:
                 yield self.opened, self._deadline(self.options.connect_timeout)
             except Interrupted:
                 continue
-            except OperationTimeoutError as late:
-                self._told = self.reconnection is None
-                self.lose(self.unanswered("open", late))
+            except OperationTimeoutError as timeout:
+                self._failure_raised_by_call = self.reconnection is None
+                self.lose(self.unanswered("open", timeout))
         self.check()
 
     def ready_to_start(self) -> Procedure[None]:
-        """Open; what was open before and is away can be started as it is, and delivers when it is back."""
+        """Open the connection. One that has been open before can be started during an outage, without waiting."""
         self.check()
         if not self.offline or self.remote is None:
             yield from self.open()
 
-    def create_session(self, mode: AcknowledgeMode) -> Procedure[ClientSession]:
-        """A session that has begun and, where it is transacted, has its first transaction.
+    def start(self) -> None:
+        """Start delivering messages. Consumers get no credit before the first start."""
+        self.check()
+        self.started = self.was_started = True
+        for session in self.sessions:
+            for consumer in session.consumers:
+                consumer.replenish()
+                consumer.wake_receiver()
+            session.wake_dispatcher()
 
-        Raises `UnsupportedFeatureError` for a transacted one where the broker has no coordinator.
+    def stop(self) -> None:
+        """Stop delivering messages to the application. Consumers keep their credit."""
+        self.check()
+        self.started = False
+
+    def create_session(self, mode: AcknowledgeMode) -> Procedure[ClientSession]:
+        """Begin a session and, if it is transacted, declare its first transaction.
+
+        Raises:
+            UnsupportedFeatureError: The session is transacted and the broker has no transaction coordinator.
         """
         yield from self.open()
         if mode is AcknowledgeMode.TRANSACTED:
@@ -514,110 +534,82 @@ class ClientConnection(Continuity):
         try:
             session = ClientSession(self, mode, self.engine.begin())
         except EngineStateError as error:
-            kind = ResourceAllocationError if isinstance(error, PeerLimitError) else JMSError
-            raise kind(f"no session can begin: {error}", scope="connection") from error
+            error_class = ResourceAllocationError if isinstance(error, PeerLimitError) else JMSError
+            raise error_class(f"cannot create a session: {error}", scope="connection") from error
         self.sessions.add(session)
+        controller = session.controller
         try:
-            attached = None if session.controller is None else session.controller.attach()
+            attached = None if controller is None else controller.attach()
             yield session.begun, self.request_deadline()
-            if session.controller is not None and attached is not None:
+            if controller is not None and attached is not None:
                 yield attached, self.request_deadline()
-                yield from session.controller.ready()
-            yield from self.until_online()
+                yield from controller.wait_declared()
+            yield from self.wait_online()
         except BaseException as error:
             self.sessions.discard(session)
             session.closed = True
             session.engine_session.end()
-            if session.controller is not None and isinstance(error, JMSError) and error.scope == "session":
-                # Some brokers answer the control link with the end of the session.
-                raise no_coordinator(f": {error}", error.condition) from None
+            if controller is not None and isinstance(error, JMSError) and error.scope == "session":
+                # Some brokers refuse the control link by ending the session.
+                raise no_coordinator_error(error) from None
             raise
         return session
 
-    def start(self) -> None:
-        """Let deliveries through; the first start also grants the first credit, so that nothing is taken before it."""
-        self.check()
-        self.started = self.was_started = True
-        for session in self.sessions:
-            for consumer in session.consumers:
-                consumer.replenish()
-                waiter, consumer.waiter = consumer.waiter, None
-                settle(waiter)
-            session.prompt()
+    def authorise(self, address: str | None) -> Procedure[None]:
+        """Present a token for `address` if claims-based security is enabled, retrying after a reconnect."""
+        while self.cbs is not None:
+            yield from self.wait_online()
+            try:
+                yield from self.cbs.authorise(address)
+            except Interrupted:
+                continue
+            if not self.offline:
+                return
 
-    def stop(self) -> None:
-        """Hold deliveries back; credit already granted stays (M79)."""
-        self.check()
-        self.started = False
+    def give_up(self, outcome: Future[Any]) -> None:
+        """Note that a blocking send timed out or was cancelled, so that a close does not wait for its outcome."""
+        if isinstance(outcome, Answer):
+            outcome.abandoned = True
+            for session in self.sessions:
+                session.sends.wake_finished_waiters()
 
     def close(self) -> Procedure[None]:
-        """Close the connection; a lost one silently."""
-        return silenced(self._close(), lambda: self.failure is not None)
+        """Close every session and then the connection, even if a session fails to close."""
+        return close_quietly(self._close(), lambda: self.failure is not None)
 
     def _close(self) -> Procedure[None]:
-        """Close every session, then the connection; what goes wrong on the way is no reason to stay."""
         if self.closed:
             return
-        first: JMSError | None = None
         for session in list(self.sessions):
             try:
                 yield from session.close()
             except JMSError as error:
-                first = first or error
+                _log.debug("a session did not close cleanly: %r", error)
         self.closed = True
-        settle(self.leaving)
+        complete(self.leaving)
         if self.offline:
             fail(self.online, IllegalStateError("the connection is closed"))
             self.engine.close()
         elif self.failure is None:
             self.engine.close()
-            if self.opening or self.engine.local_closed:  # an open that cannot be written has no answer
-                yield self.shut, self.close_deadline()
-            self.own_session.let_go()
-        elif first is not None and first is not self.failure:
-            raise first
-
-    def set_client_id(self, client_id: str) -> None:
-        """JMS 3.1, 6.1.2: once, before anything else is done with the connection, unless the factory named it."""
-        self.check()
-        if self.opening:
-            raise IllegalStateError("client_id can be set only before the connection is used")
-        if self.client_id is not None:
-            whose = "the factory of this connection gave it" if self.client_id_preset else "this connection has"
-            raise IllegalStateError(f"client_id cannot be changed: {whose} the client id {self.client_id!r}")
-        self.client_id = self.engine.container_id = check_client_id(client_id)
-
-    @property
-    def client_id_given(self) -> bool:
-        return self.client_id is not None
-
-    # -- small things ----------------------------------------------------------------------------------------------
-
-    def offers(self, capability: str) -> bool:
-        remote = self.remote
-        return remote is not None and capability in remote.offered_capabilities
-
-    def unique_name(self, kind: str) -> str:
-        self._named += 1
-        return f"jmsish:{self._named}:{kind}"
-
-    def identity_of(self, delivery: Delivery) -> bytes:
-        """The bare message, which no redelivery alters (Part 3, 3.2)."""
-        return delivery.payload[split_header(delivery.payload)[1] :]
+            if self.open_requested or self.engine.local_closed:  # Otherwise no frame was written to respond to.
+                yield self._close_confirmed, self.close_deadline()
+            self.connection_session.on_connection_closed()
 
 
-_RARE: dict[int, Callable[..., None]] = {
+_EVENT_HANDLERS: dict[int, Callable[..., None]] = {
     events.OPENED: ClientConnection._on_opened,
     events.CLOSED: ClientConnection._on_closed,
+    events.FAILED: ClientConnection._on_failed,
     events.BEGUN: ClientConnection._on_begun,
     events.ENDED: ClientConnection._on_ended,
     events.ATTACHED: ClientConnection._on_attached,
     events.DETACHED: ClientConnection._on_detached,
-    events.FLOWED: ClientConnection._on_flowed,
-    events.ABORTED: ClientConnection._on_aborted,
-    events.OVERSIZE: ClientConnection._on_oversize,
-    events.PARTIAL: ClientConnection._on_partial,
-    events.ARRIVED: ClientConnection._on_arrived,
-    events.SENT: ClientConnection._on_sent,
-    events.FAILED: ClientConnection._on_failed,
+    events.FLOWED: ClientConnection._on_flow,
+    events.DISPOSED: ClientConnection._on_disposition,
+    events.ABORTED: lambda _, link, delivery: link.context.on_aborted(delivery),
+    events.OVERSIZE: lambda _, link, delivery: link.context.on_oversize(delivery),
+    events.PARTIAL: lambda _, link, delivery: link.context.on_partial(delivery),
+    events.ARRIVED: lambda _, link, delivery: link.context.on_stream_data(delivery),
+    events.SENT: lambda _, link, delivery: link.context.wake_sender(),
 }

@@ -1,136 +1,128 @@
-"""The AMQP session for what belongs to a connection as a whole: temporary destinations, and unsubscribing (M41)."""
+"""The internal AMQP session for connection-wide work: temporary destinations, unsubscribing and tokens."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
 
-from jmsish.client.operations import Answer, Procedure, fail, settle
-from jmsish.codec.transactions import AmqpError
-from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError, error_for
-
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+from jmsish.client.errors import error_from_peer
+from jmsish.client.interfaces import ConnectionContext
+from jmsish.client.operations import Answer, Procedure, complete, fail
+from jmsish.codec.states import AmqpError
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.session import EngineSession
+from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError
 
 
-class OwnLink:
-    """A link that carries no messages: that it is attached, or closed, is what it is for."""
+class ConnectionSession:
+    """A session that begins on first use, and again if the broker has ended it."""
+
+    def __init__(self, connection: ConnectionContext, on_failed: Callable[[], None]) -> None:
+        self.connection = connection
+        self.begun: Future[None] = Answer()
+        self.links: set[ControlLink] = set()
+        self._on_failed = on_failed
+        self._engine_session: EngineSession | None = None
+
+    @property
+    def has_waiting_call(self) -> bool:
+        """Whether a call is waiting for a link to attach or detach."""
+        return any(not control.attached.done() or not control.link.attached for control in self.links)
+
+    def begin(self) -> EngineSession:
+        """Return the AMQP session. Links can be attached without waiting for the broker's begin frame."""
+        if self._engine_session is None:
+            self._engine_session = self.connection.engine.begin()
+            self._engine_session.context = self
+        return self._engine_session
+
+    def on_ended(self, error: AmqpError | None) -> None:
+        self._engine_session = None
+        context = "the broker ended the session for temporary destinations and subscriptions"
+        self.fail(error_from_peer(context, error, "session"))
+
+    def on_interrupted(self, error: JMSError) -> None:
+        """Drop the links before a reconnect. Temporary destinations stay registered so that they can be restored."""
+        self._engine_session = None
+        self._fail_links(error)
+
+    def on_connection_closed(self) -> None:
+        """Fail pending attaches. Pending detaches succeed, because closing the connection closed their links."""
+        for link in self.links:
+            complete(link.detached)
+        self._fail_links(IllegalStateError("the connection is closed"))
+
+    def fail(self, error: JMSError) -> None:
+        self._fail_links(error)
+        self._on_failed()
+
+    def _fail_links(self, error: JMSError) -> None:
+        links, self.links = self.links, set()
+        for link in links:
+            link.fail(error)
+
+
+class ControlLink:
+    """A link that creates or finds a node by attaching, and deletes the node by closing.
+
+    `label` names the node in errors. `on_created` runs as soon as the broker's attach frame is processed.
+    """
 
     def __init__(
-        self, session: OwnSession, link: Link, what: str, on_made: Callable[[OwnLink], object] | None = None
+        self,
+        session: ConnectionSession,
+        link: Link,
+        label: str,
+        on_created: Callable[[ControlLink], object] | None = None,
     ) -> None:
         self._session = session
+        self._label = label
+        self._on_created = on_created
         self.link = link
-        self.what = what
-        """What the link stands for, for error texts."""
-        self.on_made = on_made
-        """Told in the very step in which the link is attached."""
         self.attached: Future[None] = Answer()
         self.detached: Future[None] = Answer()
         link.context = self
         session.links.add(self)
 
     def on_attached(self) -> None:
-        node = self.link.remote_target if self.link.is_sender else self.link.remote_source
-        if node is not None:
-            if self.on_made is not None:
-                self.on_made(self)
-            settle(self.attached)  # else the detach with the reason follows (M48, M66)
+        terminus = self.link.remote_target if self.link.is_sender else self.link.remote_source
+        if terminus is None:
+            return  # A detach with the reason follows (Part 2, 2.6.3).
+        if self._on_created is not None:
+            self._on_created(self)
+        complete(self.attached)
 
     def on_credit(self) -> None:
-        """Nothing is sent on this link."""
+        """Ignore credit, because the link sends no messages."""
 
     def on_detached(self, error: AmqpError | None) -> None:
-        """The broker's detach, by itself or in answer to ours; that one may say why it does not do what was asked."""
+        """Handle the broker's detach. An error in response to our close means that the node was not deleted."""
         if self.link.attached:
             self.link.detach(closed=True)
         self._session.links.discard(self)
-        condition = error.condition if error else None
-        text = (error.description or condition) if error else "the broker detached the link"
-        kind = InvalidDestinationError if error is None else JMSError
-        cause = error_for(condition, f"{self.what}: {text}", scope="link", default=kind)
-        fail(self.attached, cause)
         if error is None:
-            settle(self.detached)
+            fail(self.attached, InvalidDestinationError(f"{self._label}: the broker detached the link", scope="link"))
+            complete(self.detached)
         else:
-            fail(self.detached, cause)
+            failure = error_from_peer(self._label, error, "link")
+            fail(self.attached, failure)
+            fail(self.detached, failure)
 
-    def until_attached(self) -> Procedure[None]:
-        """Wait for the node.  Raises what the broker refuses it with.
-
-        A link nobody waits for any more goes; what a sender was to make goes with it, what a receiver asked for stays.
-        """
+    def wait_attached(self) -> Procedure[None]:
+        """Wait for the broker to attach the link, and raise its error if it refuses."""
         try:
             yield self.attached, self._session.connection.request_deadline()
         except BaseException:
             if self.link.attached:
+                # Delete a node that a sender created, but keep a subscription that a receiver only looked up.
                 self.link.detach(closed=self.link.is_sender)
             raise
 
     def close(self) -> Procedure[None]:
-        """Close the link, and with it the node.  Raises what the broker answers the close with."""
+        """Close the link, which deletes the node. Raise the broker's error if it refuses."""
         self.link.detach(closed=True)
         yield self.detached, self._session.connection.close_deadline()
 
     def fail(self, error: JMSError) -> None:
         fail(self.attached, error)
         fail(self.detached, error)
-
-    def interrupted(self, broken: JMSError) -> None:
-        """It went with a connection that is made again: what it stands for has to be asked for anew."""
-        fail(self.attached, broken)
-        fail(self.detached, broken)
-
-
-class OwnSession:
-    """Begins when it is first needed, and again when the broker has ended it."""
-
-    def __init__(self, connection: ClientConnection, on_lost: Callable[[], None]) -> None:
-        self.connection = connection
-        self.begun: Future[None] = Answer()
-        self.links: set[OwnLink] = set()
-        self._on_lost = on_lost
-        self._session: EngineSession | None = None
-
-    def begin(self) -> EngineSession:
-        """The AMQP session; what is said in it may leave together with its begin."""
-        if self._session is None:
-            self._session = self.connection.engine.begin()
-            self._session.context = self
-        return self._session
-
-    def lose_transaction(self, error: JMSError) -> None:
-        """There is none in this session."""
-
-    def why_ended(self, error: AmqpError | None) -> JMSError:
-        condition = error.condition if error else None
-        text = (error.description or condition) if error else "no reason given"
-        said = f"the broker ended the session of temporary destinations and subscriptions: {text}"
-        return error_for(condition, said, scope="session")
-
-    def on_ended(self, error: AmqpError | None) -> None:
-        self._session = None
-        self.fail(self.why_ended(error))
-
-    def interrupted(self, broken: JMSError) -> None:
-        """The connection is lost, and is made again; temporary destinations are known on, to be made again too."""
-        self._session = None
-        links, self.links = self.links, set()
-        for link in links:
-            link.interrupted(broken)
-
-    def let_go(self) -> None:
-        """The connection was closed, and all of this with it: who waits to delete something has what was wanted."""
-        links, self.links = self.links, set()
-        for link in links:
-            settle(link.detached)
-            link.fail(IllegalStateError("the connection is closed"))
-
-    def fail(self, error: JMSError) -> None:
-        links, self.links = self.links, set()
-        for link in links:
-            link.fail(error)
-        self._on_lost()

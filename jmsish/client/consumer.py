@@ -1,30 +1,35 @@
-"""A message consumer: a receiving link and the buffer of what it prefetched.
+"""A message consumer: a receiving link, its credit and its prefetch buffer.
 
-Theory of operation.  A delivery is PREFETCHED while it waits in `buffer`, and leaves it in one of two ways: handed over
-to the application (the session then owns it), or given back to the queue as released, which leaves its count alone.
-What it asks the broker for is in `credit.py`.
+A delivery waits in the buffer until the application receives it. From then on, the session's delivery tracker owns it.
+A delivery that is never received is released, which leaves its delivery count unchanged.
 
-How a consumer joins its session: what it may be attached to, and whether the broker grants what was asked.
+Consumers that share a session and a queue are siblings. They get credit only on demand, so that an idle consumer does
+not hold messages that its sibling is waiting for. Their window starts at one, doubles whenever the application empties
+the buffer, and returns to one when unread messages are released.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Hashable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from jmsish.client import rabbitmq
-from jmsish.client.cbs import address_of, authorised
-from jmsish.client.credit import LATE_ANSWER, CreditWindow, line_up
-from jmsish.client.links import SHARED_SUBSCRIPTIONS, attach_consumer, attaching, dropped_filter
-from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
-from jmsish.client.reattach import Reattaching, elsewhere
-from jmsish.client.streams import begin_arrival
-from jmsish.client.waiters import Waiting, until_ready, waits_to_receive
+from jmsish.client import links, rabbitmq, servicebus
+from jmsish.client.drain import LATE_RESPONSE_SECONDS, LinkDrain
+from jmsish.client.errors import error_from_peer, typed_error
+from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, close_quietly, complete, fail
+from jmsish.client.prefetch import ByteBudget
+from jmsish.client.reattach import ReattachPolicy, redirect_hint
+from jmsish.client.streams import start_streaming
+from jmsish.client.subscriptions import Subscription
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.message import Reader
-from jmsish.codec.transactions import RELEASED, AmqpError, Source
-from jmsish.engine.native.transfers import want
+from jmsish.codec.message import Reader, split_header
+from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
+from jmsish.codec.termini import Target
+from jmsish.destination import Destination, wire_name
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
 from jmsish.errors import (
     IllegalStateError,
     InvalidDestinationError,
@@ -32,134 +37,31 @@ from jmsish.errors import (
     JMSError,
     OperationTimeoutError,
     UnsupportedFeatureError,
-    error_for,
 )
 from jmsish.events import DeliveriesLost, LinkReattached
 from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import BROWSING, DURABLE, SELECTORS, SHARED, TOPIC_CONSUMERS
+from jmsish.types import Described, Int, Symbol
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
-    from jmsish.client.subscriptions import Subscription
-    from jmsish.destination import Destination
-    from jmsish.engine.native.delivery import Delivery
+
+ReadBody = Callable[[Delivery], object]
+"""Reads the body before a message counts as delivered, and raises if the body has the wrong type."""
+
+ACKS_PER_PREFETCHED_MESSAGE = 4
+"""On a broker that counts releases, a consumer earns one message of prefetch for this many acknowledgements.
+
+Every consumer that releases a message has then moved it at least five times closer to the head of the queue. A message
+is released only a few times, however short-lived the consumers are, and not repeatedly behind a poison message.
+"""
+
+_AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
+_DEFAULT_PRIORITY = 4
 
 
-def join(consumer: ClientConsumer) -> Procedure[None]:
-    """Attach a consumer; unread buffers of its siblings go back first, so that it sees all there is (D1).
-
-    Raises `InvalidDestinationError` for a destination that cannot be consumed from, `InvalidSelectorError` for a
-    selector the broker does not take, `UnsupportedFeatureError` where it drops a filter or has no shared subscriptions.
-    """
-    session = consumer.session
-    session.check()
-    _check_destination(consumer)
-    _check_profile(consumer)
-    session.check_entity(consumer.destination, consuming=True)
-    yield from session.ready_to_consume()
-    yield from authorised(session.connection, address_of(consumer))
-    if session.siblings(consumer) and not consumer.browsing:
-        yield from _make_room(consumer)
-    yield from session.connection.until_online(party=session)
-    consumer.rename(session.connection.temporary.current(consumer.destination))
-    session.check()  # what was waited for came, and may have been the last thing that came
-    session.enroll(consumer)
-    try:
-        with attaching("no consumer"):
-            attach_consumer(consumer)
-        yield consumer.attached, session.connection.request_deadline()
-        # What is done from now on is nothing of the time before.
-        yield from session.connection.until_online(party=session)
-    except BaseException:
-        if consumer.is_granted:  # cancelled in the moment in which it came: messages may be on their way already
-            yield from consumer.close()
-        else:
-            session.forget(consumer)
-            consumer.abandon()
-        raise
-
-
-def _check_destination(consumer: ClientConsumer) -> None:
-    destination, subscription = consumer.destination, consumer.subscription
-    if subscription is not None and not destination.is_topic:
-        raise InvalidDestinationError(f"a {subscription} is one to a topic, not to {destination}")
-    if subscription is not None and subscription.durable and destination.is_temporary:
-        # jms rule 141
-        raise InvalidDestinationError(f"a {subscription} outlives {destination}: no temporary topic has one")
-    if consumer.browsing and destination.is_topic:
-        raise InvalidDestinationError(f"a browser looks into a queue, not into {destination}")
-    consumer.session.connection.temporary.check_consumable(destination)
-
-
-def _check_profile(consumer: ClientConsumer) -> None:
-    """Raise `UnsupportedFeatureError` for what this kind of broker is known not to do, before it is asked."""
-    profile = consumer.session.connection.profile
-    if not profile.lacks:
-        return
-    if consumer.browsing:
-        profile.require(BROWSING)
-    if consumer.selector is not None or consumer.no_local:
-        profile.require(SELECTORS)
-    subscription = consumer.subscription
-    if subscription is not None and subscription.shared:
-        profile.require(SHARED)
-    if subscription is not None and subscription.durable:
-        profile.require(DURABLE)
-    if consumer.destination.is_topic:
-        profile.require(TOPIC_CONSUMERS)
-
-
-def _make_room(newcomer: ClientConsumer) -> Procedure[None]:
-    session = newcomer.session
-    siblings = session.siblings(newcomer)
-    session.enroll(newcomer)  # from now on the siblings' credit is on demand
-    try:
-        yield from session.cancel(siblings, session.connection.request_deadline())
-    finally:
-        session.strike(newcomer)
-
-
-def what_is_missing(consumer: ClientConsumer) -> JMSError | None:
-    """Of what was asked for, what the broker's attach does not grant; None when all is there (M61, M65)."""
-    link = consumer.link
-    assert link is not None and isinstance(link.source, Source)
-    dropped = dropped_filter(link.source, link.remote_source)
-    if dropped is not None:
-        return UnsupportedFeatureError(f"the broker does not apply {dropped}", scope="link")
-    if SHARED_SUBSCRIPTIONS in link.desired_capabilities:
-        if SHARED_SUBSCRIPTIONS not in link.remote_offered_capabilities:
-            return UnsupportedFeatureError("the broker has no shared subscriptions", scope="link")
-    return None
-
-
-def why_detached(consumer: ClientConsumer, error: AmqpError | None) -> JMSError:
-    """What a detach of the broker's means: refused where the attach was not granted before, else lost."""
-    refused = not consumer.attached.done()
-    text = f"consumer of {consumer.destination}: "
-    if error is None:
-        text += "the broker has no such node" if refused else "the broker detached the link"
-        return (InvalidDestinationError if refused else JMSError)(text, scope="link")  # M66
-    text += (error.description or error.condition) + elsewhere(error)
-    info = dict(error.info or {})
-    if refused and consumer.selector is not None and error.condition == "amqp:invalid-field" and _names_filter(info):
-        return InvalidSelectorError(text, scope="link", condition=error.condition, info=info)
-    return error_for(error.condition, text, scope="link", info=info)
-
-
-def _names_filter(info: dict[object, object]) -> bool:
-    """Our broker says `field`, others `invalid-field`."""
-    return "filter" in map(str, info.values())
-
-
-Read = Callable[["Delivery"], object]
-"""What has to be done with a delivery before it may be handed over; it raises where it cannot be done."""
-
-UNREAD_ON_FAILURE = frozenset({AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE})
-"""Where a body of the wrong type leaves its message unread."""
-
-
-class ClientConsumer(CreditWindow, Reattaching, Waiting):
-    """One consumer (or browser) of a session."""
+class ClientConsumer:
+    """A consumer or queue browser in a session."""
 
     def __init__(
         self,
@@ -173,443 +75,700 @@ class ClientConsumer(CreditWindow, Reattaching, Waiting):
         priority: int = 0,
         subscription: Subscription | None = None,
     ) -> None:
-        super().__init__(session, prefetch, browsing)
-        self.destination = destination = session.connection.temporary.current(destination)
+        connection = session.connection
+        self.session = session
+        self.browsing = browsing
         self.selector = selector
         self.no_local = no_local
         self.priority = priority
-        """Among the consumers of a queue, at the broker: who is asked first."""
+        """The consumer priority. The broker prefers consumers with higher values."""
         self.subscription = subscription
-        self.origin = subscription or (self if destination.is_topic else destination)
-        self.reader = Reader()
-        self.returned: rabbitmq.FailureCounter | None = None
+        self.set_destination(connection.temporary.current(destination))
         self.include_unreadable = False
-        self.by_priority = session.connection.options.local_priority and not browsing
-        """The buffer is ordered by priority, not by arrival."""
+        """Whether to deliver a message that cannot be decoded as a `BytesMessage` with its raw encoding."""
+
+        self.link: Link | None = None
         self.attached: Future[None] = Answer()
         self.detached: Future[None] = Answer()
         self.restoring = False
-        """Its link is being made again, and was there before."""
-        self.shown: set[int] | None = set() if browsing and session.connection.reconnection is not None else None
-        """What a browser has shown, so that it goes on behind that after a loss."""
+        """The link existed before a reconnect and is being attached again."""
+        self.link_replaced = False
+        """The link was replaced after the last drain started, so that drain does not cover the buffer."""
+        self.reconnect_waiter = ReconnectWaiter("consumer")
+        self._reattach_policy = ReattachPolicy(connection)
+
+        self.buffer: deque[Delivery] = deque()
+        self.reader = Reader()
+        self.prefetch = prefetch
+        self.drain = LinkDrain(connection)
+        self._budget = ByteBudget(connection.options.prefetch_bytes, prefetch)
+        self._sorts_by_priority = connection.options.local_priority and not browsing
+        self._sibling_window = 1
+        self._has_demand = False
+        """A receive found the buffer empty."""
         self.waiter: Future[None] | None = None
+        self.listening = False
+
+        self._delivered_count = 0
         self.unsettled = 0
-        """Deliveries handed over and not yet settled: the link stays attached for them after a close."""
+        """The number of delivered but unsettled messages. They keep the link attached after a close."""
         self.in_transaction = False
-        self.closed = False
+        self.failure_streak: tuple[int, int] | None = None
+        """The hash of the message that the listener last failed on, and the number of consecutive failures."""
+        self._returned: rabbitmq.FailureCounter | None = None
+        self._browsed: set[int] | None = set() if browsing and connection.reconnection is not None else None
+        """Hashes of browsed messages, which the browser skips when it starts again after a reconnect."""
+
+        self.closing = self.closed = False
         self.failure: JMSError | None = None
-        self.failures_in_row = 0
-        self.failing_id: bytes | None = None
 
-    def rename(self, destination: Destination) -> None:
-        """What it reads is called otherwise since the connection was lost."""
-        if self.destination != destination:
-            self.destination = destination
-            self.origin = self.subscription or (self if destination.is_topic else destination)
+    def __repr__(self) -> str:
+        state = "closed" if self.closed else "failed" if self.failure else "open"
+        return f"<{self.label} {state}, {len(self.buffer)} unread>"
 
-    # -- deliveries ------------------------------------------------------------------------------------------------
+    def set_destination(self, destination: Destination) -> None:
+        """Set the destination. It changes when a reconnect renames a temporary destination."""
+        self.destination = destination
+        self.source_key: Hashable = self.subscription or (self if destination.is_topic else destination)
+        """Identifies the queue at the broker. A topic consumer has its own, unless it uses a named subscription."""
 
-    def on_partial(self, delivery: Delivery) -> None:
-        """A large delivery has begun to arrive."""
-        if begin_arrival(delivery):
-            self.on_delivery(delivery)
+    @property
+    def label(self) -> str:
+        """The consumer's name in error messages."""
+        return f"consumer of {self.destination}"
 
-    def on_arrived(self, delivery: Delivery) -> None:
-        """More of a delivery that is read while it arrives, or its end."""
-        reading = self.session.reading
-        if reading is not None and reading.delivery is delivery:
-            reading.on_arrived()
-        if self.drained is not None:
-            self.on_credit()
+    @property
+    def address(self) -> str:
+        """The AMQP address of the destination."""
+        return wire_name(self.destination, self.session.connection.prefixes)
 
-    def on_aborted(self, delivery: Delivery) -> None:
-        """The broker gave up a delivery of which a part is here; who reads it hears of it."""
-        reading = self.session.reading
-        if delivery in self.buffer:
-            self.buffer.remove(delivery)
-        elif reading is not None and reading.delivery is delivery:
-            reading.fail(JMSError("the broker took the message back while it was sending it", scope="delivery"))
-        if delivery.stream is not None:
-            delivery.stream.drop()
-        if self.drained is not None:
-            self.on_credit()
+    @property
+    def has_waiting_call(self) -> bool:
+        """Whether a call other than a close is waiting for the attach, a message or a drain."""
+        if self.closing:
+            return False
+        return not self.attached.done() or self.waiter is not None or self.drain.future is not None
 
-    def on_oversize(self, delivery: Delivery) -> None:
-        """The broker sends more than it was told that this link takes: a link error (Part 2, 2.7.3).
+    @property
+    def _is_durable(self) -> bool:
+        return self.subscription is not None and self.subscription.durable
 
-        The message is not settled, so it stays the broker's; to reject it might bury it.
-        """
-        link, reading = self.link, self.session.reading
-        if link is None or self.failure is not None:
+    def check(self) -> None:
+        """Raise if the consumer is closed or has failed."""
+        if self.closed:
+            raise IllegalStateError("the consumer is closed") from self.failure
+        if self.failure is not None:
+            raise self.failure
+
+    # Attaching
+
+    def check_supported(self) -> None:
+        """Raise if the destination is unsuitable, or the broker is known to lack a feature that the consumer needs."""
+        destination, subscription = self.destination, self.subscription
+        if subscription is not None and not destination.is_topic:
+            raise InvalidDestinationError(f"{subscription} requires a topic, not {destination}")
+        if self._is_durable and destination.is_temporary:
+            raise InvalidDestinationError(f"{subscription} cannot use the temporary topic {destination}")
+        if self.browsing and destination.is_topic:
+            raise InvalidDestinationError(f"a browser requires a queue, not {destination}")
+        self.session.connection.temporary.check_consumable(destination)
+        for feature, is_needed in (
+            (BROWSING, self.browsing),
+            (SELECTORS, self.selector is not None or self.no_local),
+            (SHARED, subscription is not None and subscription.shared),
+            (DURABLE, self._is_durable),
+            (TOPIC_CONSUMERS, destination.is_topic),
+        ):
+            if is_needed:
+                self.session.connection.profile.require(feature)
+
+    def attach_link(self) -> None:
+        """Write the attach frame. Raise `IllegalStateError` if the subscription conflicts with an open one."""
+        connection, subscription = self.session.connection, self.subscription
+        profile, options = connection.profile, connection.options
+        capabilities: tuple[str, ...] = ()
+        if subscription is None:
+            name = connection.unique_name(f"receiver:{self.destination.name}")
+        else:
+            name = connection.subscriptions.register(self)
+            if subscription.shared and profile.share_names is not None:
+                name = profile.share_names.format(name=subscription.name, topic=self.destination.name)
+            if subscription.shared and not connection.offers(links.SHARED_SUBSCRIPTIONS):
+                capabilities = (links.SHARED_SUBSCRIPTIONS,)  # The broker may still offer it on the link.
+        filters = links.jms_filters(self.selector, self.no_local)
+        if profile.name == "rabbitmq" and options.rabbitmq_stream_offset != "next":
+            filters[rabbitmq.STREAM_OFFSET_FILTER] = Described(
+                rabbitmq.STREAM_OFFSET_FILTER, options.rabbitmq_stream_offset
+            )
+        presettled = self.browsing or self.session.mode is AcknowledgeMode.NONE
+        source = links.consumer_source(
+            profile,
+            self.destination,
+            self._reattach_policy.redirect_address or self.address,
+            filters=filters,
+            capabilities=connection.subscriptions.capabilities(subscription),
+            durable=self._is_durable,
+            browsing=self.browsing,
+            presettled=presettled,
+        )
+        with links.convert_attach_errors("the consumer"):
+            self.link = self.session.engine_session.receiver(
+                name,
+                source=source,
+                target=Target(address=name),
+                snd_settle_mode=links.SETTLED if presettled else links.UNSETTLED,
+                properties={Symbol("priority"): Int(self.priority)} if self.priority else None,
+                desired_capabilities=capabilities,
+                max_message_size=options.max_message_size or 0,
+                context=self,
+            )
+
+    def on_attached(self) -> None:
+        link = self.link
+        assert link is not None
+        if link.remote_source is None:
+            return  # A detach with the reason follows (Part 2, 2.6.3).
+        problem = links.find_unmet_request(link)
+        if problem is not None:
+            self._abandon()
+            fail(self.attached, UnsupportedFeatureError(problem, scope="link"))
             return
-        text = f"a message of more than {link.max_message_size} octets, the option max_message_size"
-        durable = self.subscription is not None and self.subscription.durable
-        link.detach(closed=not durable, error=AmqpError(MESSAGE_SIZE_EXCEEDED, text))
-        failure = JMSError(f"consumer of {self.destination}: the broker sent {text}", scope="link",
-                           condition=MESSAGE_SIZE_EXCEEDED)  # fmt: skip
-        if reading is not None and reading.delivery is delivery:
-            reading.fail(failure)
-        told = waits_to_receive(self)
-        self.fail(failure)
-        self.session.forget(self)
-        if not (told or self.closing):
-            self.session.connection.report(failure)
+        complete(self.attached)
+        if not self.browsing:
+            link.stream_from = self.session.connection.options.stream_threshold or 0
+        self.replenish()
+
+    def cancel_attach(self) -> Procedure[None]:
+        """Clean up after the call that was creating the consumer failed or was cancelled."""
+        link = self.link
+        if link is not None and link.attached and link.remote_source is not None and not self.closing:
+            yield from self.close()  # The broker has attached the link, so messages may be in flight.
+        else:
+            self.session.remove_consumer(self)
+            self._abandon()
+
+    # Credit
+
+    def credit_wanted(self) -> int:
+        """Return how many messages may currently be buffered or in flight."""
+        if self.closing or self.drain.future is not None:
+            return 0
+        prefetch = self.prefetch
+        if prefetch > self._budget.max_messages:  # Faster than min(), and this runs for every message.
+            prefetch = self._budget.max_messages
+        if self.browsing:
+            return prefetch or 1
+        session = self.session
+        connection = session.connection
+        if not connection.was_started:
+            return 0
+        has_sibling = session.shared_sources and session.has_sibling(self)
+        if connection.profile.counts_releases and session.mode is not AcknowledgeMode.NONE:
+            prefetch = min(prefetch, (self._delivered_count - self.unsettled) // ACKS_PER_PREFETCHED_MESSAGE)
+            if has_sibling:
+                prefetch = 0
+        if prefetch <= 0:
+            return 1 if self._has_demand or (self.listening and session.dispatching is not self) else 0
+        if has_sibling:
+            return min(self._sibling_window, prefetch) if self._has_demand or self.listening else 0
+        return prefetch
+
+    def replenish(self) -> None:
+        """Grant credit once a quarter of the window is free, which keeps flow frames rare."""
+        link = self.link
+        if link is None or not link.remote_attached:
+            return
+        window = self.credit_wanted()
+        free = window - link.credit - len(self.buffer)
+        if free > 0 and free >= window >> 2:
+            link.flow(window - len(self.buffer))
+
+    def on_credit(self) -> None:
+        if self.drain.future is None:
+            self.replenish()  # The response to a cancelled drain may have used up credit that is still needed.
+        else:
+            self.drain.update(self.link)
+
+    def start_drain(self) -> Future[None]:
+        """Start a drain, or join the one in progress."""
+        if self.drain.future is not None:
+            return self.drain.future
+        self.link_replaced = False
+        return self.drain.start(self.link)
+
+    def _drain_once(self) -> Procedure[None]:
+        future = self.start_drain()
+        try:
+            yield from self.drain.wait(future, self.session.connection.request_deadline())
+        finally:
+            self.drain.end()
+
+    # Incoming deliveries
 
     def on_delivery(self, delivery: Delivery) -> None:
         if self.failure is not None:
-            return  # it came behind what ended the link, and is the broker's still
-        if self.closed and self.drained is None:
-            self.session.ledger.dispose(delivery, RELEASED)
+            return  # The link has ended, so the broker keeps the message.
+        if self.closed and self.drain.future is None:
+            self.session.ledger.send_outcome(delivery, RELEASED)
             return
-        if self.returned is not None and (failures := self.returned.pop(delivery.payload)):
-            delivery.payload = rabbitmq.with_delivery_count(delivery.payload, failures)
-            self.buffer.appendleft(delivery)
-        elif self.buffer and self.by_priority:
-            line_up(self.buffer, delivery)
+        if self._returned is not None and (failures := self._returned.pop(delivery.payload)):
+            self._buffer_redelivery(delivery, failures)
+        elif self._sorts_by_priority and self.buffer:
+            _insert_by_priority(self.buffer, delivery)
         else:
             self.buffer.append(delivery)
-        if len(delivery.payload) > self.budget.threshold:
-            self.budget.record(len(delivery.payload))
-            if not delivery.link.credit or not self.budget.is_limiting:
-                self.session.connection.after_events[self.replenish] = None
-        trace = self.session.connection.trace
-        if trace is not None and not self.browsing:
-            trace.delivery("prefetched", delivery, self.destination, self)
-        waiter = self.waiter
-        if waiter is not None:
-            self.waiter = None
-            settle(waiter)
+        connection = self.session.connection
+        if len(delivery.payload) > self._budget.threshold:
+            self._budget.record(len(delivery.payload))
+            if not delivery.link.credit or not self._budget.is_limiting:
+                connection.needs_credit.add(self)
+        if connection.trace is not None and not self.browsing:
+            connection.trace.log_delivery("prefetched", delivery, self.destination, self)
+        if self.waiter is not None:
+            self.wake_receiver()
         if self.listening:
-            self.session.unheard[self] = None
-            self.session.prompt()
-        if self.drained is not None:
-            self.on_credit()
+            self.session.schedule_listener(self)
+        if self.drain.future is not None:
+            self.drain.update(self.link)
+
+    def on_partial(self, delivery: Delivery) -> None:
+        """Handle an incomplete delivery that has grown beyond `stream_threshold`."""
+        if start_streaming(delivery):
+            self.on_delivery(delivery)
+
+    def on_stream_data(self, delivery: Delivery) -> None:
+        """Handle more data for a streamed delivery, or its end."""
+        body = self.session.streamed_body
+        if body is not None and body.delivery is delivery:
+            body.wake_reader()
+        self.drain.update(self.link)
+
+    def on_aborted(self, delivery: Delivery) -> None:
+        body = self.session.streamed_body
+        if delivery in self.buffer:
+            self.buffer.remove(delivery)
+        elif body is not None and body.delivery is delivery:
+            body.fail(JMSError("the broker aborted the message while sending it", scope="delivery"))
+        if delivery.stream is not None:
+            delivery.stream.drop()
+        self.drain.update(self.link)
+
+    def on_oversize(self, delivery: Delivery) -> None:
+        """End the link because the broker ignored its size limit (Part 2, 2.7.3).
+
+        The message stays unsettled, because rejecting it could dead-letter it.
+        """
+        link, body = self.link, self.session.streamed_body
+        if link is None or self.failure is not None:
+            return
+        reason = f"a message of more than {link.max_message_size} bytes, the limit set by max_message_size"
+        link.detach(closed=not self._is_durable, error=AmqpError(MESSAGE_SIZE_EXCEEDED, reason))
+        failure = JMSError(f"{self.label}: the broker sent {reason}", scope="link", condition=MESSAGE_SIZE_EXCEEDED)
+        if body is not None and body.delivery is delivery:
+            body.fail(failure)
+        self._fail_and_report(failure)
+
+    # Receiving
 
     def take(self) -> Delivery | None:
-        """The next unread delivery that may be handed over; expired and over-delivered ones are disposed of here."""
+        """Remove the next deliverable message from the buffer, discarding expired and undeliverable ones."""
         buffer = self.buffer
         while buffer:
             delivery = buffer.popleft()
-            if self.session.ledger.screen(self, delivery):
-                self.taken += 1
+            if self.session.ledger.decode_or_discard(self, delivery):
+                self._delivered_count += 1
                 if not buffer:
-                    self.window = min(self.window * 2, max(self.prefetch, 1))
+                    self._sibling_window = min(self._sibling_window * 2, self.prefetch or 1)
                 return delivery
         return None
 
     def receive_now(self) -> Delivery | None:
-        """The fast way of `receive`: a delivery that needs no waiting, handed over; None where it has to be asked."""
+        """Deliver a buffered message without waiting. Return None if the caller must run `receive`."""
         session = self.session
         if not self.buffer or not session.connection.started or self.failure is not None:
             return None
-        if self.closing or session.reading is not None:
+        if self.closing or session.streamed_body is not None:
             return None
         controller = session.controller
         if (controller is not None and controller.accepted is None) or session.is_listening:
             return None
-        return self._next()
+        return self._deliver_next()
 
-    def _next(self, read: Read | None = None) -> Delivery | None:
+    def _deliver_next(self, read: ReadBody | None = None) -> Delivery | None:
         delivery = self.take()
-        if delivery is not None:
-            if read is not None:
-                self._read(delivery, read)
-            self.session.ledger.hand_over(self, delivery)
+        if delivery is None:
+            return None
+        if read is not None:
+            try:
+                read(delivery)
+            except BaseException:
+                # JMSConsumer.receiveBody: in the automatic modes the message stays unread; otherwise it is delivered.
+                if self.session.mode in _AUTOMATIC_MODES:
+                    self._delivered_count -= 1
+                    self.buffer.appendleft(delivery)
+                else:
+                    self.session.ledger.on_delivered(self, delivery)
+                raise
+        self.session.ledger.on_delivered(self, delivery)
         return delivery
 
-    def _read(self, delivery: Delivery, read: Read) -> None:
-        """A body that cannot be read as wanted: what a session acknowledges by itself stays unread, unmarked and first
-        (jms rule 116); in the other modes the message counts as delivered (jms rule 117)."""
-        try:
-            read(delivery)
-        except BaseException:
-            if self.session.mode in UNREAD_ON_FAILURE:
-                self.buffer.appendleft(delivery)
-            else:
-                self.session.ledger.hand_over(self, delivery)
-            raise
-
     def receive(
-        self, deadline: float | None, wait: bool = True, read: Read | None = None
+        self, deadline: float | None, wait: bool = True, read: ReadBody | None = None
     ) -> Procedure[Delivery | None]:
-        """Wait for the next delivery and hand it over, if `read` can be called with it.
+        """Wait for the next message and deliver it.
 
-        None when `deadline` passes, when the consumer closes, or, with `wait` false, when the broker has nothing.
+        Return None if the deadline passes or the consumer closes, or if `wait` is false and the broker has no message.
         """
         connection = self.session.connection
-        if not (yield from until_ready(self, deadline, wait)):
+        if not (yield from self._wait_ready(deadline, wait)):
             return None
         self.check()
-        self.session.end_reading()
+        self.session.end_streamed_body()
         while True:
-            if self.closing:
-                return None
-            if not (yield from until_ready(self, deadline, wait)):
+            if self.closing or not (yield from self._wait_ready(deadline, wait)):
                 return None
             if connection.started:
-                delivery = self._next(read)
+                delivery = self._deliver_next(read)
                 if delivery is not None:
                     return delivery
-                yield from self._ask()
+                yield from self._request_messages()
                 if self.buffer or self.closing:
                     continue
                 if not wait:
-                    return (yield from self._pull(read))
+                    return (yield from self._poll(read))
             elif not wait:
                 return None
-            if not (yield from self._wait(deadline)):
+            if not (yield from self._wait_for_delivery(deadline)):
                 if connection.offline:
                     return None
                 wait = False
             if self.failure is not None:
                 raise self.failure
 
-    def _wait(self, deadline: float | None) -> Procedure[bool]:
-        """Wait until something may have come; false when the deadline passed."""
+    def _wait_ready(self, deadline: float | None, wait: bool) -> Procedure[bool]:
+        """Wait for a transaction and, before polling, for the connection. Return False on timeout or close.
+
+        During an outage, a blocking receive waits until its own deadline rather than for `request_timeout`.
+        """
+        connection = self.session.connection
+        was_closing = self.closing
+        while True:
+            try:
+                if not wait:
+                    yield from connection.wait_online(waiter=self.reconnect_waiter)
+                yield from self.session.ready_to_consume(deadline if wait else None, self.reconnect_waiter)
+                return True
+            except IllegalStateError:
+                if was_closing or not self.closing:
+                    raise
+                return False
+            except OperationTimeoutError:
+                if wait and deadline is not None and connection.now >= deadline:
+                    return False
+                if not wait or not connection.offline:
+                    raise
+
+    def _wait_for_delivery(self, deadline: float | None) -> Procedure[bool]:
+        """Wait for `wake_receiver`. Return False on timeout."""
         waiter: Future[None] = Answer()
         self.waiter = waiter
         engine_session = self.session.engine_session
-        want(engine_session, True)
+        engine_session.set_waiting(True)
         try:
             yield waiter, deadline
         except OperationTimeoutError:
             return False
         finally:
-            want(engine_session, False)
+            engine_session.set_waiting(False)
             if self.waiter is waiter:
                 self.waiter = None
-            self.demand = False
+            self._has_demand = False
         return True
 
-    def _ask(self) -> Procedure[None]:
-        """Make sure that the broker may send us something: take back what siblings have not read, grant credit."""
-        hoarders = [c for c in self.session.siblings(self) if c.buffer and not c.listening]
-        if hoarders:
-            yield from self.session.cancel(hoarders, self.session.connection.request_deadline())
-        self.demand = True
+    def wake_receiver(self) -> None:
+        waiter, self.waiter = self.waiter, None
+        complete(waiter)
+
+    def _request_messages(self) -> Procedure[None]:
+        """Release the buffers of idle siblings, then grant credit."""
+        idle = [sibling for sibling in self.session.siblings(self) if sibling.buffer and not sibling.listening]
+        if idle:
+            yield from self.session.requeue(idle, self.session.connection.request_deadline())
+        self._has_demand = True
         self.replenish()
 
-    def _pull(self, read: Read | None) -> Procedure[Delivery | None]:
-        """Ask the broker, so that a message which is there is not missed and no credit stays behind.
-
-        One question, and another as long as all that came was not to be handed over (expired: scenarios 150, 151).
-        At Artemis an empty answer may be a late one (`LATE_ANSWER`): after a moment with credit it is asked again.
-        """
+    def _poll(self, read: ReadBody | None) -> Procedure[Delivery | None]:
+        """Drain the link, so that no available message is missed. Repeat while only expired messages arrive."""
         connection = self.session.connection
         try:
             while True:
-                self.demand = True
+                self._has_demand = True
                 self.replenish()
-                self.demand = False
-                is_doubtful, self.used_up = self.used_up and connection.profile.answers_drains_late, False
-                yield from self._drain()
-                if self.renewed and not self.closing:
-                    yield from connection.until_online(party=self)
-                    self.renewed = False
+                self._has_demand = False
+                may_be_stale = self.drain.used_all_credit and connection.profile.answers_drains_late
+                self.drain.used_all_credit = False
+                yield from self._drain_once()
+                if self.link_replaced and not self.closing:
+                    yield from connection.wait_online(waiter=self.reconnect_waiter)
+                    self.link_replaced = False
                     continue
                 if self.closing or not connection.started:
                     return None
                 if not self.buffer:
-                    if not is_doubtful:
+                    if not may_be_stale:
                         return None
-                    self.demand = True
+                    self._has_demand = True
                     self.replenish()
-                    yield from self._wait(connection.now + LATE_ANSWER)
+                    yield from self._wait_for_delivery(connection.now + LATE_RESPONSE_SECONDS)
                     continue
-                self.replenish()  # one flow, before the outcomes of what has expired and not amid them
-                delivery = self._next(read)
+                self.replenish()  # Granting credit first lets the outcomes of expired messages share one frame.
+                delivery = self._deliver_next(read)
                 if delivery is not None:
                     return delivery
         finally:
             self.replenish()
 
     def browse(self) -> Procedure[Delivery | None]:
-        """The next message to look at, or None; a stopped connection hides nothing from a browser.
+        """Return the next message, or None at the end of the queue. This also works on a stopped connection.
 
-        Raises what ended it before its end: who looks into a queue and is shown a part of it should know.
+        A link failure is raised, so that a partial listing is not mistaken for the whole queue.
         """
         self.session.check()
         while not self.closed:
             self.check()
-            delivery = self._next()
+            delivery = self._deliver_next()
             if delivery is not None:
-                if self._is_new(delivery):
+                if self._mark_browsed(delivery):
                     return delivery
                 continue
             try:
-                yield from self.session.connection.until_online(party=self)
+                yield from self.session.connection.wait_online(waiter=self.reconnect_waiter)
             except IllegalStateError:
                 if not self.closing:
                     raise
                 break
             self.replenish()
-            yield from self._drain()
-            if not (self.buffer or self.renewed or self.failure is not None):
+            yield from self._drain_once()
+            if not (self.buffer or self.link_replaced or self.failure is not None):
                 break
         return None
 
-    def _is_new(self, delivery: Delivery) -> bool:
-        """Whether a browser has not shown it before a loss; of each message it remembers a number."""
-        if self.shown is None:
+    def _mark_browsed(self, delivery: Delivery) -> bool:
+        """Remember a browsed message, and return whether it is new."""
+        if self._browsed is None:
             return True
-        number = hash(self.session.connection.identity_of(delivery))
-        if number in self.shown:
-            return False
-        self.shown.add(number)
-        return True
+        key = _message_hash(delivery)
+        is_new = key not in self._browsed
+        self._browsed.add(key)
+        return is_new
 
-    def check(self) -> None:
-        """Raise what forbids the use of this consumer."""
-        if self.closed:
-            raise IllegalStateError("the consumer is closed") from self.failure
-        if self.failure is not None:
-            raise self.failure
-
-    # -- life ------------------------------------------------------------------------------------------------------
-
-    def on_attached(self) -> None:
-        link = self.link
-        assert link is not None
-        if link.remote_source is None:
-            return  # Part 2, 2.6.3: the detach with the reason follows (M66)
-        missing = what_is_missing(self)
-        if missing is not None:
-            self.abandon()
-            fail(self.attached, missing)
-            return
-        settle(self.attached)
-        if not self.browsing:
-            link.stream_from = self.session.connection.options.stream_threshold or 0
+    def set_listening(self, listening: bool) -> None:
+        self.listening = listening
+        self.session.update_is_listening()
+        self._sibling_window = 1
         self.replenish()
+        self.session.schedule_listener(self)
 
-    @property
-    def is_leaving(self) -> bool:
-        return self.closing
+    # Redelivery
 
-    @property
-    def is_granted(self) -> bool:
-        """Whether the broker has attached it, so that it may send."""
-        link = self.link
-        return link is not None and link.attached and link.remote_source is not None and not self.closing
+    def count_listener_failure(self, delivery: Delivery) -> int:
+        """Record a listener failure, and return how many times in a row this message has failed."""
+        key = _message_hash(delivery)
+        last_key, count = self.failure_streak or (key, 0)
+        count = count + 1 if key == last_key else 1
+        self.failure_streak = (key, count)
+        return count
 
-    def abandon(self) -> None:
-        """The consumer does not come to be: no credit is granted, and what of its link is there goes."""
-        self.closing = self.closed = True
-        self.detach()
+    def redeliver_keeping_buffer(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:
+        """Redeliver a message without releasing the buffer, for a broker that counts releases (RabbitMQ 4).
 
-    def quit(self) -> None:
-        """Close without waiting for anything, as a browser can that has nothing to give back."""
-        if not self.closed:
-            self.session.forget(self)
-            self.abandon()
+        A message that failed alone goes back to the broker, so that the queue's delivery limit and dead-lettering
+        apply. A batch is redelivered locally, because the broker would delete its good messages along with a bad one.
+        """
+        self._delivered_count -= 1
+        link, tracker = delivery.link, self.session.ledger
+        if self.closing or link is not self.link or delivery.stream is not None:
+            tracker.settle(delivery, MODIFIED_FAILED)
+        elif not failed_alone or rabbitmq.is_from_stream(delivery.payload):
+            self.unsettled -= 1
+            self._buffer_redelivery(delivery, rabbitmq.delivery_count(delivery.payload) + 1)
+            self.session.schedule_listener(self)
+        else:
+            self._returned = self._returned or rabbitmq.FailureCounter()
+            self._returned.record(delivery.payload)
+            tracker.settle(delivery, MODIFIED_FAILED)
+            if self.buffer or link.credit:
+                link.flow(link.credit + 1)  # Fetch it again before any later message is delivered.
+                try:
+                    yield from self._drain_once()
+                finally:
+                    self.replenish()
+
+    def _buffer_redelivery(self, delivery: Delivery, failures: int) -> None:
+        delivery.payload = rabbitmq.with_delivery_count(delivery.payload, failures)
+        self.buffer.appendleft(delivery)
+
+    def take_unread(self) -> list[Delivery]:
+        """Empty the buffer and return its deliveries, which the caller must release."""
+        unread = list(self.buffer)
+        self.buffer.clear()
+        if unread:
+            self._sibling_window = 1
+        return unread
+
+    def _drop_unread(self) -> None:
+        """Empty the buffer after the link has ended. The broker requeues the messages itself."""
+        for delivery in self.take_unread():
+            if delivery.stream is not None:
+                delivery.stream.drop()
+
+    # Link and connection failures
 
     def on_detached(self, error: AmqpError | None) -> None:
-        """The broker detached the link, by itself or in answer to our detach."""
+        """Handle the broker's detach, which may be its response to ours."""
+        session = self.session
         if self.link is not None and self.link.attached:
             self.link.detach(closed=True)
-            if self.in_transaction and self.session.controller is not None:
-                self.session.controller.spoil(f"the broker detached the consumer of {self.destination}")
-        self._left()
-        if not self.closing and self.failure is None and self.comes_again(error):
-            self._attach_again()
-            return
+            if self.in_transaction and session.controller is not None:
+                session.controller.on_link_detached(self.label, error)
+        self._drop_link()
         if not self.closing and self.failure is None:
-            failure = why_detached(self, error)
-            told = waits_to_receive(self)
-            self.fail(failure)
-            self.session.forget(self)
-            if not told:
-                self.session.connection.report(failure)
-        self.on_credit()
-        self.drop_unread()
-        settle(self.detached)
+            if session.is_active and self._reattach_policy.should_reattach(error, self.attached.done()):
+                self._reattach()
+                return
+            self._fail_and_report(self._detach_error(error))
+        self.drain.update(None)
+        self._drop_unread()
+        complete(self.detached)
 
-    def _attach_again(self) -> None:
-        """The broker detached the link and will have it again."""
+    def _detach_error(self, error: AmqpError | None) -> JMSError:
+        was_refused = not self.attached.done()
+        if error is None:
+            if was_refused:
+                return InvalidDestinationError(f"{self.label}: the broker has no such destination", scope="link")
+            return JMSError(f"{self.label}: the broker detached the link", scope="link")
+        # Brokers use different keys for the name of the invalid field, so search the values.
+        is_bad_filter = error.condition == "amqp:invalid-field" and "filter" in map(str, (error.info or {}).values())
+        if was_refused and is_bad_filter and self.selector is not None:
+            return typed_error(InvalidSelectorError, self.label, error, "link")
+        hint = redirect_hint(error)
+        if was_refused and self.session.connection.profile.name == "servicebus":
+            hint += servicebus.session_hint(error)
+        return error_from_peer(self.label, error, "link", hint=hint)
+
+    def _reattach(self) -> None:
         connection, prefetched = self.session.connection, len(self.buffer)
-        self.drop_unread()
-        self.renewed = True
-        settle(self.drained)  # by the new link, too, credit comes behind what is given back
-        waiter, self.waiter = self.waiter, None
-        settle(waiter)
+        self._drop_unread()
+        self.link_replaced = True
+        complete(self.drain.future)  # Do not end the drain: the new link gets credit after the requeue has finished.
+        self.wake_receiver()
         if self.attached.done():
             self.attached = Answer()
-            connection.tell(LinkReattached(self.destination))
+            connection.emit(LinkReattached(self.destination))
         if prefetched and not self.browsing:
-            connection.tell(DeliveriesLost((self.destination,), prefetched, 0))
-        attach_consumer(self)
+            connection.emit(DeliveriesLost((self.destination,), prefetched, 0))
+        self.attach_link()
 
-    def _left(self) -> None:
-        reading = self.session.reading
-        if reading is not None and reading.consumer is self and not reading.delivery.complete:
-            reading.fail(self.failure or IllegalStateError("the consumer ended while its message was read"))
+    def on_interrupted(self, interruption: Interrupted) -> None:
+        """Drop the link and its deliveries before a reconnect."""
+        self._drop_unread()
+        self.link = self._reattach_policy.redirect_address = None
+        self.link_replaced = True
+        self._sibling_window = 1
+        self.unsettled = self._delivered_count = 0
+        self.in_transaction = False
+        if self.restoring:
+            fail(self.attached, interruption)
+        self.drain.end()
+        self.wake_receiver()
+
+    def _drop_link(self) -> None:
+        body = self.session.streamed_body
+        if body is not None and body.delivery.link.context is self and not body.delivery.complete:
+            body.fail(self.failure or IllegalStateError("the consumer ended while its message was being read"))
         self.link = None
-        self.session.connection.subscriptions.leave(self)
+        self.session.connection.subscriptions.unregister(self)
+
+    def _fail_and_report(self, error: JMSError) -> None:
+        should_report = not (self.has_waiting_call or self.closing)
+        self.fail(error)
+        self.session.remove_consumer(self)
+        if should_report:
+            self.session.connection.report(error)
 
     def fail(self, error: JMSError) -> None:
         self.failure = error
-        self._left()
-        self.drop_unread()
-        drained, self.drained = self.drained, None
+        self._drop_link()
+        self._drop_unread()
+        self.drain.fail(error)
         waiter, self.waiter = self.waiter, None
-        for future in (self.attached, drained, waiter, self.detached):
+        for future in (self.attached, waiter, self.detached):
             fail(future, error)
-        self.look_again()
-        self.session.prompt()
+        self.reconnect_waiter.wake()
+        self.session.wake_dispatcher()
+
+    # Closing
 
     def begin_close(self) -> None:
-        """From now on nothing is handed over; a blocked receive returns nothing (scenario 99)."""
-        self.closing = True
-        self.look_again()
-        waiter, self.waiter = self.waiter, None
-        settle(waiter)
+        """Stop delivering messages, and make a blocked receive return None."""
+        self.closing = self.reconnect_waiter.closed = True
+        self.reconnect_waiter.wake()
+        self.wake_receiver()
 
     def close(self) -> Procedure[None]:
-        """Close the consumer; on a lost connection silently."""
-        return silenced(self._close(), lambda: self.session.failure is not None)
+        """Release the unread messages, and detach the link once the delivered ones are settled."""
+        return close_quietly(self._close(), lambda: self.session.failure is not None)
 
     def _close(self) -> Procedure[None]:
-        """Drain, release what was not read, detach; the detach waits for what is handed over and not settled."""
         self.begin_close()
         if self.closed:
             return
         self.closed = True
         try:
             if self.link is not None and self.failure is None:
-                yield from self.session.cancel([self], self.session.connection.close_deadline())
+                yield from self.session.requeue([self], self.session.connection.close_deadline())
         finally:
-            self.session.forget(self)
-            self.detach_when_settled()
+            self.session.remove_consumer(self)
+            self.detach_if_unused()
         if self.link is not None and not self.link.attached and self.failure is None:
-            yield from self.session.leave(self, self.detached)
+            yield from self.session.wait_detached(self)
 
-    def detach_when_settled(self) -> None:
-        """Detach a closed consumer's link unless deliveries or a transaction still need it.
+    def quit(self) -> None:
+        """Close without waiting for the broker. This suits a browser, which has nothing to release."""
+        if not self.closed:
+            self.session.remove_consumer(self)
+            self._abandon()
 
-        Amid its close it is needed too: that detaches when all that was not read has gone back.
-        """
-        link = self.link
-        if link is None or not link.attached or not self.closed or self.drained is not None:
+    def _abandon(self) -> None:
+        self.closing = self.closed = self.reconnect_waiter.closed = True
+        self.detach()
+
+    def detach_if_unused(self) -> None:
+        """Detach a closed consumer, unless a drain, an unsettled delivery or a transaction still needs its link."""
+        if not self.closed or self.link is None or not self.link.attached:
             return
-        if not self.unsettled and not self.in_transaction:
+        if self.drain.future is None and not self.unsettled and not self.in_transaction:
             self.detach()
 
     def detach(self) -> None:
-        """Detach; to close the link of a durable subscription would end the subscription (M67)."""
-        link = self.link
-        if link is not None and link.attached:
-            link.detach(closed=self.subscription is None or not self.subscription.durable)
-        self.session.connection.subscriptions.leave(self)
+        if self.link is not None and self.link.attached:
+            self.link.detach(closed=not self._is_durable)  # Closing the link would delete a durable subscription.
+        self.session.connection.subscriptions.unregister(self)
 
-    def set_listening(self, listening: bool) -> None:
-        self.listening = listening
-        if listening:
-            self.session.unheard[self] = None
-        self.session.note_listeners()
-        self.window = 1
-        self.replenish()
-        self.session.prompt()
 
-    def __repr__(self) -> str:
-        state: Any = "closed" if self.closed else "failed" if self.failure else "open"
-        return f"<consumer of {self.destination} {state}, {len(self.buffer)} unread>"
+def _insert_by_priority(buffer: deque[Delivery], delivery: Delivery) -> None:
+    """Insert the delivery after all others of equal or higher priority."""
+    priority, index = _priority(delivery), len(buffer)
+    while index and _priority(buffer[index - 1]) < priority:
+        index -= 1
+    buffer.insert(index, delivery)
+
+
+def _priority(delivery: Delivery) -> int:
+    header = split_header(delivery.payload)[0]
+    return _DEFAULT_PRIORITY if header is None else header.priority
+
+
+def _message_hash(delivery: Delivery) -> int:
+    """Hash the message without its header, which changes on redelivery."""
+    return hash(delivery.payload[split_header(delivery.payload)[1] :])

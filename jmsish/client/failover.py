@@ -1,19 +1,13 @@
-"""Where and when to connect again: the list of brokers, the turns through it, and the waits between them.
+"""The failover policy: which broker to connect to next, and when.
 
-Theory of operation.  An outage begins with the loss of a connection, or with the wish for a first one.  An *attempt* is
-one turn through all brokers, from the one behind the last that was tried on; the waits stand between attempts and grow
-by the back-off.  The driver is told a place and a time (`next`), and tells what came of it (`failed`, `restored`).
+An outage starts with a connection loss or with the first connect. One attempt tries every broker once, starting
+after the last one tried. The delay between attempts grows by the back-off multiplier.
 
-              lost               due                 restored
-    STANDING ──────► WAITING ◄────────► DIALLING ──────────────► STANDING
-                        │      failed      │
-                        └───── given up ───┴──► OVER
+A broker that rejects the credentials is skipped for the rest of the outage, to avoid locking the account. The policy
+gives up when every broker has rejected them or the attempts run out.
 
-A broker that refuses the credentials is not asked again in the same outage: an account is locked by less.  When all
-have refused so, or the attempts are used up, it is over, and `verdict` says why, broker by broker.
-
-Hosts are learned in two ways: a broker names others in the properties of its open (``failover-server-list``), which
-replace or join those of the URL; and one that closes with ``amqp:connection:redirect`` names the one to go to, at once.
+Brokers can name other hosts, either in the ``failover-server-list`` property of their open frame, or by closing with
+``amqp:connection:redirect``. A redirect is followed without delay.
 """
 
 from __future__ import annotations
@@ -31,203 +25,197 @@ from jmsish.options.validators import INVALID_HOST_CHARACTER
 
 _log = logging.getLogger("jmsish.client")
 
-STANDING, WAITING, DIALLING, OVER = range(4)
+CONNECTED, WAITING, CONNECTING, GAVE_UP = range(4)
 
-_TABLE = {
-    (STANDING, "lost"): WAITING,
-    (WAITING, "due"): DIALLING,
-    (DIALLING, "failed"): WAITING,
-    (DIALLING, "restored"): STANDING,
-    (WAITING, "given up"): OVER,
+_TRANSITIONS = {
+    (CONNECTED, "lost"): WAITING,
+    (WAITING, "connecting"): CONNECTING,
+    (CONNECTING, "failed"): WAITING,
+    (CONNECTING, "connected"): CONNECTED,
+    (WAITING, "gave up"): GAVE_UP,
 }
-"""What follows upon what; anything else is a fault of ours."""
 
 REDIRECT = "amqp:connection:redirect"
 SERVER_LIST = "failover-server-list"
 
-HOPS = 8
-"""So many redirects are followed in a row: two brokers may name each other."""
+MAX_REDIRECTS = 8
+"""Limits consecutive redirects, because two brokers may redirect to each other."""
 
-FLAPPING = 1.0
-"""A connection that stood for fewer seconds is made again with a wait, however short `initial_reconnect_delay` is."""
+MIN_UPTIME_SECONDS = 1.0
+"""A connection that lasted less than this is retried after `reconnect_delay`, even if the initial delay is shorter."""
 
 
 class Reconnection:
-    """The plan of one connection.  Moments are monotonic seconds."""
+    """The broker list and retry schedule of one connection. Times are monotonic seconds."""
 
     def __init__(self, target: ConnectionTarget, shuffle: Callable[[list[ConnectionTarget]], None] = random.shuffle):
         assert target.failover is not None
         self.options = target.failover
-        self.places: list[ConnectionTarget] = list(target.targets)
-        self.state = STANDING
+        self.targets: list[ConnectionTarget] = list(target.targets)
+        self.state = CONNECTED
         self.attempts = 0
-        """Turns that have failed in this outage."""
-        self.current: ConnectionTarget = self.places[0]
-        """The broker last tried."""
-        self.ever_stood = False
+        """The number of failed passes through the list in this outage."""
+        self.current: ConnectionTarget = self.targets[0]
+        """The broker that was tried last."""
+        self.has_connected = False
         self._shuffle = shuffle
-        self._turn: deque[ConnectionTarget] = deque()
+        self._remaining: deque[ConnectionTarget] = deque()
         self._causes: dict[str, JMSError] = {}
         self._refused: dict[str, JMSError] = {}
-        self._due = 0.0
-        self._hops = 0
-        self._stood_from: float | None = None
-        self._final: JMSError | None = None
+        self._next_attempt_at = 0.0
+        self._redirects = 0
+        self._connected_at: float | None = None
+        self._fatal_error: JMSError | None = None
 
-    def _step(self, event: str) -> None:
-        self.state = _TABLE[self.state, event]
+    def _transition(self, event: str) -> None:
+        self.state = _TRANSITIONS[self.state, event]
 
-    # -- inputs ----------------------------------------------------------------------------------------------------
-
-    def lost(self, now: float, cause: JMSError | None = None) -> None:
-        """An outage begins: the connection is lost for `cause`, or, without one, is to be made for the first time."""
-        self._step("lost")
-        self.attempts = self._hops = 0
+    def begin_outage(self, now: float, cause: JMSError | None = None) -> None:
+        """Start reconnecting after `cause`, or connecting for the first time if there is no cause."""
+        self._transition("lost")
+        self.attempts = self._redirects = 0
         self._causes, self._refused = {}, {}
-        self._due = now
+        self._next_attempt_at = now
         if cause is not None:
-            flaps = self._stood_from is not None and now - self._stood_from < FLAPPING
-            wait = self.options.initial_reconnect_delay
-            self._due += max(wait, self.options.reconnect_delay) if flaps else wait
-            if self._limit != 0:
-                _log.warning("the connection to %s is interrupted, and is made again: %s", self.current.url, cause)
-        self._begin_turn()
-        if self._limit == 0:
+            is_flapping = self._connected_at is not None and now - self._connected_at < MIN_UPTIME_SECONDS
+            delay = self.options.initial_reconnect_delay
+            self._next_attempt_at += max(delay, self.options.reconnect_delay) if is_flapping else delay
+            if self._max_attempts != 0:
+                _log.warning("the connection to %s was interrupted, reconnecting: %s", self.current.url, cause)
+        self._start_pass()
+        if self._max_attempts == 0:
             self._give_up(cause)
-        elif cause is not None and self._follow(cause):
-            self._due = now
+        elif cause is not None and self._follow_redirect(cause):
+            self._next_attempt_at = now
 
-    def due(self) -> None:
-        """The place that `next` named is being dialled."""
-        self._step("due")
-        self.current = self._turn.popleft()
+    def on_connecting(self) -> None:
+        """Record that the driver is connecting to the broker from `next_attempt`."""
+        self._transition("connecting")
+        self.current = self._remaining.popleft()
 
-    def failed(self, now: float, error: JMSError) -> None:
-        """What was being dialled did not come about."""
-        self._step("failed")
-        place = self.current.url
-        if place not in self._causes:  # once an outage, not once an attempt
-            _log.warning("%s is not reached: %s", place, error)
-        else:
-            _log.debug("%s is not reached: %s", place, error)
-        self._causes[place] = error
-        if isinstance(error, JMSSecurityError) and error.scope is not None:  # the broker's word, not a token's absence
-            self._refused[place] = error
-        if isinstance(error, InvalidClientIDError) and not self.ever_stood:
+    def on_failed(self, now: float, error: JMSError) -> None:
+        """Record that connecting to the current broker failed."""
+        self._transition("failed")
+        url = self.current.url
+        level = logging.DEBUG if url in self._causes else logging.WARNING  # Warn once per broker and outage.
+        _log.log(level, "could not connect to %s: %s", url, error)
+        self._causes[url] = error
+        # An error without a scope is local, such as a failing token callback, and is worth retrying.
+        if isinstance(error, JMSSecurityError) and error.scope is not None:
+            self._refused[url] = error
+        if isinstance(error, InvalidClientIDError) and not self.has_connected:
             self._give_up(error)
-        elif self._follow(error):
-            self._due = now
-        elif not self._turn:
-            self._turn_over(now)
+        elif self._follow_redirect(error):
+            self._next_attempt_at = now
+        elif not self._remaining:
+            self._finish_pass(now)
 
-    def restored(self, now: float) -> None:
-        """The connection stands."""
-        self._step("restored")
-        if self.ever_stood:
-            _log.warning("the connection is restored, to %s", self.current.url)
-        self.ever_stood = True
-        self._stood_from = now
+    def on_connected(self, now: float) -> None:
+        """Record that the outage is over."""
+        self._transition("connected")
+        if self.has_connected:
+            _log.warning("the connection was restored to %s", self.current.url)
+        self.has_connected = True
+        self._connected_at = now
 
-    def learned(self, properties: Mapping[Any, Any]) -> None:
-        """The properties of a broker's open, which may name other brokers."""
-        listed = properties.get(SERVER_LIST)
+    def update_server_list(self, properties: Mapping[Any, Any]) -> None:
+        """Apply the server list in a broker's open properties, if there is one.
+
+        The connected broker always stays in the list. Artemis announces only its backup, so the client could
+        otherwise never return to the primary.
+        """
+        entries = properties.get(SERVER_LIST)
         action = self.options.amqp_open_server_list_action
-        if not isinstance(listed, (list, tuple)) or action == "IGNORE":
+        if not isinstance(entries, (list, tuple)) or action == "IGNORE":
             return
-        found = [place for entry in listed if (place := self._place_of(entry)) is not None]
-        if found:
-            kept = self.places if action == "ADD" else [self.current]
-            self.places = list({place.url: place for place in [*found, *kept][::-1]}.values())[::-1]
-            _log.debug("the brokers to connect to are now %s", ", ".join(place.url for place in self.places))
+        announced = [target for entry in entries if (target := self._parse_target(entry)) is not None]
+        if announced:
+            kept = self.targets if action == "ADD" else [self.current]
+            self.targets = list({target.url: target for target in [*announced, *kept][::-1]}.values())[::-1]
+            _log.debug("the failover list is now %s", ", ".join(target.url for target in self.targets))
 
-    # -- outputs ---------------------------------------------------------------------------------------------------
+    def next_attempt(self) -> tuple[ConnectionTarget, float] | None:
+        """Return the next broker and the time to connect to it, or None after giving up."""
+        return None if self.state == GAVE_UP else (self._remaining[0], self._next_attempt_at)
 
-    def next(self) -> tuple[ConnectionTarget, float] | None:
-        """Whom to dial and when; None when it is over."""
-        return None if self.state == OVER else (self._turn[0], self._due)
-
-    def verdict(self) -> JMSError:
-        """Why no connection comes about."""
-        if self._final is not None:
-            return self._final
+    def final_error(self) -> JMSError:
+        """Return the error that explains why the policy gave up."""
+        if self._fatal_error is not None:
+            return self._fatal_error
         causes = list(self._causes.items())
         if len(causes) == 1:
             return causes[0][1]
-        listed = "; ".join(f"{place}: {cause}" for place, cause in causes)
-        all_refused = bool(causes) and all(place in self._refused for place, _ in causes)
-        kind = JMSSecurityError if all_refused else ConnectionLostError
+        entries = "; ".join(f"{url}: {cause}" for url, cause in causes)
+        all_refused = bool(causes) and all(url in self._refused for url, _ in causes)
+        error_class = JMSSecurityError if all_refused else ConnectionLostError
         tries = "1 attempt" if self.attempts == 1 else f"{self.attempts} attempts"
-        verdict = kind(f"no broker could be reached in {tries}: {listed}", scope="connection")
-        verdict.__cause__ = causes[-1][1] if causes else None
-        return verdict
-
-    # -- turns -----------------------------------------------------------------------------------------------------
+        error = error_class(f"no broker could be reached in {tries}: {entries}", scope="connection")
+        error.__cause__ = causes[-1][1] if causes else None
+        return error
 
     @property
-    def _limit(self) -> int | None:
+    def _max_attempts(self) -> int | None:
         limit = self.options.max_reconnect_attempts
-        if not self.ever_stood:
-            first = self.options.startup_max_reconnect_attempts
-            limit = limit if first is None else first
+        if not self.has_connected:
+            startup_limit = self.options.startup_max_reconnect_attempts
+            limit = limit if startup_limit is None else startup_limit
             return None if limit is None else max(limit, 1)
         return limit
 
-    def _begin_turn(self) -> None:
-        """All that have not refused us, from the one behind the last that was tried."""
-        places = [place for place in self.places if place.url not in self._refused]
+    def _start_pass(self) -> None:
+        """Queue the brokers that have not rejected the credentials, starting after the last one tried."""
+        targets = [target for target in self.targets if target.url not in self._refused]
         if self.options.randomize:
-            self._shuffle(places)
-        elif self.ever_stood or self.attempts:
-            urls = [place.url for place in places]
+            self._shuffle(targets)
+        elif self.has_connected or self.attempts:
+            urls = [target.url for target in targets]
             after = urls.index(self.current.url) + 1 if self.current.url in urls else 0
-            places = places[after:] + places[:after]
-        self._turn = deque(places)
+            targets = targets[after:] + targets[:after]
+        self._remaining = deque(targets)
 
-    def _turn_over(self, now: float) -> None:
+    def _finish_pass(self, now: float) -> None:
         self.attempts += 1
-        self._begin_turn()
-        limit = self._limit
-        if not self._turn or (limit is not None and self.attempts >= limit):
+        self._start_pass()
+        limit = self._max_attempts
+        if not self._remaining or (limit is not None and self.attempts >= limit):
             self._give_up(None)
             return
         options = self.options
         if options.warn_after_reconnect_attempts and self.attempts % options.warn_after_reconnect_attempts == 0:
-            listed = "; ".join(f"{place}: {cause}" for place, cause in self._causes.items())
-            _log.warning("%d attempts to connect have failed: %s", self.attempts, listed)
-        wait = options.reconnect_delay
+            entries = "; ".join(f"{url}: {cause}" for url, cause in self._causes.items())
+            _log.warning("%d attempts to connect have failed: %s", self.attempts, entries)
+        delay = options.reconnect_delay
         if options.use_reconnect_back_off:
-            # Capped before the power is taken: after some hundred attempts it would be too large for a float.
-            steps = min(self.attempts - 1, 64)
-            wait *= min(options.reconnect_back_off_multiplier**steps, 1e9)
-        self._due = now + min(wait, options.max_reconnect_delay)
+            # Cap the exponent, because the power would eventually overflow a float.
+            exponent = min(self.attempts - 1, 64)
+            delay *= min(options.reconnect_back_off_multiplier**exponent, 1e9)
+        self._next_attempt_at = now + min(delay, options.max_reconnect_delay)
 
-    def _give_up(self, final: JMSError | None) -> None:
-        self._final = final
-        self._step("given up")
+    def _give_up(self, error: JMSError | None) -> None:
+        self._fatal_error = error
+        self._transition("gave up")
 
-    # -- other hosts -----------------------------------------------------------------------------------------------
-
-    def _follow(self, error: JMSError) -> bool:
-        """Whether the error is a redirect that is followed: its place is the next."""
-        if error.condition != REDIRECT or self._hops >= HOPS:
+    def _follow_redirect(self, error: JMSError) -> bool:
+        """Put the target of a valid redirect first, and return whether there was one."""
+        if error.condition != REDIRECT or self._redirects >= MAX_REDIRECTS:
             return False
-        place = self._place_of(error.info)
-        if place is None:
+        target = self._parse_target(error.info)
+        if target is None:
             return False
-        self._hops += 1
-        self._turn.appendleft(place)
+        self._redirects += 1
+        self._remaining.appendleft(target)
         return True
 
-    def _place_of(self, named: Any) -> ConnectionTarget | None:
-        """The place that a map of a peer names (``network-host``, ``port``, ``hostname``, ``scheme``), if it does.
+    def _parse_target(self, entry: Any) -> ConnectionTarget | None:
+        """Parse a peer's map of ``network-host``, ``port``, ``hostname`` and ``scheme``.
 
-        One without TLS is not gone to from one with (`amqp.allowNonSecureRedirects` has no counterpart here).
+        Return None if it is invalid or would downgrade a TLS connection.
         """
-        if not isinstance(named, Mapping):
+        if not isinstance(entry, Mapping):
             return None
-        said = {str(key): value for key, value in named.items()}
-        host = said.get("network-host") or said.get("hostname")
-        port, scheme = said.get("port"), said.get("scheme")
+        fields = {str(key): value for key, value in entry.items()}
+        host = fields.get("network-host") or fields.get("hostname")
+        port, scheme = fields.get("port"), fields.get("scheme")
         if not isinstance(host, str) or INVALID_HOST_CHARACTER.search(host):
             return None
         if port is not None and not (isinstance(port, int) and 0 < port <= 0xFFFF):
@@ -235,10 +223,12 @@ class Reconnection:
         if scheme is not None and str(scheme) not in ("amqp", "amqps"):
             return None
         if self.current.is_secure and str(scheme) == "amqp":
-            _log.warning("%s names %s without TLS, where it is not followed", self.current.url, host)
+            _log.warning("%s named the host %s without TLS; ignoring it", self.current.url, host)
             return None
-        place = self.current.at(str(host), None if port is None else int(port), None if scheme is None else str(scheme))
-        vhost = said.get("hostname")
+        target = self.current.at(
+            str(host), None if port is None else int(port), None if scheme is None else str(scheme)
+        )
+        vhost = fields.get("hostname")
         if isinstance(vhost, str) and vhost != host:
-            place = replace(place, options=replace(place.options, vhost=str(vhost)))
-        return place
+            target = replace(target, options=replace(target.options, vhost=str(vhost)))
+        return target

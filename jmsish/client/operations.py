@@ -1,15 +1,10 @@
-"""Procedures: operations of several steps, spelled out as generators.
+"""Multi-step operations, written as generators so that both threads and asyncio can run them.
 
-A procedure yields `(future, deadline)` pairs and is resumed with the future's result, or with its exception raised at
-the `yield`.  `deadline` is a moment of the connection's monotonic clock in seconds, or None to wait for ever; when it
-passes, the driver raises `OperationTimeoutError` at the `yield`, so running out of time is an input like any other.
-Each step runs while the driver owns the connection; between steps nobody owns it.
+A procedure yields `(future, deadline)` pairs. The driver resumes it with the future's result, or raises the future's
+exception at the `yield`. The deadline is in seconds on the connection's monotonic clock, or None for no limit; when it
+passes, the driver raises `OperationTimeoutError` at the `yield`.
 
-What one waits for, without a lock of its own.
-
-A `concurrent.futures.Future` can be completed and waited for by any threads, and pays for that with a condition. What
-the broker answers is always taken in by the owner of the connection, and drivers wait by means of their own: all they
-ask of a future is whether it is done, and to be called, in the loop that also completes it, when it is.
+Each step has exclusive access to the connection. Any state may change between steps.
 """
 
 from __future__ import annotations
@@ -18,34 +13,43 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from jmsish.errors import ConnectionLostError, JMSError
+from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
 
 T = TypeVar("T")
 
+Procedure = Generator[tuple[Future[Any], float | None], Any, T]
+
+CallbackQueue = list[tuple[Callable[..., Any], tuple[Any, ...]]]
+"""Functions and their arguments. The driver calls them with no lock held, because they run application code."""
+
 
 class Answer(Future[T]):
-    """A future that only the owner of the connection completes, and nobody blocks on."""
+    """A future without a lock, whose `result` and `exception` never block.
 
-    unheard = False
-    """Whoever waited has given up: nobody is to wait on its account any more."""
+    It is completed only during a step, and drivers have their own means of waiting. The condition variable of a
+    standard future would therefore only add cost.
+    """
+
+    abandoned = False
+    """The caller timed out or was cancelled, so a close need not wait for this future."""
 
     def __init__(self) -> None:
-        self._over = False
+        self._done = False
         self._value: Any = None
-        self._fault: BaseException | None = None
-        self._calls: list[Callable[[Future[T]], object]] | None = None
+        self._error: BaseException | None = None
+        self._callbacks: list[Callable[[Future[T]], object]] | None = None
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {'done' if self._over else 'pending'}>"
+        return f"<{type(self).__name__} {'done' if self._done else 'pending'}>"
 
     def done(self) -> bool:
-        return self._over
+        return self._done
 
     def running(self) -> bool:
         return False
 
     def cancel(self) -> bool:
-        """It cannot be: what was asked has been said."""
+        """Return False, because the request has already been sent."""
         return False
 
     def cancelled(self) -> bool:
@@ -53,70 +57,82 @@ class Answer(Future[T]):
 
     def set_result(self, result: T) -> None:
         self._value = result
-        self._end()
+        self._finish()
 
     def set_exception(self, exception: BaseException | None) -> None:
-        self._fault = exception
-        self._end()
+        self._error = exception
+        self._finish()
 
-    def _end(self) -> None:
-        assert not self._over, "answered twice"
-        # Last: who sees it without owning the connection finds the rest.
-        self._over = True
-        if self._calls is not None:
-            calls, self._calls = self._calls, None
-            for call in calls:
-                call(self)
+    def _finish(self) -> None:
+        assert not self._done, "future completed twice"
+        self._done = True  # Set after the result, because other threads read both without a lock.
+        if self._callbacks is not None:
+            callbacks, self._callbacks = self._callbacks, None
+            for callback in callbacks:
+                callback(self)
 
     def add_done_callback(self, fn: Callable[[Future[T]], object]) -> None:
-        if self._over:
+        if self._done:
             fn(self)
-        elif self._calls is None:
-            self._calls = [fn]
+        elif self._callbacks is None:
+            self._callbacks = [fn]
         else:
-            self._calls.append(fn)
+            self._callbacks.append(fn)
 
     def result(self, timeout: float | None = None) -> T:
-        """What came, or the fault raised; it does not wait."""
-        assert self._over, "not answered yet"
-        if self._fault is not None:
-            raise self._fault
+        assert self._done, "future is not done yet"
+        if self._error is not None:
+            raise self._error
         value: T = self._value
         return value
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """The fault, or None; it does not wait."""
-        assert self._over, "not answered yet"
-        return self._fault
-
-
-Wait = tuple["Future[Any]", "float | None"]
-Procedure = Generator[Wait, Any, T]
+        assert self._done, "future is not done yet"
+        return self._error
 
 
 class Interrupted(ConnectionLostError):
-    """What was waited for went with a connection that is being made again; it may be asked for anew.
-
-    The loss itself is its cause.
-    """
+    """A request was lost with a connection that is reconnecting, and may be retried. `__cause__` is the failure."""
 
 
-def silenced(closing: Procedure[None], lost: Callable[[], bool]) -> Procedure[None]:
-    """Close something; a connection lost meanwhile is no error of the close: what it held has gone back."""
+class ReconnectWaiter:
+    """Lets a session or consumer wait for a reconnect, and ends the wait early if it closes or fails."""
+
+    def __init__(self, owner: str) -> None:
+        self._owner = owner
+        self._future: Future[None] | None = None
+        self.closed = False
+
+    def future(self) -> Future[None]:
+        """Return a future that `wake` completes. Raise `IllegalStateError` if the owner has closed."""
+        if self.closed:
+            raise IllegalStateError(f"the {self._owner} was closed while waiting to reconnect")
+        if self._future is None:
+            self._future = Answer()
+        return self._future
+
+    def wake(self) -> None:
+        """Resume the waiting call, which then checks the state again."""
+        future, self._future = self._future, None
+        complete(future)
+
+
+def close_quietly(close: Procedure[None], has_failed: Callable[[], bool]) -> Procedure[None]:
+    """Run a close procedure. Ignore errors after a failure, because the broker then frees everything itself."""
     try:
-        yield from closing
+        yield from close
     except JMSError:
-        if not lost():
+        if not has_failed():
             raise
 
 
-def settle(future: Future[Any] | None, result: Any = None) -> None:
-    """Complete `future` unless somebody did already (a waiter that gave up cancels it)."""
+def complete(future: Future[Any] | None, result: Any = None) -> None:
+    """Set the result of `future` if it is pending."""
     if future is not None and not future.done():
         future.set_result(result)
 
 
 def fail(future: Future[Any] | None, error: BaseException) -> None:
-    """Fail `future` unless it is done already."""
+    """Set the exception of `future` if it is pending."""
     if future is not None and not future.done():
         future.set_exception(error)

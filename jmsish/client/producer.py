@@ -1,232 +1,103 @@
-"""A message that is sent piece by piece, because nobody has to hold all of it at once.
-
-A message producer: a sending link, and what became of each message.
-
-A delivery's `context` says who wants to know its outcome: a future (a send that waits), a completion (an asynchronous
-send), or nobody; a refusal nobody waited for goes to the exception listener.  Inside a transaction messages are posted
-settled: a resource that cannot take one must then refuse the commit (Part 4, 4.4.4.1), so a commit that succeeds has
-taken them all, for one round trip.
-"""
+"""A message producer and its sending link."""
 
 from __future__ import annotations
 
 from collections import deque
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
-from jmsish.client import rabbitmq
-from jmsish.client.cbs import address_of, authorised
-from jmsish.client.links import attach_producer, attaching
-from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
-from jmsish.client.reattach import Reattaching, elsewhere
-from jmsish.client.waiters import waits_to_send
-from jmsish.codec import encode, encode_described
-from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED, EngineStateError
-from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import ACCEPTED, Accepted, AmqpError, Modified, Rejected, Released
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.client import links, rabbitmq
+from jmsish.client.errors import error_from_peer, message_too_large, unknown_outcome
+from jmsish.client.operations import Answer, Interrupted, Procedure, close_quietly, complete, fail
+from jmsish.client.reattach import ReattachPolicy, redirect_hint
+from jmsish.client.send_tracker import Completion, SendContext
+from jmsish.codec.states import ACCEPTED, AmqpError
+from jmsish.codec.termini import Source
+from jmsish.destination import Destination, wire_name
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,
     InvalidDestinationError,
     JMSError,
     OperationTimeoutError,
-    SendRejectedError,
     UnsupportedFeatureError,
-    error_for,
 )
 from jmsish.events import LinkReattached
-from jmsish.message.fields import DATA
 from jmsish.modes import DeliveryMode
 from jmsish.profiles.profile import DELAY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import EllipsisType
-
     from jmsish.client.session import ClientSession
-    from jmsish.client.transaction import TransactionController
-    from jmsish.destination import Destination
-    from jmsish.engine.native.link import Link
-    from jmsish.message import Message
+
+MAX_CACHED_LINKS = 16
+"""The number of per-destination links that an anonymous producer keeps if the broker has no anonymous relay."""
 
 
-class Completion:
-    """Whom to tell, outside all locks, how an asynchronous send ended."""
-
-    __slots__ = ("answer", "callback", "message", "session")
-
-    def __init__(
-        self, callback: Callable[[Message, JMSError | None], Any], message: Message, session: ClientSession
-    ) -> None:
-        self.callback = callback
-        self.message = message
-        self.session = session
-        self.answer: JMSError | EllipsisType | None = ...
-        """What the broker said, where it said it out of turn: None, or an error; ... as long as it has not."""
-
-    def tell(self, error: JMSError | None) -> Any:
-        return self.callback(self.message, error)
-
-
-LINKS_KEPT = 16
-"""So many links an anonymous producer keeps for its last destinations, at a broker without ANONYMOUS-RELAY (M49)."""
-
-
-class ClientProducer(Reattaching):
-    """One producer of a session; without a destination it is anonymous."""
+class ClientProducer:
+    """A producer in a session. It is anonymous if it has no destination."""
 
     def __init__(self, session: ClientSession, destination: Destination | None) -> None:
+        connection = session.connection
         self.session = session
-        self.destination = destination and session.connection.temporary.current(destination)
+        self.destination = destination and connection.temporary.current(destination)
         self.link: Link | None = None
         self.attached: Future[None] = Answer()
         self.detached: Future[None] = Answer()
-        self.credited: Future[None] | None = None
-        self.relayed = True
-        """Its own link takes what it sends; false of an anonymous one at a broker without ANONYMOUS-RELAY."""
-        self.by_destination: dict[Destination, ClientProducer] = {}
-        """Then: a link for each destination, the one last used at the end (M49)."""
-        self.pending: deque[Completion] | None = None
-        """Asynchronous sends in the order of their calls, which is that of their callbacks (jms rule 98)."""
-        self.restoring = False
-        """Its link is being made again, and was there before."""
-        self.kept: deque[tuple[bytes, Future[Any] | Completion | None]] = deque()
-        """What goes first once the link is there again: sends that a loss left unwritten, or unheard."""
-        self.coming: Link | None = None
-        """The link as long as it is only there for these."""
+        self.send_waiter: Future[None] | None = None
+        """Resumes a send that is waiting for credit or for the session window."""
+        self.completions: deque[Completion] = deque()
+        self.numbered = 0
+        """The sequence number in the most recent message ID."""
         self.blocking_modes: tuple[DeliveryMode, ...] = ()
         """The delivery modes for which a send waits for the broker's outcome."""
-        if session.connection.options.force_sync_send:
+        if connection.options.force_sync_send:
             self.blocking_modes = tuple(DeliveryMode)
         elif session.controller is None:
             self.blocking_modes = (DeliveryMode.PERSISTENT,)
-        self.numbered = 0
-        """How many messages got their id by it: ids end with this number."""
+        self._converts_bodies = False
+
+        self.relayed = True
+        """False for an anonymous producer if the broker has no anonymous relay. It then sends through delegates."""
+        self._delegates: dict[Destination, ClientProducer] = {}  # Least recently used first.
+
+        self.restoring = False
+        """The link existed before a reconnect and is being attached again."""
+        self.resend_queue: deque[tuple[bytes, SendContext]] = deque()
+        """Sends that a connection loss interrupted."""
+        self._resend_link: Link | None = None
+        """Holds the new link until `resend_queue` is empty, so that later sends cannot overtake."""
+        self._reattach_policy = ReattachPolicy(connection)
+
         self.closed = False
         self.failure: JMSError | None = None
 
-    # -- sending ---------------------------------------------------------------------------------------------------
+    @property
+    def label(self) -> str:
+        """The producer's name in error messages."""
+        return f"producer of {self.destination or 'any destination'}"
 
-    def post(self, payload: bytes, context: Future[Any] | Completion | None) -> bool:
-        """Send now if nothing stands in the way; False when `send` has to wait for credit or a transaction first."""
-        link = self.link
-        session = self.session
-        if link is None or self.closed:
-            return False
-        if session.connection.profile.name == "rabbitmq":
-            payload = rabbitmq.convert_body(payload)
-        # First of all: what the broker will not take needs no credit and no transaction to be refused.
-        limit = link.remote_max_message_size
-        if limit and len(payload) > limit:
-            raise too_large(len(payload), limit)
-        if link.credit <= 0 or not link.remote_attached or session.failure is not None:
-            return False
-        trace = session.connection.trace
-        if trace is not None:
-            trace.message("sent", payload, self.destination)
-        controller = session.controller
-        if controller is None:
-            link.send(payload, context=context)
-            if type(context) is Completion:
-                self.expect(context)
-            return True
-        if controller.posting is None:
-            return False
-        controller.sent += 1
-        controller.last_sent = payload
-        if controller.presettles:
-            link.send(payload, state=controller.posting, settled=True)
-            self.told(context)
-        else:
-            controller.unconfirmed.add(link.send(payload, state=controller.posting, context=context))
-            if type(context) is Completion:
-                self.expect(context)
-        return True
+    @property
+    def address(self) -> str | None:
+        """The AMQP address of the destination."""
+        return None if self.destination is None else wire_name(self.destination, self.session.connection.prefixes)
 
     @property
     def max_message_size(self) -> int:
-        """How many octets the broker takes in one message; 0 where it names no limit, or there is no link yet."""
+        """The broker's message size limit in bytes, or 0 if there is none or the link is not attached."""
         return 0 if self.link is None else self.link.remote_max_message_size
 
-    def check_size(self, size: int) -> None:
-        """Raises `SendRejectedError` for a message of so many octets, if that is more than the broker takes."""
-        limit = self.max_message_size
-        if limit and size > limit:
-            raise too_large(size, limit)
-
-    def expect(self, completion: Completion) -> None:
-        """An outcome is to come by a callback."""
-        if self.pending is None:
-            self.pending = deque()
-        self.pending.append(completion)
-
-    def told(self, context: Future[Any] | Completion | None) -> None:
-        """A posted message has no outcome of its own; its completion only says that it was sent."""
-        if isinstance(context, Completion):
-            self.session.connection.completed(context, None)
-        elif context is not None:
-            settle(context, ACCEPTED)
-
-    def send(self, payload: bytes, context: Future[Any] | Completion | None) -> Procedure[None]:
-        """Send, waiting for what it needs: a transaction, then credit (at most `send_timeout` seconds).
-
-        Raises `OperationTimeoutError` when no credit came, `SendRejectedError` when the message is over the limit.
-        """
-        session = self.session
-        deadline = session.connection.send_deadline()
-        while True:
-            self.check()
-            controller = session.controller
-            if controller is not None:
-                controller.sending()
-                if controller.broken is not None:
-                    self.told(context)  # M99: what belongs to a lost transaction goes nowhere; its commit will raise
-                    return
-                if controller.posting is None:
-                    yield from controller.ready(deadline)
-                    continue
-            if self.post(payload, context):
-                return
-            self.credited = Answer()
-            try:
-                yield self.credited, deadline
-            except OperationTimeoutError as late:
-                raise self._no_credit() from late
-
-    def _no_credit(self) -> OperationTimeoutError:
-        lacked = "connection" if self.link is None else "credit"
-        whom = self.destination or "the anonymous producer"
-        text = f"there was no {lacked} for {whom} within send_timeout; nothing was sent"
-        return OperationTimeoutError(text, scope="link")
-
-    def target_for(self, destination: Destination) -> Procedure[ClientProducer]:
-        """The producer whose link takes a message for `destination` (itself, unless a relay is missing)."""
-        if self.relayed:
-            return self
-        known = self.by_destination.pop(destination, None)
-        if known is None or known.failure is not None:
-            known = ClientProducer(self.session, destination)
-            yield from known.attach()
-        self.by_destination[destination] = known
-        while len(self.by_destination) > LINKS_KEPT:
-            oldest = next(iter(self.by_destination))
-            yield from self.by_destination.pop(oldest).close()
-        return known
-
-    def check_delay(self, destination: Destination) -> None:
-        """A delayed send is refused here when the broker would not hold it (M47)."""
-        profile = self.session.connection.profile
-        profile.require(DELAY)
-        if profile.delay_annotation is not None:
-            return
-        link = self.link if self.relayed else self.by_destination[destination].link
-        offered = link.remote_offered_capabilities if link is not None else ()
-        target = getattr(link.remote_target, "capabilities", ()) if link is not None else ()
-        if not (self.session.connection.offers("DELAYED_DELIVERY") or "DELAYED_DELIVERY" in (*offered, *target)):
-            raise UnsupportedFeatureError("the broker does not offer delayed delivery: it would deliver at once")
+    @property
+    def is_waiting_for_link(self) -> bool:
+        """Whether a call is waiting for the link to attach or to get credit."""
+        if self.link is not None and not self.attached.done():
+            return True
+        return self.send_waiter is not None and not self.send_waiter.done()
 
     def check(self) -> None:
+        """Raise if the producer or its session is closed or has failed."""
         if self.closed:
             raise IllegalStateError("the producer is closed") from self.failure
         if self.failure is not None:
@@ -235,349 +106,301 @@ class ClientProducer(Reattaching):
         if session.closed or session.failure is not None:
             session.check()
 
-    # -- life ------------------------------------------------------------------------------------------------------
+    def check_size(self, size: int) -> None:
+        """Raise `SendRejectedError` if `size` bytes exceed the broker's limit."""
+        if 0 < self.max_message_size < size:
+            raise message_too_large(size, self.max_message_size)
+
+    def check_delay(self, destination: Destination) -> None:
+        """Raise `UnsupportedFeatureError` if the broker would ignore a delivery delay."""
+        connection = self.session.connection
+        connection.profile.require(DELAY)
+        if connection.profile.delay_annotation is not None or connection.offers(links.DELAYED_DELIVERY):
+            return
+        link = self.link if self.relayed else self._delegates[destination].link
+        if link is not None:
+            offered = (*link.remote_offered_capabilities, *getattr(link.remote_target, "capabilities", ()))
+            if links.DELAYED_DELIVERY in offered:
+                return
+        raise UnsupportedFeatureError("the broker does not offer delayed delivery: it would deliver immediately")
+
+    # Sending
+
+    def post(self, payload: bytes, context: SendContext) -> bool:
+        """Send without waiting. Return False if the caller must run `send` to wait for credit or a transaction."""
+        link = self.link
+        session = self.session
+        if link is None or self.closed:
+            return False
+        if self._converts_bodies:
+            payload = rabbitmq.convert_body(payload)
+        # Checked first, so that an oversized message fails without waiting for credit.
+        limit = link.remote_max_message_size
+        if limit and len(payload) > limit:
+            raise message_too_large(len(payload), limit)
+        if link.credit <= 0 or not link.remote_attached or session.failure is not None:
+            return False
+        controller = session.controller
+        if controller is not None and controller.posting is None:
+            return False
+        trace = session.connection.trace
+        if trace is not None:
+            trace.log_message("sent", payload, self.destination)
+        if controller is None:
+            link.send(payload, context=context)
+        else:
+            controller.sent += 1
+            controller.last_sent = payload
+            if controller.presettles:
+                link.send(payload, state=controller.posting, settled=True)
+                if context is not None:
+                    session.sends.notify(context, ACCEPTED)  # The commit reports any rejection.
+                return True
+            controller.unconfirmed.add(link.send(payload, state=controller.posting, context=context))
+        if type(context) is Completion:
+            context.enqueue(self.completions)
+        return True
+
+    def send(self, payload: bytes, context: SendContext) -> Procedure[None]:
+        """Wait for a transaction and for credit, then send.
+
+        Raises:
+            OperationTimeoutError: No credit arrived within `send_timeout`.
+            SendRejectedError: The message exceeds the broker's size limit.
+        """
+        deadline = self.session.connection.send_deadline()
+        while (yield from self.wait_for_transaction(context, deadline)):
+            if self.post(payload, context):
+                return
+            yield from self.wait_for_credit(deadline)
+
+    def wait_for_transaction(self, context: SendContext, deadline: float | None) -> Procedure[bool]:
+        """Wait until a transacted session has a transaction.
+
+        Return False if the transaction was lost. The caller then drops the message, and the commit raises.
+        """
+        self.check()
+        controller = self.session.controller
+        while controller is not None:
+            controller.before_send()
+            if controller.loss is not None:
+                self.session.sends.notify(context, ACCEPTED)
+                return False
+            if controller.posting is not None:
+                break
+            yield from controller.wait_declared(deadline)
+            self.check()
+        return True
+
+    def wait_for_credit(self, deadline: float | None) -> Procedure[None]:
+        """Wait until the link gets credit or is replaced."""
+        self.send_waiter = Answer()
+        try:
+            yield self.send_waiter, deadline
+        except OperationTimeoutError as timeout:
+            missing = "connection" if self.link is None else "credit"
+            target = self.destination or "the anonymous producer"
+            text = f"there was no {missing} for {target} within send_timeout; nothing was sent"
+            raise OperationTimeoutError(text, scope="link") from timeout
+
+    def wake_sender(self) -> None:
+        waiter, self.send_waiter = self.send_waiter, None
+        complete(waiter)
+
+    def target_for(self, destination: Destination) -> Procedure[ClientProducer]:
+        """Return the producer whose link sends to `destination`: this one, or a cached delegate."""
+        if self.relayed:
+            return self
+        delegate = self._delegates.pop(destination, None)
+        if delegate is None or delegate.failure is not None:
+            delegate = ClientProducer(self.session, destination)
+            yield from delegate.attach()
+        self._delegates[destination] = delegate
+        while len(self._delegates) > MAX_CACHED_LINKS:
+            yield from self._delegates.pop(next(iter(self._delegates))).close()
+        return delegate
+
+    # Attaching and detaching
 
     def attach(self) -> Procedure[None]:
-        """Attach the link; without a relay an anonymous producer needs none of its own."""
-        self.session.check()
-        yield from self.session.connection.until_online(party=self.session)
-        yield from authorised(self.session.connection, address_of(self))
-        self.session.check()
+        """Add the producer to its session and wait for the broker to attach its link."""
+        session, connection = self.session, self.session.connection
+        session.check()
+        yield from session.wait_online()
+        yield from connection.authorise(self.address)
+        session.check()
         if self.destination is not None:
-            self.destination = self.session.connection.temporary.current(self.destination)
-            self.session.check_entity(self.destination, consuming=False)
-        self.session.producers.append(self)
-        if self.destination is None and not self.session.connection.offers("ANONYMOUS-RELAY"):
-            self.relayed = False
-            return
+            self.destination = connection.temporary.current(self.destination)
+            session.check_transaction_scope(self.destination, consuming=False)
+        session.producers.append(self)
         try:
-            with attaching("no producer"):
-                attach_producer(self, self.destination)
-            yield self.attached, self.session.connection.request_deadline()
-            # A send from now on is none of the time before.
-            yield from self.session.connection.until_online(party=self.session)
+            self.attach_link()
+            if self.relayed:
+                yield self.attached, connection.request_deadline()
+                yield from session.wait_online()  # The first send must not count as part of an orphaned transaction.
         except BaseException:
             self.closed = True
-            self.session.producers.remove(self)
+            session.producers.remove(self)
             if self.link is not None and self.link.attached:
                 self.link.detach(closed=True)
             raise
 
+    def attach_link(self) -> None:
+        """Write the attach frame, unless the producer sends through delegates."""
+        connection = self.session.connection
+        self.relayed = self.destination is not None or connection.offers(links.ANONYMOUS_RELAY)
+        if not self.relayed:
+            complete(self.attached)
+            return
+        self._converts_bodies = connection.profile.name == "rabbitmq"
+        address = self._reattach_policy.redirect_address or self.address
+        name = connection.unique_name(f"sender:{address or ''}")
+        with links.convert_attach_errors("the producer"):
+            link = self.session.engine_session.sender(
+                name,
+                source=Source(address=name, outcomes=links.OUTCOMES),
+                target=links.producer_target(connection.profile, self.destination, address),
+                snd_settle_mode=links.MIXED,
+                desired_capabilities=(links.DELAYED_DELIVERY,),
+                context=self,
+            )
+        link.overtakes = True  # Sends may pass earlier acknowledgements, which can then share one frame.
+        if self.resend_queue:
+            self._resend_link = link
+        else:
+            self.link = link
+
     def on_attached(self) -> None:
-        link = self.link or self.coming
+        link = self.link or self._resend_link
         assert link is not None
-        if link.remote_target is not None:
-            settle(self.attached)  # else the detach with the reason follows (M48)
+        if link.remote_target is not None:  # Otherwise a detach with the reason follows (Part 2, 2.6.3).
+            complete(self.attached)
 
     def on_credit(self) -> None:
-        if self.coming is not None:
-            self._send_kept(self.coming)
-        if self.credited is not None and self.link is not None and self.link.credit > 0:
-            credited, self.credited = self.credited, None
-            settle(credited)
-
-    def _send_kept(self, link: Link) -> None:
-        """What a loss left goes first; then the link is there for all."""
-        limit = link.remote_max_message_size
-        while self.kept and link.credit > 0:
-            payload, context = self.kept.popleft()
-            if isinstance(context, Future) and context.done():
-                continue  # whoever waited has given up
-            if limit and len(payload) > limit:
-                self._lose_kept(context, too_large(len(payload), limit))
-            else:
-                link.send(payload, context=context)
-        if not self.kept:
-            self.link, self.coming = link, None
-
-    def give_up(self, context: Future[Any]) -> None:
-        """Nobody waits for the outcome of this send any more: where it was not sent again yet, it is not."""
-        self.kept = deque(each for each in self.kept if each[1] is not context)
+        if self._resend_link is not None:
+            self._resend(self._resend_link)
+        if self.link is not None and self.link.credit > 0:
+            self.wake_sender()
 
     def on_detached(self, error: AmqpError | None) -> None:
-        self.link = self.link or self.coming
+        session = self.session
+        self.link = self.link or self._resend_link
         if self.link is not None and self.link.attached:
-            if self.session.controller is not None and self.link.delivery_count:
-                reason = f" ({error.description or error.condition})" if error else ""
-                name = self.destination or "anything"
-                self.session.controller.spoil(f"the broker detached the producer of {name}{reason}")
+            if session.controller is not None and self.link.delivery_count:
+                session.controller.on_link_detached(self.label, error)
             self.link.detach(closed=True)
-        if not self.closed and self.failure is None and self.comes_again(error):
-            self._attach_again()
-            return
         if not self.closed:
-            failure = self._why_detached(error)
-            told = waits_to_send(self)
-            self._abandon(failure)
+            can_reattach = self.failure is None and session.is_active
+            if can_reattach and self._reattach_policy.should_reattach(error, self.attached.done()):
+                self._reattach()
+                return
+            failure = self._detach_error(error)
+            has_waiting_call = self.is_waiting_for_link or any(
+                isinstance(delivery.context, Future) for delivery in self._unsettled_sends()
+            )
+            self._fail_sends(failure)
             self.fail(failure)
-            if not told:
-                self.session.connection.report(failure)
-        self.link = self.coming = None
-        settle(self.detached)
+            if not has_waiting_call:
+                session.connection.report(failure)
+        self.link = self._resend_link = None
+        complete(self.detached)
 
-    def _attach_again(self) -> None:
-        """The broker detached the link and will have it again; nobody will tell what became of a send in flight."""
-        self._abandon(ConnectionLostError("the broker detached the link of the producer", scope="link"))
-        self.link = self.coming = None
-        credited, self.credited = self.credited, None
-        settle(credited)
+    def _reattach(self) -> None:
+        self._fail_sends(ConnectionLostError(f"{self.label}: the broker detached the link", scope="link"))
+        self.link = self._resend_link = None
+        self.wake_sender()
         if self.attached.done():
             self.attached = Answer()
-            self.session.connection.tell(LinkReattached(self.destination))
-        attach_producer(self, self.destination)
+            self.session.connection.emit(LinkReattached(self.destination))
+        self.attach_link()
 
-    def _why_detached(self, error: AmqpError | None) -> JMSError:
-        what = f"producer of {self.destination or 'any destination'}: "
+    def _detach_error(self, error: AmqpError | None) -> JMSError:
         if error is not None:
-            text = what + (error.description or error.condition) + elsewhere(error)
-            return error_for(error.condition, text, scope="link", info=error.info)
+            return error_from_peer(self.label, error, "link", hint=redirect_hint(error))
         if not self.attached.done():
-            return InvalidDestinationError(what + "the broker has no such node", scope="link")  # M48
-        return JMSError(what + "the broker detached the link", scope="link")
+            return InvalidDestinationError(f"{self.label}: the broker has no such destination", scope="link")
+        return JMSError(f"{self.label}: the broker detached the link", scope="link")
 
-    def _abandon(self, error: JMSError) -> None:
-        """Nobody will tell the outcome of what is still unsettled on this link."""
-        connection = self.session.connection
+    def _unsettled_sends(self) -> list[Delivery]:
+        return [delivery for delivery in self.session.engine_session.outgoing.values() if delivery.link is self.link]
+
+    def _fail_sends(self, error: JMSError) -> None:
         if self.link is not None:
-            connection.lose_unsent(self.link.unsent, error)
-        outgoing = self.session.engine_session.outgoing
-        for delivery in [d for d in outgoing.values() if d.link is self.link]:
-            connection.resolve(delivery, unknown_outcome(error))
+            self.session.sends.fail_unwritten(self.link.unsent, error)
+        for delivery in self._unsettled_sends():
+            self.session.sends.resolve(delivery, unknown_outcome(error))
+
+    # Reconnecting
+
+    def on_interrupted(self, interruption: Interrupted) -> None:
+        """Drop the link before a reconnect."""
+        self.link = self._resend_link = self._reattach_policy.redirect_address = None
+        if self.restoring:
+            fail(self.attached, interruption)
+        self.wake_sender()
+
+    def queue_for_resend(self, delivery: Delivery) -> bool:
+        """Keep a message for the next link. Return False if it was streamed or transacted, or the producer closed."""
+        if not delivery.payload or self.closed or self.session.controller is not None:
+            return False
+        self.resend_queue.append((delivery.payload, delivery.context))
+        delivery.context = None
+        return True
+
+    def _resend(self, link: Link) -> None:
+        limit = link.remote_max_message_size
+        while self.resend_queue and link.credit > 0:
+            payload, context = self.resend_queue.popleft()
+            if isinstance(context, Future) and context.done():
+                continue
+            if limit and len(payload) > limit:
+                self.session.sends.notify(context, message_too_large(len(payload), limit))
+            else:
+                link.send(payload, context=context)
+        if not self.resend_queue:
+            self.link, self._resend_link = link, None
+
+    def fail_resends(self, error: JMSError) -> None:
+        queue, self.resend_queue = self.resend_queue, deque()
+        for _, context in queue:
+            self.session.sends.notify(context, unknown_outcome(error))
+
+    # Closing
 
     def fail(self, error: JMSError) -> None:
         self.failure = error
-        self.lose_kept(error)
-        for future in (self.attached, self.credited, self.detached):
+        self.fail_resends(error)
+        for future in (self.attached, self.send_waiter, self.detached):
             fail(future, error)
 
-    def lose_kept(self, error: JMSError) -> None:
-        """What was kept for the next link will not be sent."""
-        kept, self.kept = self.kept, deque()
-        for _, context in kept:
-            self._lose_kept(context, unknown_outcome(error))
-
-    def _lose_kept(self, context: Future[Any] | Completion | None, error: JMSError) -> None:
-        if isinstance(context, Future):
-            fail(context, error)
-        elif context is not None:
-            self.session.connection.complete(self.pending, context, error)
-
     def close(self) -> Procedure[None]:
-        """Close the producer; on a lost connection silently."""
-        return silenced(self._close(), lambda: self.session.failure is not None)
+        """Wait for the outcomes of pending sends, then detach the link."""
+        return close_quietly(self._close(), lambda: self.session.failure is not None)
 
     def _close(self) -> Procedure[None]:
-        """Detach, once every outcome somebody waits for has come."""
+        session, connection = self.session, self.session.connection
         if self.closed:
             return
-        if self.session.closed:  # its link goes with the session, which waits for what was sent
+        if session.closed:  # The session waits for the outcomes and ends the link.
             self.closed = True
-            yield from self.session.until_ended()
+            yield from session.wait_ended()
             return
-        if self.kept and self.failure is None:
-            try:
-                yield from self.session.connection.until_online(self.session.connection.close_deadline())
-            except OperationTimeoutError:
-                pass
+        if self.resend_queue and self.failure is None:
+            with suppress(OperationTimeoutError):
+                yield from connection.wait_online(connection.close_deadline())
         self.closed = True
-        self.lose_kept(ConnectionLostError("the producer was closed before its link was there again", scope="link"))
-        for child in self.by_destination.values():
-            yield from child.close()
-        if self in self.session.producers:
-            self.session.producers.remove(self)
+        self.fail_resends(ConnectionLostError("the producer was closed before its link was restored", scope="link"))
+        for delegate in self._delegates.values():
+            yield from delegate.close()
+        if self in session.producers:
+            session.producers.remove(self)
         link = self.link
         if link is not None and link.attached and self.failure is None:
-            fail(self.credited, IllegalStateError("the producer was closed while the send waited for credit"))
+            fail(self.send_waiter, IllegalStateError("the producer was closed while the send waited for credit"))
             try:
-                yield from self.session.connection.outcomes_of(link)
+                yield from session.sends.wait_for_outcomes(link)
             finally:
-                if link.attached and self.session.failure is None:
+                if link.attached and session.failure is None:
                     link.detach(closed=True)
             if self.link is not None:
-                yield from self.session.leave(self, self.detached)
-
-
-def too_large(size: int, limit: int) -> SendRejectedError:
-    """What a message meets that the broker would not take: its octets, and those of the largest that it would."""
-    return SendRejectedError(
-        f"the message has {size} octets, the broker takes {limit} at most",
-        scope="link",
-        condition=MESSAGE_SIZE_EXCEEDED,
-        info={"message-size": size, "max-message-size": limit},
-    )
-
-
-def unknown_outcome(cause: JMSError) -> JMSError:
-    """The cause, as it concerns a message whose outcome was not heard (D11)."""
-    error = type(cause)(str(cause), scope=cause.scope, condition=cause.condition, description=cause.description)
-    error.outcome_unknown = True  # type: ignore[attr-defined]
-    error.__cause__ = cause
-    return error
-
-
-def rejection(outcome: Any) -> JMSError | None:
-    """What an outcome means for the sender (M50): None when the message was accepted."""
-    if isinstance(outcome, Accepted):
-        return None
-    if isinstance(outcome, Rejected):
-        error = outcome.error
-        condition = error.condition if error else None
-        text = (error.description or condition) if error else "no reason given"
-        info = dict(error.info) if error and error.info else None
-        if condition == "amqp:not-found":
-            return error_for(condition, f"the broker has no such destination: {text}", scope="delivery", info=info)
-        return SendRejectedError(
-            f"the broker rejected the message: {text}",
-            scope="delivery",
-            condition=condition,
-            description=error.description if error else None,
-            info=info,
-        )
-    if isinstance(outcome, Released):
-        return SendRejectedError("the broker released the message without taking it; on RabbitMQ, no queue is bound",
-                                 scope="delivery")  # fmt: skip
-    if isinstance(outcome, Modified):
-        failed = ", which counts as a failure" if outcome.delivery_failed else ""
-        here = ", and it will not be taken here" if outcome.undeliverable_here else ""
-        return SendRejectedError(f"the broker modified the message and did not take it{failed}{here}", scope="delivery")
-    return SendRejectedError(f"the broker settled the message without an outcome ({outcome!r})", scope="delivery")
-
-
-class StreamedSend:
-    """One such message. What goes wrong before its last part leaves nothing at the broker: its delivery is aborted.
-
-    Until the last part is given, nobody but this object hears of the delivery's outcome: whoever waits, or listens, for
-    the outcome of the send does so only once the message is whole (jms rule 97).
-    """
-
-    def __init__(self, producer: ClientProducer, context: Future[Any] | Completion | None) -> None:
-        self._producer = producer
-        self._session = producer.session
-        self._context = context
-        self._early: Future[Any] = Answer()
-        """An outcome that the broker gives before it has all."""
-        self._size = 0
-        self._parts: list[bytes] | None = None
-        self.stream: OutgoingStream | None = None
-
-    def begin(self, size: int | None = None) -> Procedure[bool]:
-        """Wait for a transaction, and for credit; False where the transaction is lost, and what is sent with it (M99).
-
-        Raises `OperationTimeoutError` when no credit came within `send_timeout`, and at once `SendRejectedError` when
-        `size`, the octets of the message where they are known, is over the broker's limit.
-        """
-        producer, session = self._producer, self._session
-        deadline = session.connection.send_deadline()
-        while True:
-            self._check()
-            self.check_size(size or 0)
-            if not session.connection.profile.accepts_streamed_sends:
-                self._parts = []
-                return True
-            controller = session.controller
-            if controller is not None:
-                controller.sending()
-            if controller is not None and controller.broken is not None:
-                producer.told(self._context)
-                return False
-            if controller is not None and controller.posting is None:
-                yield from controller.ready(deadline)
-                continue
-            link = producer.link
-            if link is not None and link.credit > 0 and link.remote_attached:
-                self._open(controller)
-                return True
-            producer.credited = Answer()
-            yield producer.credited, deadline
-
-    def _open(self, controller: TransactionController | None) -> None:
-        link = self._producer.link
-        assert link is not None
-        state = None
-        if controller is not None:
-            controller.sent += 1
-            state = controller.posting
-        settled = controller is not None and controller.presettles
-        self.stream = OutgoingStream(link, state=state, settled=settled, context=self._early)
-
-    @property
-    def room(self) -> int:
-        """How many octets a part may have."""
-        return 1 << 20 if self.stream is None else self.stream.room
-
-    def check_size(self, size: int) -> None:
-        """Raises `SendRejectedError` when so many octets, all that are known of the message, are over the limit."""
-        self._producer.check_size(size)
-
-    def put(self, part: bytes, last: bool) -> bool:
-        """Say a part; False when `wait` has to be run before the next.
-
-        Raises what ended the producer, `SendRejectedError` when the broker does not want the message after all.
-        """
-        if self._parts is not None:
-            self._parts.append(part)
-            return not last
-        stream = self.stream
-        assert stream is not None
-        self._check()
-        self._check_link(stream)
-        if self._early.done():
-            raise rejection(self._early.result()) or SendRejectedError("the broker settled half a message")
-        self._size += len(part)
-        self.check_size(self._size)
-        if last:
-            self._hand_over(stream)
-        return stream.put(part, last)
-
-    def _hand_over(self, stream: OutgoingStream) -> None:
-        """The message is whole: its outcome is for whoever sends it."""
-        controller = self._session.controller
-        if controller is None or not controller.presettles:
-            if controller is not None:
-                controller.unconfirmed.add(stream.delivery)
-            stream.delivery.context = self._context
-            if isinstance(self._context, Completion):
-                self._producer.expect(self._context)
-        else:
-            self._producer.told(self._context)
-
-    def wait(self) -> Procedure[None]:
-        """Wait until the part that was put has left (at most `send_timeout` seconds)."""
-        if self._parts is not None:
-            message = ReceivedMessage(b"".join(self._parts))
-            payload = message.payload[: message.body_offset()] + encode_described(DATA, encode(message.body()[1]))
-            yield from self._producer.send(payload, self._context)
-            return
-        stream = self.stream
-        assert stream is not None
-        deadline = self._session.connection.send_deadline()
-        while stream.waiting:
-            credited: Future[None] = Answer()
-            self._producer.credited = credited
-            yield credited, deadline
-            self._check()
-            self._check_link(stream)
-
-    def _check_link(self, stream: OutgoingStream) -> None:
-        """What has been read from the application's stream cannot be read again, so it is not sent again."""
-        if stream.delivery.link is not self._producer.link:
-            raise ConnectionLostError("the connection was lost in the middle of the message, which is not sent",
-                                      scope="connection")  # fmt: skip
-
-    def _check(self) -> None:
-        self._producer.check()
-        if self._session.closing:
-            raise IllegalStateError("the session was closed in the middle of a send")
-
-    def abort(self) -> None:
-        """Give the message up; after its last part nothing is left to be given up."""
-        stream, self.stream = self.stream, None
-        pending = self._producer.pending
-        if pending and self._context in pending and stream is not None and stream.waiting:
-            pending.remove(self._context)  # type: ignore[arg-type]  # it is in it
-        if stream is None or self._session.failure is not None:
-            return
-        try:
-            stream.abort()
-        except EngineStateError:
-            pass  # its link is gone, and the message with it
+                yield from session.wait_detached(self)

@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import blake2b
 
-from jmsish.codec import NULL, decode, encode, encode_described
+from jmsish.codec import NULL, DecodeError, decode, encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.sections import PROPERTIES, bare_offset, offset_after, section_at, split_header, with_header
-from jmsish.codec.transactions import DecodeError
 from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA, MESSAGE_TYPE
 from jmsish.types import Symbol
 

@@ -1,81 +1,73 @@
-"""Links that a broker detaches and that come again at once: idle ones, and those under another address.
+"""Decides whether to reattach a link that the broker has detached.
 
-Some brokers detach a link that has been idle (Azure Service Bus after ten minutes, ``amqp:link:detach-forced``): the
-node is there, and so is whoever reads or writes it, so the link is attached anew.  What was on the old one is treated
-as at the loss of a connection: unread messages come again, and the outcome of a send in flight is not known.
+Some brokers detach idle links (Azure Service Bus does so after ten minutes). Reattaching has the same effects as a
+reconnect: prefetched messages are redelivered, and the outcome of a send in flight is unknown.
 
-A refusal with ``amqp:link:redirect`` (Part 2, 2.8.17) names another address; where that is at this very broker, it is
-followed.  To another host no link can go alone, for it is part of a connection: the error says where it would have to.
+A link redirect (Part 2, 2.8.17) is followed only within the same broker, because a link cannot leave its connection.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from jmsish.client.interfaces import ConnectionContext
+from jmsish.codec.states import AmqpError
 
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from jmsish.client.session import ClientSession
-    from jmsish.codec.transactions import AmqpError
-
-IDLE = "amqp:link:detach-forced"
+DETACH_FORCED = "amqp:link:detach-forced"
 REDIRECT = "amqp:link:redirect"
 
-SOON = 1.0
-"""A link that was attached anew, and is detached again within so many seconds, was hardly detached for being idle."""
+MIN_IDLE_SECONDS = 1.0
+"""A link that is detached again sooner than this was probably not detached for being idle."""
 
-IN_A_ROW = 8
-"""So many times in a row it comes again all the same: where the clock of the broker is a test's, seconds are short."""
+MAX_RAPID_REATTACHES = 8
+"""A few such detaches in a row are tolerated, because a broker with a virtual clock can cause them."""
 
-HOPS = 8
-"""So many redirects of a link are followed in a row."""
+MAX_REDIRECTS = 8
 
 
-class Reattaching:
-    """The part of a consumer or producer that decides whether its link comes again."""
+class ReattachPolicy:
+    """Tracks the redirects and idle detaches of one producer or consumer."""
 
-    session: ClientSession
-    attached: Future[None]
-    address: str | None = None
-    """Where a redirect led to; None: where the destination is."""
-    _hops = 0
-    _again_at = float("-inf")
-    _in_a_row = 0
+    def __init__(self, connection: ConnectionContext) -> None:
+        self._connection = connection
+        self._redirects = 0
+        self._last_detach = float("-inf")
+        self._rapid_detaches = 0
+        self.redirect_address: str | None = None
+        """The address that replaces the destination's after a redirect."""
 
-    def comes_again(self, error: AmqpError | None) -> bool:
-        """Whether a link that the broker has detached for this reason is to be attached again."""
-        if error is None or self.session.closing or self.session.failure is not None:
+    def should_reattach(self, error: AmqpError | None, was_attached: bool) -> bool:
+        """Record a detach, and return whether to attach the link again."""
+        if error is None:
             return False
-        if error.condition == REDIRECT and not self.attached.done():
-            return self._follows(dict(error.info or {}))
-        return error.condition == IDLE and self.attached.done() and self._was_idle()
+        if was_attached:
+            return error.condition == DETACH_FORCED and self._accept_idle_detach()
+        return error.condition == REDIRECT and self._accept_redirect(error)
 
-    def _was_idle(self) -> bool:
-        connection = self.session.connection
-        wished = connection.options.reattach_idle_links
-        if wished is None:
-            wished = connection.profile.idle_detach is not None
-        now = connection.now
-        self._in_a_row = self._in_a_row + 1 if now - self._again_at < SOON else 1
-        self._again_at = now
-        return wished and self._in_a_row <= IN_A_ROW
+    def _accept_idle_detach(self) -> bool:
+        connection = self._connection
+        enabled = connection.options.reattach_idle_links
+        if enabled is None:
+            enabled = connection.profile.idle_detach is not None
+        is_rapid = connection.now - self._last_detach < MIN_IDLE_SECONDS
+        self._rapid_detaches = self._rapid_detaches + 1 if is_rapid else 1
+        self._last_detach = connection.now
+        return enabled and self._rapid_detaches <= MAX_RAPID_REATTACHES
 
-    def _follows(self, info: dict[Any, Any]) -> bool:
-        said = {str(key): value for key, value in info.items()}
-        address, host, port = said.get("address"), said.get("network-host"), said.get("port")
-        own = self.session.connection.peer
-        elsewhere = host is not None and own not in (f"{host}:{port}", f"{host}:{port or 5672}")
-        if not isinstance(address, str) or not address or elsewhere or self._hops >= HOPS:
+    def _accept_redirect(self, error: AmqpError) -> bool:
+        info = error.info or {}
+        address, host, port = info.get("address"), info.get("network-host"), info.get("port")
+        is_other_broker = host is not None and self._connection.peer != f"{host}:{port or 5672}"
+        if not isinstance(address, str) or not address or is_other_broker or self._redirects >= MAX_REDIRECTS:
             return False
-        self._hops += 1
-        self.address = str(address)
+        self._redirects += 1
+        self.redirect_address = str(address)
         return True
 
 
-def elsewhere(error: AmqpError) -> str:
-    """Where a redirect that is not followed leads to, for an error text; empty for any other error."""
+def redirect_hint(error: AmqpError) -> str:
+    """Describe the target of a redirect for an error message. Return "" for other errors."""
     if error.condition != REDIRECT:
         return ""
-    said = {str(key): value for key, value in dict(error.info or {}).items()}
-    port = f":{said['port']}" if said.get("port") else ""
-    return f" (it is at {said.get('network-host') or said.get('hostname')}{port}, address {said.get('address')!r})"
+    info = error.info or {}
+    host = info.get("network-host") or info.get("hostname")
+    port = f":{info['port']}" if info.get("port") else ""
+    return f" (redirected to {host}{port}, address {info.get('address')!r})"

@@ -1,129 +1,152 @@
-"""What became of what a connection has sent: outcomes find those who want to know, in the order of the sends."""
+"""Reports the outcome of each send to the caller, callback or transaction that is waiting for it."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from jmsish.client.operations import Answer, Procedure, fail, settle
-from jmsish.client.producer import ClientProducer, Completion, rejection, unknown_outcome
+from jmsish.client.errors import rejection, unknown_outcome
+from jmsish.client.interfaces import ConnectionContext
+from jmsish.client.operations import Answer, Procedure, complete, fail
+from jmsish.client.transaction import TransactionController
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.termini import Coordinator
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.session import EngineSession
 from jmsish.errors import JMSError
-
-if TYPE_CHECKING:
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+from jmsish.message import Message
 
 
-class Outcomes:
-    """The part of a connection that sees to them."""
+class Completion:
+    """The callback of an asynchronous send."""
 
-    calls: list[tuple[Callable[..., Any], tuple[Any, ...]]]
-    failure: JMSError | None
-    _settling: dict[Link, list[Future[None]]]
+    __slots__ = ("callback", "done", "error", "message", "queue", "session")
 
-    def close_deadline(self) -> float | None:
-        """Until when a close may wait."""
-        raise NotImplementedError
+    def __init__(self, callback: Callable[[Message, JMSError | None], Any], message: Message, session: object) -> None:
+        self.callback = callback
+        self.message = message
+        self.session = session
+        """The sending session, which the callback must not commit or close."""
+        self.queue: deque[Completion] | None = None
+        self.done = False
+        self.error: JMSError | None = None
 
-    def report(self, error: JMSError) -> None:
-        """Errors nobody waits for go to the exception listener."""
-        raise NotImplementedError
+    def enqueue(self, queue: deque[Completion]) -> None:
+        """Join a producer's pending completions. JMS requires callbacks in send order, even if outcomes are not."""
+        self.queue = queue
+        queue.append(self)
 
-    def resolve(self, delivery: Delivery, outcome: Any) -> None:
-        """Tell whoever sent `delivery` how it ended; `outcome` may be the error that took the answer away."""
-        context = delivery.context
-        delivery.context = None
-        producer = delivery.link.context
-        controller = producer.session.controller if isinstance(producer, ClientProducer) else None
-        if controller is not None:
-            controller.on_send_outcome(delivery, outcome if isinstance(outcome, JMSError) else rejection(outcome))
-        if isinstance(context, Future):
-            if isinstance(outcome, BaseException):
-                fail(context, outcome)
-            else:
-                settle(context, outcome)
+    def run(self, error: JMSError | None) -> Any:
+        return self.callback(self.message, error)
+
+
+SendContext = Future[Any] | Completion | None
+"""The recipient of a send's outcome, stored in `Delivery.context`: a blocked caller, a callback, or none."""
+
+
+class SendTracker:
+    """Tracks the unsettled sends of one session."""
+
+    def __init__(self, connection: ConnectionContext, controller: TransactionController | None) -> None:
+        self._connection = connection
+        self._controller = controller
+        self._close_waiters: dict[Future[None], Link] = {}
+
+    def resolve(self, delivery: Delivery, outcome: object) -> None:
+        """Report the broker's outcome for a delivery, or the `JMSError` that prevented one."""
+        context, delivery.context = delivery.context, None
+        controller = self._controller
+        if controller is not None and delivery in controller.unconfirmed:
+            controller.on_send_outcome(delivery, _as_error(outcome))
+        if context is not None:
+            self.notify(context, outcome)
+        elif outcome is not ACCEPTED and controller is None and self._connection.failure is None:
+            error = _as_error(outcome)
+            if error is not None:
+                self._connection.report(error)
+        if self._close_waiters:
+            self.wake_finished_waiters()
+
+    def notify(self, context: SendContext, outcome: object) -> None:
+        """Pass an outcome or a `JMSError` to a blocked caller or a callback."""
+        if isinstance(context, Completion):
+            context.done, context.error = True, _as_error(outcome)
+            queue, callbacks = context.queue, self._connection.calls
+            if queue is None:
+                callbacks.append((context.run, (context.error,)))
+            while queue and queue[0].done:
+                callbacks.append((queue[0].run, (queue[0].error,)))
+                queue.popleft()
+        elif isinstance(outcome, JMSError):
+            fail(context, outcome)
         else:
-            error = outcome if isinstance(outcome, JMSError) else rejection(outcome)
-            if context is not None:
-                self.complete(delivery.link.context.pending, context, error)
-            elif error is not None and self.failure is None and controller is None:
-                self.report(error)
-        if self._settling:
-            self._check_settled(delivery.link)
+            complete(context, outcome)
 
-    def complete(self, pending: deque[Completion] | None, answered: Completion, error: JMSError | None) -> None:
-        """Callbacks come in the order of the sends, also where the answers do not (jms rule 98)."""
-        if not pending or pending[0] is not answered:
-            answered.answer = error
-            return
-        self.calls.append((pending.popleft().tell, (error,)))
-        while pending and pending[0].answer is not ...:
-            self.calls.append((pending[0].tell, (pending[0].answer,)))
-            pending.popleft()
-
-    def completed(self, completion: Completion, error: JMSError | None) -> None:
-        self.calls.append((completion.tell, (error,)))
-
-    def outcomes_of(self, link: Link) -> Procedure[None]:
-        """Wait until nothing sent on `link` is without its outcome, but for those that nobody waits for any more."""
-        if _unanswered(link):
-            waiting: Future[None] = Answer()
-            self._settling.setdefault(link, []).append(waiting)
+    def wait_for_outcomes(self, link: Link) -> Procedure[None]:
+        """Wait, for up to `close_timeout`, until every send on `link` is resolved or abandoned."""
+        if self._has_pending_sends(link):
+            waiter: Future[None] = Answer()
+            self._close_waiters[waiter] = link
             try:
-                yield waiting, self.close_deadline()
+                yield waiter, self._connection.close_deadline()
             finally:
-                self._leave_settling(link, waiting)
+                del self._close_waiters[waiter]
 
-    def _leave_settling(self, link: Link, waiting: Future[None]) -> None:
-        """One close less waits for the outcomes on `link`: those of a producer and of its session may at once."""
-        others = self._settling.get(link, [])
-        if waiting in others:
-            others.remove(waiting)
-            if not others:
-                del self._settling[link]
+    def wake_finished_waiters(self) -> None:
+        for waiter, link in list(self._close_waiters.items()):
+            if not self._has_pending_sends(link):
+                complete(waiter)
 
-    def take_settling(self) -> list[Future[None]]:
-        """Who waits in `outcomes_of`; they are the caller's to wake."""
-        waiting = [each for those in self._settling.values() for each in those]
-        self._settling.clear()
-        return waiting
+    def wake_all_waiters(self) -> None:
+        for waiter in list(self._close_waiters):
+            complete(waiter)
 
-    def _check_settled(self, link: Link) -> None:
-        if link in self._settling and not _unanswered(link):
-            for waiting in self._settling.pop(link):
-                settle(waiting)
+    def _has_pending_sends(self, link: Link) -> bool:
+        deliveries = link.session.outgoing.values()
+        return any(delivery.link is link and not self._is_abandoned(delivery) for delivery in deliveries)
 
-    def give_up(self, outcome: Future[Any]) -> None:
-        """Whoever waited for this outcome does not any more: it timed out, or was cancelled."""
-        if isinstance(outcome, Answer):
-            outcome.unheard = True
-            for link in list(self._settling):
-                self._check_settled(link)
+    def _is_abandoned(self, delivery: Delivery) -> bool:
+        """Return whether the outcome no longer matters, because the caller gave up or the transaction has ended."""
+        if delivery.context is None:
+            return self._controller is not None and delivery not in self._controller.unconfirmed
+        return isinstance(delivery.context, Answer) and delivery.context.abandoned
 
-    def _lose_outcomes(self, session: EngineSession, cause: JMSError) -> None:
-        self.lose_unsent([item.delivery for item in session.backlog], cause)
-        for link in list(session.links.values()):
-            self.lose_unsent([*link.unsent, *(item.delivery for item in link.held)], cause)
+    def fail_all(self, session: EngineSession, cause: JMSError) -> None:
+        """Fail every pending send of a session that has ended."""
+        self.fail_unwritten(unwritten_messages(session), cause)
         for delivery in list(session.outgoing.values()):
             if delivery.context is not None:
                 self.resolve(delivery, unknown_outcome(cause))
-        for link in [link for link in self._settling if link.session is session]:
-            for waiting in self._settling.pop(link):
-                fail(waiting, cause)
+        for waiter in list(self._close_waiters):
+            fail(waiter, cause)
 
-    def lose_unsent(self, deliveries: Iterable[Delivery], cause: JMSError) -> None:
-        """What a link gave up before all of it was written: the broker has not got it, and never will."""
+    def fail_unwritten(self, deliveries: Iterable[Delivery], cause: JMSError) -> None:
+        """Fail sends that the broker certainly did not receive."""
         for delivery in deliveries:
-            if delivery.context is not None and isinstance(delivery.link.context, ClientProducer):
+            if delivery.context is not None:
                 self.resolve(delivery, cause)
 
 
-def _unanswered(link: Link) -> bool:
-    """Whether something sent on a link has no outcome, and somebody wants to know it."""
-    return any(
-        delivery.link is link and not getattr(delivery.context, "unheard", False)
-        for delivery in link.session.outgoing.values()
-    )
+def unwritten_messages(session: EngineSession) -> list[Delivery]:
+    """Return the messages that were not fully written. A broker discards partial deliveries (Part 2, 2.6.14)."""
+    deliveries = [delivery for link in session.links.values() for delivery in link.unsent]
+    deliveries += [transfer.delivery for transfer in session.backlog]
+    deliveries += [transfer.delivery for link in session.links.values() for transfer in link.held]
+    return _without_transaction_commands(deliveries)
+
+
+def messages_in_flight(session: EngineSession) -> list[Delivery]:
+    """Return the messages that were fully written and have no outcome yet."""
+    unwritten = set(unwritten_messages(session))
+    return _without_transaction_commands(sent for sent in session.outgoing.values() if sent not in unwritten)
+
+
+def _without_transaction_commands(deliveries: Iterable[Delivery]) -> list[Delivery]:
+    return [delivery for delivery in deliveries if not isinstance(delivery.link.target, Coordinator)]
+
+
+def _as_error(outcome: object) -> JMSError | None:
+    return outcome if isinstance(outcome, JMSError) else rejection(outcome)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import AmqpError, DeliveryState, Modified, Rejected
+from jmsish.codec.states import AmqpError, DeliveryState, Modified, Rejected
+from jmsish.destination import Destination
+from jmsish.errors import UnsupportedFeatureError
 from jmsish.types import Symbol
 
 _DEAD_LETTER = "com.microsoft:dead-letter"
@@ -26,6 +28,29 @@ def lock_has_expired(payload: bytes, now: int) -> bool:
     return isinstance(locked_until, int) and locked_until < now
 
 
-def top_level_entity(name: str) -> str:
-    """Return the queue or topic that an address such as ``TOPIC/Subscriptions/NAME`` belongs to."""
-    return name.lower().partition("/subscriptions/")[0].partition("/$")[0]
+def session_hint(error: AmqpError) -> str:
+    """Return advice to append to the refusal of a consumer if the entity requires sessions, and otherwise ""."""
+    if "session" not in (error.description or "").lower():
+        return ""
+    return " (jmsish cannot consume from session-enabled Service Bus entities: use the Azure SDK)"
+
+
+class TransactionScope:
+    """Enforces that a transacted session receives only from the first entity it uses.
+
+    Service Bus routes all of the session's sends via that entity, which is how a transaction can span several.
+    """
+
+    def __init__(self) -> None:
+        self._entity: str | None = None
+
+    def add(self, destination: Destination, consuming: bool) -> None:
+        """Record a new link. Raise `UnsupportedFeatureError` for a consumer of a second entity."""
+        # Subscriptions and dead-letter queues count as part of their topic or queue.
+        entity = destination.name.lower().partition("/subscriptions/")[0].partition("/$")[0]
+        self._entity = self._entity or entity
+        if consuming and entity != self._entity:
+            raise UnsupportedFeatureError(
+                f"cannot consume from {destination}: on Azure Service Bus, a transacted session can receive only from "
+                f"the first entity it uses ({self._entity!r}); create the consumer first, or use another session"
+            )

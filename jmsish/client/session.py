@@ -1,11 +1,8 @@
-"""A session: what is given back, when, and what is done under a transaction.
+"""A JMS session: its consumers and producers, listener dispatch, recovery and transactions.
 
-Theory of operation.  Before anything is given back, the receivers concerned are drained, so that nothing later is
-under way; credit is granted again only when all is given back.  Between the two, the ledger gives back in one pass
-(`ledger.py`).  That is the whole of `cancel`, `recover` and `rollback`; what differs is only which deliveries were
-handed over, and who tells the broker: a disposition, or the discharge of the transaction.
-
-The end of a session: what goes back before it, and who waits no longer behind it.
+Messages are requeued in three steps, which preserves their order. The session drains the affected consumers so that
+nothing is in flight, returns all messages in arrival order, and only then grants credit again. Recover, rollback and
+close all work this way. They differ in whether a disposition or a discharge returns the delivered messages.
 """
 
 from __future__ import annotations
@@ -15,568 +12,631 @@ from collections.abc import Hashable, Iterable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
-from jmsish.client import rabbitmq, servicebus
-from jmsish.client.consumer import join
+from jmsish.client import servicebus
+from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delivery_tracker import ClientLedger
-from jmsish.client.operations import Answer, Procedure, fail, settle, silenced
-from jmsish.client.transaction import NONE, TransactionController
-from jmsish.client.waiters import Waiting, waits_in
-from jmsish.codec.transactions import MODIFIED_FAILED, AmqpError
+from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
+from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, close_quietly, complete, fail
+from jmsish.client.producer import ClientProducer
+from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritten_messages
+from jmsish.client.streams import ArrivingBody
+from jmsish.client.transaction import TransactionController
+from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.session import EngineSession
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,
     JMSError,
     OperationTimeoutError,
     TransactionRolledBackError,
-    UnsupportedFeatureError,
-    error_for,
 )
+from jmsish.events import ConnectionEvent, DeliveriesLost, TransactionLost
 from jmsish.modes import AcknowledgeMode
 
 if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
-    from jmsish.client.consumer import ClientConsumer
-    from jmsish.client.credit import CreditWindow
-    from jmsish.client.producer import ClientProducer
-    from jmsish.client.streams import ArrivingBody
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.session import EngineSession
+
+LinkOwner = ClientProducer | ClientConsumer
+
+_log = logging.getLogger("jmsish.client")
 
 
-def close_session(session: ClientSession) -> Procedure[None]:
-    """Give everything back, roll back what is open, end the AMQP session (docs/transacted-session.md)."""
-    if session.closed:
-        yield from session.until_ended()
-        return
-    session.begin_close()
-    session.closed = True
-    for producer in session.producers:
-        producer.lose_kept(ConnectionLostError("the session was closed while its connection was lost"))
-    if session.controller is not None and session.controller.sent:
-        logging.getLogger("jmsish.client").warning(
-            "a session closed with %d uncommitted send(s), which are rolled back", session.controller.sent
-        )
-    if session.failure is None:
-        try:
-            yield from _give_all_back(session)
-        finally:
-            session.engine_session.end()
-            for consumer in [*session.consumers, *session.lingering]:
-                session.connection.subscriptions.leave(consumer)
-        if session.engine_session.engine.mute:
-            settle(session.ended)  # the connection is lost, and the session with it
-        try:
-            yield session.ended, session.connection.close_deadline()
-        finally:
-            _let_go(session)
-    session.connection.sessions.discard(session)
-
-
-def _give_all_back(session: ClientSession) -> Procedure[None]:
-    for producer in list(session.producers):
-        if producer.link is not None:
-            yield from session.connection.outcomes_of(producer.link)
-    session.end_reading()
-    session.ledger.flush_lazy()
-    consumers = [c for c in session.consumers if not c.browsing]
-    try:
-        yield from session.drain(consumers, session.connection.close_deadline())
-        if session.controller is not None and session.controller.state != NONE:
-            yield from session.controller.end()
-    finally:
-        handed_over = session.ledger.take_handed_over()
-        if session.failure is None:
-            session.ledger.give_back(consumers, handed_over)
-        for consumer in session.consumers:
-            consumer.closed = True
-
-
-def _let_go(session: ClientSession) -> None:
-    """Its links went with the session: another close waits for no answer of theirs, and nothing comes to be."""
-    for detached in list(session.leaving):
-        settle(detached)
-    for consumer in [*session.consumers, *session.lingering]:
-        settle(consumer.drained)
-    coming: list[Future[None] | None] = [session.begun]
-    coming += [part.attached for part in (*session.consumers, *session.producers)]
-    if session.controller is not None:
-        coming += [session.controller.attached, session.controller.declaring]
-    for future in coming:
-        fail(future, IllegalStateError("the session was closed"))
-
-
-class ClientSession(Waiting):
-    """One JMS session over one AMQP session."""
-
-    restoring = False
-    """It is being made again, and was there before."""
-    _told = False
-    """Whether a call raises the failure of the session: then the exception listener is not told."""
+class ClientSession:
+    """A JMS session, backed by one AMQP session at a time."""
 
     def __init__(self, connection: ClientConnection, mode: AcknowledgeMode, engine_session: EngineSession) -> None:
         self.connection = connection
         self.mode = mode
-        self.engine_session = engine_session
-        engine_session.context = self
+        self.bind(engine_session)
         self.begun: Future[None] = Answer()
         self.ended: Future[None] = Answer()
-        self.consumers: list[ClientConsumer] = []
-        self._readers: dict[Hashable, list[ClientConsumer]] = {}
-        """They once more, without browsers, by the queue or subscription that they read."""
-        self._crowds: dict[Hashable, list[ClientConsumer]] = {}
-        """Of these, what more than one reads."""
-        self.unheard: dict[ClientConsumer, None] = {}
-        """Those with a listener that something came for; some of it may have gone back."""
-        self.involved: dict[ClientConsumer, None] = {}
-        """Those that have taken something in the transaction that is open."""
+        self.restoring = False
+        """The session existed before a reconnect and is being begun again."""
+        self.reconnect_waiter = ReconnectWaiter("session")
+
         self.producers: list[ClientProducer] = []
+        self.consumers: list[ClientConsumer] = []
+        self._consumers_by_source: dict[Hashable, list[ClientConsumer]] = {}  # Excludes browsers.
+        self.shared_sources: dict[Hashable, None] = {}
+        """The sources that have more than one consumer."""
         self.lingering: set[ClientConsumer] = set()
-        """Closed consumers whose link is still attached for what they handed over."""
-        self.leaving: dict[Future[None], ClientConsumer | ClientProducer] = {}
-        """Who waits for the answer to a detach, of those that the lists above have forgotten."""
-        self.ledger = ClientLedger(self)
-        self.dispatching: ClientConsumer | None = None
-        self._entity: str | None = None
+        """Closed consumers that stay attached until their delivered messages are settled."""
+        self._detaching: set[LinkOwner] = set()
+
+        self.controller = TransactionController(connection, self) if mode is AcknowledgeMode.TRANSACTED else None
+        self.enlisted_consumers: list[ClientConsumer] = []
+        self._transaction_scope = servicebus.TransactionScope()
+        self.sends = SendTracker(connection, self.controller)
+        self.streamed_body: ArrivingBody | None = None
+        """The body that the application is reading while it arrives."""
+
         self.is_listening = False
-        """Whether a listener receives: then nobody else does (JMS 3.1, 6.2.6)."""
-        self.controller = TransactionController(self) if mode is AcknowledgeMode.TRANSACTED else None
-        self.prompted: Future[None] | None = None
+        """Whether any consumer has a listener, which rules out synchronous receives (JMS 3.1, 6.2.6)."""
+        self.dispatching: ClientConsumer | None = None
+        """The consumer whose listener is running."""
+        self._listener_candidates: dict[ClientConsumer, None] = {}
+        self._dispatcher_wakeup: Future[None] | None = None
+
         self.ending: Future[None] = Answer()
-        """Done as soon as the session begins to close or has failed."""
-        self.closing = False
-        self._leaves = False
-        """It closes, and no listener runs for which anything is waited for."""
-        self.closed = False
-        self.reading: ArrivingBody | None = None
-        """What was handed over before it had arrived whole, and is being read."""
+        """Completes as soon as the session starts to close or fails."""
+        self.closing = self.closed = False
         self.failure: JMSError | None = None
 
-    @property
-    def is_leaving(self) -> bool:
-        return self._leaves
+    def bind(self, engine_session: EngineSession) -> None:
+        """Use a new AMQP session, initially or after a reconnect."""
+        self.engine_session = engine_session
+        engine_session.context = self
+        self.ledger = ClientLedger(self)
 
-    # -- state -----------------------------------------------------------------------------------------------------
+    @property
+    def is_active(self) -> bool:
+        return not self.closing and self.failure is None
+
+    @property
+    def link_owners(self) -> list[LinkOwner]:
+        return [*self.producers, *self.consumers]
+
+    @property
+    def has_waiting_call(self) -> bool:
+        """Whether a blocked call would raise a failure of this session. See `ClientConnection.report`."""
+        if self.closing:
+            return False
+        return (
+            not self.begun.done()
+            or (self.controller is not None and self.controller.is_waiting_for_sends)
+            or any(consumer.has_waiting_call for consumer in self.consumers)
+            or any(producer.is_waiting_for_link for producer in self.producers)
+            or any(isinstance(delivery.context, Future) for delivery in self.engine_session.outgoing.values())
+        )
+
+    @property
+    def unconfirmed_sends(self) -> int:
+        """The number of sent messages that have no outcome yet."""
+        count = sum(len(producer.resend_queue) for producer in self.producers)
+        if not self.connection.offline:
+            count += len(messages_in_flight(self.engine_session)) + len(unwritten_messages(self.engine_session))
+        return count
 
     def check(self) -> None:
-        """Raise what forbids the use of this session."""
+        """Raise if the session is closed or has failed."""
         if self.closed:
             raise IllegalStateError("the session is closed") from self.failure
         if self.failure is not None:
             raise self.failure
 
-    def enroll(self, consumer: ClientConsumer) -> None:
-        """A consumer is one of the session's from now on; a browser shares with nobody."""
+    def wait_online(self) -> Procedure[None]:
+        """Wait for a reconnect, unless the session closes first."""
+        return self.connection.wait_online(waiter=self.reconnect_waiter)
+
+    def end_streamed_body(self) -> None:
+        """Discard the rest of the body that is being streamed, if any."""
+        if self.streamed_body is not None:
+            self.streamed_body.invalidate()
+
+    # Consumers
+
+    def add_consumer(self, consumer: ClientConsumer) -> Procedure[None]:
+        """Attach a consumer or browser. Its siblings release their buffers first, so that it sees every message.
+
+        Raises:
+            InvalidDestinationError: The destination cannot be consumed from.
+            InvalidSelectorError: The broker rejected the selector.
+            UnsupportedFeatureError: The broker ignores a filter or lacks another required feature.
+        """
+        connection = self.connection
+        self.check()
+        consumer.check_supported()
+        self.check_transaction_scope(consumer.destination, consuming=True)
+        yield from self.ready_to_consume()
+        yield from connection.authorise(consumer.address)
+        siblings = self.siblings(consumer)
+        if siblings:
+            self._register(consumer)  # This stops the siblings from prefetching again.
+            try:
+                yield from self.requeue(siblings, connection.request_deadline())
+            finally:
+                self._unregister(consumer)
+        yield from self.wait_online()
+        consumer.set_destination(connection.temporary.current(consumer.destination))
+        self.check()
+        self._register(consumer)
+        try:
+            consumer.attach_link()
+            yield consumer.attached, connection.request_deadline()
+            yield from self.wait_online()  # Later work must not count as part of an orphaned transaction.
+        except BaseException:
+            yield from consumer.cancel_attach()
+            raise
+
+    def remove_consumer(self, consumer: ClientConsumer) -> None:
+        """Remove a closed or failed consumer. A sole remaining sibling returns to its full prefetch."""
+        if consumer not in self.consumers:
+            return
+        self._unregister(consumer)
+        self._listener_candidates.pop(consumer, None)
+        if consumer.listening:
+            self.update_is_listening()
+        if consumer.unsettled or consumer.in_transaction:
+            self.lingering.add(consumer)
+        remaining = self._consumers_by_source.get(consumer.source_key, ())
+        if len(remaining) == 1:
+            remaining[0].replenish()
+
+    def _register(self, consumer: ClientConsumer) -> None:
         self.consumers.append(consumer)
         if not consumer.browsing:
-            sharers = self._readers.setdefault(consumer.origin, [])
-            sharers.append(consumer)
-            if len(sharers) > 1:
-                self._crowds[consumer.origin] = sharers
+            group = self._consumers_by_source.setdefault(consumer.source_key, [])
+            group.append(consumer)
+            if len(group) > 1:
+                self.shared_sources[consumer.source_key] = None
 
-    def strike(self, consumer: ClientConsumer) -> None:
-        """A consumer is none of the session's any more."""
-        if consumer in self.consumers:
-            self.consumers.remove(consumer)
-            if not consumer.browsing:
-                sharers = self._readers[consumer.origin]
-                sharers.remove(consumer)
-                if len(sharers) == 1:
-                    del self._crowds[consumer.origin]
-                elif not sharers:
-                    del self._readers[consumer.origin]
+    def _unregister(self, consumer: ClientConsumer) -> None:
+        if consumer not in self.consumers:
+            return
+        self.consumers.remove(consumer)
+        if not consumer.browsing:
+            group = self._consumers_by_source[consumer.source_key]
+            group.remove(consumer)
+            if len(group) == 1:
+                del self.shared_sources[consumer.source_key]
+            elif not group:
+                del self._consumers_by_source[consumer.source_key]
 
-    def siblings(self, consumer: CreditWindow) -> list[ClientConsumer]:
-        """The other open consumers of this session on the same queue, with which it shares; under "never" with none."""
+    def siblings(self, consumer: ClientConsumer) -> list[ClientConsumer]:
+        """Return the session's other consumers of the same queue, or none if `cancel_on_commit` is "never"."""
         if consumer.browsing or self.connection.options.cancel_on_commit == "never":
             return []
-        return [each for each in self._readers.get(consumer.origin, ()) if each is not consumer]
+        return [other for other in self._consumers_by_source.get(consumer.source_key, ()) if other is not consumer]
 
-    def has_sibling(self, consumer: CreditWindow) -> bool:
-        """Asked for each message: it does not look through the consumers."""
+    def has_sibling(self, consumer: ClientConsumer) -> bool:
+        """Return whether a registered consumer has siblings, in constant time."""
         if consumer.browsing or self.connection.options.cancel_on_commit == "never":
             return False
-        return consumer.origin in self._crowds
+        return consumer.source_key in self.shared_sources
 
-    def forget(self, consumer: ClientConsumer) -> None:
-        """A consumer closed: its siblings may be alone on their queue now, and take all the credit they want."""
-        if consumer in self.consumers:
-            self.strike(consumer)
-            if consumer.listening:
-                self.note_listeners()
-            if consumer.unsettled or consumer.in_transaction:
-                self.lingering.add(consumer)
-            readers = self._readers.get(consumer.origin, ())
-            if len(readers) == 1:
-                readers[0].replenish()
+    def _consumers_of(self, sources: Iterable[Hashable]) -> list[ClientConsumer]:
+        return [consumer for source in sources for consumer in self._consumers_by_source.get(source, ())]
 
-    def end_reading(self) -> None:
-        """The session goes on: what is being read and has not arrived whole is skipped."""
-        if self.reading is not None:
-            self.reading.supersede()
+    def rename_destination(self, old: Destination, new: Destination) -> None:
+        """Point producers and consumers at a temporary destination that a reconnect has recreated."""
+        for producer in self.producers:
+            if producer.destination == old:
+                producer.destination = new
+        for consumer in list(self.consumers):
+            if consumer.destination == old:
+                self._unregister(consumer)
+                consumer.set_destination(new)
+                self._register(consumer)
 
-    def note_listeners(self) -> None:
+    # Listener dispatch
+
+    def update_is_listening(self) -> None:
         self.is_listening = any(consumer.listening for consumer in self.consumers)
 
-    def prompt(self) -> None:
-        """There may be something for a listener."""
-        prompted, self.prompted = self.prompted, None
-        settle(prompted)
+    def schedule_listener(self, consumer: ClientConsumer) -> None:
+        """Note that a consumer may have a message for its listener."""
+        self._listener_candidates[consumer] = None
+        if self._dispatcher_wakeup is not None:
+            self.wake_dispatcher()
 
-    def fail(self, error: JMSError) -> None:
-        self.failure = error
-        if self.reading is not None:
-            self.reading.fail(error)
-        self.lose_transaction(error)
-        for consumer in [*self.consumers, *self.lingering]:
-            consumer.fail(error)
-        for producer in self.producers:
-            producer.fail(error)
-        for party in list(self.leaving.values()):
-            party.fail(error)
-        self.ledger.forget()
-        fail(self.begun, error)
-        settle(self.ended)
-        settle(self.ending)
-        self.look_again()
-        self.prompt()
-
-    def lose_transaction(self, error: JMSError) -> None:
-        """Before outcomes are lost and waiters woken: what it means to lose the answer to a commit is known there."""
-        self._told = self._told or waits_in(self)
-        if self.controller is not None:
-            self.controller.lost(error, in_doubt=True)
-
-    def why_ended(self, error: AmqpError | None) -> JMSError:
-        condition = error.condition if error else None
-        text = (error.description or condition) if error else "no reason given"
-        return error_for(condition, f"the broker ended the session: {text}", scope="session")
-
-    def on_ended(self, error: AmqpError | None) -> None:
-        self.connection.sessions.discard(self)
-        if self.closed:
-            settle(self.ended)
-            return
-        failure = self.why_ended(error)
-        self.fail(failure)
-        if not self._told:
-            self.connection.report(failure)
-
-    # -- listeners -------------------------------------------------------------------------------------------------
+    def wake_dispatcher(self) -> None:
+        """Wake the thread or task that runs the session's listeners."""
+        wakeup, self._dispatcher_wakeup = self._dispatcher_wakeup, None
+        complete(wakeup)
 
     def listener_prompt(self) -> Future[None] | None:
-        """A future that is done when there may be something for a listener; None when there never will be again."""
-        if self.closing or self.failure is not None:
+        """Return a future that completes when a listener may have work, or None if the session is ending."""
+        if not self.is_active:
             return None
-        if self.prompted is None:
-            self.prompted = Answer()
-        prompted = self.prompted
-        if self.connection.started and self._ready_to_listen():
-            self.prompt()
-        return prompted
+        if self._dispatcher_wakeup is None:
+            self._dispatcher_wakeup = Answer()
+        wakeup = self._dispatcher_wakeup
+        if self.connection.started and self._ready_listeners():
+            self.wake_dispatcher()
+        return wakeup
 
-    @property
-    def _has_transaction(self) -> bool:
-        """A transacted session has none for a moment, after its connection was lost."""
-        controller = self.controller
-        return controller is None or controller.accepted is not None or controller.broken is not None
-
-    def _ready_to_listen(self) -> list[ClientConsumer]:
-        """The consumers whose listener has something to do; of those that have not, nothing is remembered."""
-        ready = [c for c in self.unheard if c.listening and c.buffer and not c.closing]
-        if len(ready) != len(self.unheard):
-            self.unheard = dict.fromkeys(ready)
+    def _ready_listeners(self) -> list[ClientConsumer]:
+        """Return the consumers with a message for their listener, and drop the other candidates."""
+        candidates = self._listener_candidates
+        ready = [consumer for consumer in candidates if consumer.listening and consumer.buffer and not consumer.closing]
+        if len(ready) != len(candidates):
+            self._listener_candidates = dict.fromkeys(ready)
         return ready
 
     def next_for_listener(self) -> tuple[ClientConsumer, Delivery] | None:
-        """The unread delivery that arrived first among the consumers with a listener, handed over."""
-        if not self.connection.started or self.closing or self.failure is not None or not self._has_transaction:
+        """Deliver the oldest buffered message among the consumers that have a listener."""
+        if not self.connection.started or self.closing or self.failure is not None or self._awaits_transaction:
             return None
-        while True:
-            ready = self._ready_to_listen()
-            if not ready:
-                return None
-            self.end_reading()
-            first = min(ready, key=lambda c: self.ledger.age(c.buffer[0]))
-            delivery = first.take()
+        while ready := self._ready_listeners():
+            self.end_streamed_body()
+            consumer = ready[0]
+            if len(ready) > 1:
+                consumer = min(ready, key=lambda candidate: self.ledger.arrival_order(candidate.buffer[0]))
+            delivery = consumer.take()
             if delivery is not None:
-                self.dispatching = first
-                self.ledger.hand_over(first, delivery, in_listener=True)
-                return first, delivery
+                self.dispatching = consumer
+                self.ledger.on_delivered(consumer, delivery, to_listener=True)
+                return consumer, delivery
+        return None
+
+    def listener_failed(self) -> Procedure[int]:
+        """Redeliver the message that a listener raised on, in AUTO and DUPS_OK mode.
+
+        Return how many times in a row the message has failed. In other modes it stays delivered, and the result is 0.
+        """
+        try:
+            delivery = self.ledger.in_listener
+            if delivery is None:
+                return 0
+            consumer: ClientConsumer = delivery.link.context
+            failures = consumer.count_listener_failure(delivery)
+            yield from self.recover()
+            return failures
+        finally:
+            self.end_dispatch()
 
     def end_dispatch(self) -> None:
+        """Note that the listener has finished. A consumer without prefetch requests its next message now."""
         consumer, self.dispatching = self.dispatching, None
         if consumer is not None and not consumer.buffer:
             consumer.replenish()
 
-    def check_entity(self, destination: Destination, consuming: bool) -> None:
-        if self.controller is None or self.connection.profile.name != "servicebus":
-            return
-        entity = servicebus.top_level_entity(destination.name)
-        self._entity = self._entity or entity
-        if consuming and entity != self._entity:
-            raise UnsupportedFeatureError(
-                f"cannot consume from {destination}: on Azure Service Bus, a transacted session can receive only from "
-                f"the first entity it uses ({self._entity!r}); create the consumer first, or use another session"
-            )
+    # Requeueing
 
-    def _recover_keeping_buffers(self, deliveries: list[Delivery]) -> Procedure[None]:
-        for delivery in reversed(deliveries):
-            consumer: ClientConsumer = delivery.link.context
-            consumer.taken -= 1
-            payload, link = delivery.payload, delivery.link
-            if consumer.closing or link is not consumer.link or delivery.stream is not None:
-                self.ledger.resolve(delivery, MODIFIED_FAILED)
-            elif len(deliveries) > 1 or rabbitmq.is_from_stream(payload):
-                consumer.unsettled -= 1
-                delivery.payload = rabbitmq.with_delivery_count(payload, rabbitmq.delivery_count(payload) + 1)
-                consumer.buffer.appendleft(delivery)
-                self.unheard[consumer] = None
-                self.prompt()
-            else:
-                consumer.returned = consumer.returned or rabbitmq.FailureCounter()
-                consumer.returned.record(payload)
-                self.ledger.resolve(delivery, MODIFIED_FAILED)
-                if consumer.buffer or link.credit:
-                    link.flow(link.credit + 1)
-                    try:
-                        yield from self.drain([consumer], self.connection.request_deadline())
-                    finally:
-                        self.grant([consumer])
-
-    def listener_failed(self) -> Procedure[int]:
-        """AUTO and DUPS_OK: what the listener raised on comes again at once, counted (D6).
-
-        Returns how many times in a row this message failed at this consumer; 0 in the modes where it just stays
-        delivered (scenario 108).
-        """
-        if self.ledger.current is None:
-            self.end_dispatch()
-            return 0
-        consumer, delivery = self.ledger.current
-        identity = self.connection.identity_of(delivery)
-        consumer.failures_in_row = consumer.failures_in_row + 1 if consumer.failing_id == identity else 1
-        consumer.failing_id = identity
+    def requeue(
+        self, consumers: list[ClientConsumer], deadline: float | None, failed: Iterable[Delivery] = ()
+    ) -> Procedure[None]:
+        """Drain the consumers, then return their unread messages and `failed` to the broker."""
         try:
-            yield from self.recover()
+            yield from self._drain(consumers, deadline)
         finally:
-            self.end_dispatch()
-        return consumer.failures_in_row
+            self._finish_requeue(consumers, failed)
 
-    # -- giving back -----------------------------------------------------------------------------------------------
+    def _drain(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
+        """Wait until nothing is in flight to the consumers. They get no credit until `_finish_requeue`."""
+        drains = [(consumer.drain, consumer.start_drain()) for consumer in consumers]
+        for drain, future in drains:
+            yield from drain.wait(future, deadline)
 
-    def drain(self, consumers: Iterable[ClientConsumer], deadline: float | None) -> Procedure[None]:
-        """Wait until nothing is under way to `consumers`; they get no credit until `grant`."""
-        for consumer, drained in [(c, c.start_drain()) for c in consumers]:
-            yield from consumer.wait_drained(drained, deadline)
-
-    def cancel(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
-        """Give back what `consumers` have not read, in order and uncounted."""
-        try:
-            yield from self.drain(consumers, deadline)
-        finally:
-            self.ledger.give_back(consumers)
-            self.grant(consumers)
-
-    def grant(self, consumers: Iterable[ClientConsumer]) -> None:
-        """Credit again, where somebody is there to read (D2)."""
+    def _finish_requeue(self, consumers: list[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
+        self.ledger.return_to_broker(consumers, failed)
         for consumer in consumers:
-            consumer.end_drain()
+            consumer.drain.end()
             consumer.replenish()
 
-    # -- recover ----------------------------------------------------------------------------------------------------
-
     def recover(self) -> Procedure[None]:
-        """Stop, give back what was handed over and not acknowledged, counted, and what was not read, uncounted (D3)."""
+        """Restart delivery from the first unacknowledged message."""
         self.check()
         if self.mode is AcknowledgeMode.TRANSACTED:
-            raise IllegalStateError("a transacted session is recovered by rollback()")
+            raise IllegalStateError("cannot recover a transacted session: call rollback() instead")
         self.ledger.flush_lazy()
-        handed_over = self.ledger.take_handed_over()
-        if not handed_over:
-            return
+        failed = self.ledger.take_unacknowledged()
         if self.connection.profile.counts_releases:
-            yield from self._recover_keeping_buffers(handed_over)
-            return
-        consumers = self._on(dict.fromkeys(d.link.context.origin for d in handed_over))
-        try:
-            yield from self.drain(consumers, self.connection.request_deadline())
-        finally:
-            self.ledger.give_back(consumers, handed_over)
-            self.grant(consumers)
+            for delivery in reversed(failed):  # Each goes to the front of its consumer's buffer.
+                consumer: ClientConsumer = delivery.link.context
+                yield from consumer.redeliver_keeping_buffer(delivery, failed_alone=len(failed) == 1)
+        elif failed:
+            consumers = self._consumers_of(dict.fromkeys(delivery.link.context.source_key for delivery in failed))
+            yield from self.requeue(consumers, self.connection.request_deadline(), failed)
 
-    # -- transactions ----------------------------------------------------------------------------------------------
+    # Transactions
 
     def transaction(self) -> TransactionController:
+        """Return the transaction controller. Raise `IllegalStateError` if the session is closed or not transacted."""
         self.check()
         if self.controller is None:
             raise IllegalStateError("the session is not transacted: commit and rollback need transacted=True")
         return self.controller
 
-    def ready_to_consume(self, deadline: float | None = None, party: Waiting | None = None) -> Procedure[None]:
-        """A transacted hand-over needs a transaction to enlist in; it is waited for, not beyond the deadline."""
-        self.check()
+    def check_transaction_scope(self, destination: Destination, consuming: bool) -> None:
+        """Raise `UnsupportedFeatureError` if the broker cannot include `destination` in this session's transactions."""
+        if self.controller is not None and self.connection.profile.name == "servicebus":
+            self._transaction_scope.add(destination, consuming)
+
+    @property
+    def _awaits_transaction(self) -> bool:
         controller = self.controller
-        if controller is not None and controller.accepted is None and controller.broken is None:
-            yield from controller.ready(deadline, party)
+        return controller is not None and controller.accepted is None and controller.loss is None
+
+    def ready_to_consume(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]:
+        """Wait until a transacted session has a transaction to enlist received messages in."""
+        self.check()
+        if self.controller is not None and self._awaits_transaction:
+            yield from self.controller.wait_declared(deadline, waiter)
 
     def commit(self) -> Procedure[None]:
-        """Discharge the transaction; see docs/transacted-session.md for the order of the steps.
+        """Commit the transaction if the broker has accepted all of its sends, and otherwise roll it back.
 
-        Raises `TransactionRolledBackError` when the broker did not commit, `TransactionInDoubtError` when its answer
-        was lost, `IllegalStateError` when the session is not transacted or closed.
+        Raises:
+            TransactionRolledBackError: The transaction was rolled back.
+            TransactionInDoubtError: The outcome is unknown.
+            IllegalStateError: The session is closed or not transacted.
         """
         controller = self.transaction()
-        origins = list(controller.retired)
-        cancelled = self._cancelled_at_commit() if controller.broken is None else []
+        sources = list(controller.sources)
+        consumers = self._consumers_to_release_on_commit() if controller.loss is None else []
         try:
-            yield from self.drain(cancelled, self.connection.request_deadline())
+            yield from self._drain(consumers, self.connection.request_deadline())
             yield from controller.wait_for_sends()
             self.check()
         except BaseException:
-            self.ledger.give_back(cancelled)
-            self.grant(cancelled)
+            self._finish_requeue(consumers)
             raise
-        if controller.broken is not None:  # lost before, or while the drain was waited for
-            yield from self._start_over()
+        if controller.loss is not None:
+            cause, controller.loss = controller.loss, None
+            yield from self._requeue_after_rollback()
+            text = f"the transaction was lost before the commit: {cause}"
+            raise wrap_error(TransactionRolledBackError, text, cause, "transaction")
         try:
             if controller.has_work:
-                yield from self._discharge(controller)
+                reason = controller.rollback_reason
+                yield from controller.discharge(commit=reason is None)
+                if reason is not None:
+                    text = f"the transaction was rolled back: {reason}"
+                    raise wrap_error(TransactionRolledBackError, text, reason, "transaction")
+                self._trace_discharge("committed")
         except TransactionRolledBackError:
-            self._tell("rolled_back")
-            yield from self._take_back(origins)
+            self._trace_discharge("rolled_back")
+            yield from self._requeue_after_rollback(sources)
             raise
         finally:
-            self._transaction_over()
-            self.ledger.give_back(cancelled)
-            self.grant(cancelled)
+            self._end_transaction()
+            self._finish_requeue(consumers)
 
-    def _discharge(self, controller: TransactionController) -> Procedure[None]:
-        """Commit, unless the work may not have got to the broker whole: then it is rolled back."""
-        spoiled = controller.spoiled
-        yield from controller.discharge(failed=spoiled is not None)
-        if spoiled is not None:
-            raise TransactionRolledBackError(
-                f"the transaction was rolled back: {spoiled}",
-                scope="transaction",
-                condition=spoiled.condition,
-                description=spoiled.description,
-            ) from spoiled
-        self._tell("committed")
-
-    def _cancelled_at_commit(self) -> list[ClientConsumer]:
-        """D1: whose buffers to cancel; by default those that share their queue with another of the session."""
+    def _consumers_to_release_on_commit(self) -> list[ClientConsumer]:
         policy = self.connection.options.cancel_on_commit
         if policy == "never":
             return []
-        shared = self._readers if policy == "always" else self._crowds
-        return [consumer for readers in shared.values() for consumer in readers]
+        return self._consumers_of(self._consumers_by_source if policy == "always" else self.shared_sources)
 
     def rollback(self) -> Procedure[None]:
-        """Give back what the transaction received, counted, and what was not read, uncounted; drop what it sent."""
+        """Discard the transaction's sends, and requeue the messages that it received and those buffered after them."""
         controller = self.transaction()
         controller.orphaned = False
-        consumers = self._on(controller.retired)
-        late: OperationTimeoutError | None = None
+        consumers = self._consumers_of(controller.sources)
+        drain_timeout: OperationTimeoutError | None = None
         if controller.has_work:
             try:
-                yield from self.drain(consumers, self.connection.request_deadline())
+                yield from self._drain(consumers, self.connection.request_deadline())
             except OperationTimeoutError as error:
-                late = error  # scenario 123: the discharge is sent all the same
+                drain_timeout = error  # Roll back anyway.
             self.check()
-        if controller.broken is not None:  # lost before, or while the drain was waited for: it is rolled back
-            controller.broken = None
-            yield from self._take_back(())
+        if controller.loss is not None:  # The broker has already rolled back.
+            controller.loss = None
+            yield from self._requeue_after_rollback()
         elif controller.has_work:
             try:
-                yield from controller.discharge(failed=True)
-                self._tell("rolled_back")
+                yield from controller.discharge(commit=False)
+                self._trace_discharge("rolled_back")
             finally:
-                self._transaction_over()
-                self.ledger.give_back(consumers)
-                self.grant(consumers)
+                self._end_transaction()
+                self._finish_requeue(consumers)
         else:
-            self.grant(consumers)
-        if late is not None:
-            raise late
+            self._finish_requeue(consumers)
+        if drain_timeout is not None:
+            raise drain_timeout
 
-    def _tell(self, event: str) -> None:
-        if self.connection.trace is not None:
-            self.connection.trace.discharged(self, event)
+    def _requeue_after_rollback(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
+        """Release the buffers for `sources`, or for all sources, so that rolled-back messages come first again."""
+        consumers = self._consumers_of(sources or self._consumers_by_source)
+        self._end_transaction()
+        yield from self.requeue(consumers, self.connection.request_deadline(), self.ledger.take_unacknowledged())
 
-    def _on(self, origins: Iterable[Hashable]) -> list[ClientConsumer]:
-        """Every consumer on these queues, not only those that took part (docs/transacted-session.md)."""
-        return [consumer for origin in origins for consumer in self._readers.get(origin, ())]
-
-    def _take_back(self, origins: Iterable[Hashable]) -> Procedure[None]:
-        """The broker rolled back by itself: give back the unread, so that what it put back comes first again."""
-        consumers = self._on(origins or self._readers)
-        self._transaction_over()
-        handed_over = self.ledger.take_handed_over()
-        try:
-            yield from self.drain(consumers, self.connection.request_deadline())
-        finally:
-            self.ledger.give_back(consumers, handed_over)
-            self.grant(consumers)
-
-    def _start_over(self) -> Procedure[None]:
-        """The transaction was lost: take back, and raise why (scenario 126, 163)."""
-        controller = self.controller
-        assert controller is not None and controller.broken is not None
-        cause, controller.broken = controller.broken, None
-        yield from self._take_back(())
-        raise TransactionRolledBackError(
-            f"the transaction was lost before the commit: {cause}", scope="transaction", condition=cause.condition
-        ) from cause
-
-    def _transaction_over(self) -> None:
-        self.end_reading()
+    def _end_transaction(self) -> None:
+        self.end_streamed_body()
         if self.controller is not None:
             self.controller.orphaned = False
-        involved, self.involved = self.involved, {}
-        for consumer in involved:
+        enlisted, self.enlisted_consumers = self.enlisted_consumers, []
+        for consumer in enlisted:
             consumer.in_transaction = False
-            consumer.detach_when_settled()
-        self.lingering = {c for c in self.lingering if c.unsettled}
+            consumer.detach_if_unused()
+        self.lingering = {consumer for consumer in self.lingering if consumer.unsettled}
 
-    # -- consumers and life ----------------------------------------------------------------------------------------
+    def _trace_discharge(self, event: str) -> None:
+        if self.connection.trace is not None:
+            self.connection.trace.log_discharged(self, event)
 
-    def add_consumer(self, consumer: ClientConsumer) -> Procedure[None]:
-        """Attach a consumer or browser; see `attaching.join` for what is refused."""
-        return join(consumer)
+    # Failures
 
-    def leave(self, party: ClientConsumer | ClientProducer, detached: Future[None]) -> Procedure[None]:
-        """Wait until the broker has detached a link that closes; a loss meanwhile is known to it."""
+    def on_ended(self, error: AmqpError | None) -> None:
+        """Handle the broker's end frame, which may be its response to ours."""
+        failure = error_from_peer("the broker ended the session", error, "session")
+        has_waiting_call = self.has_waiting_call
+        self._fail_requests(failure, wrap_error(ConnectionLostError, str(failure), failure, "session"))
+        self.connection.sessions.discard(self)
+        if self.closed:
+            complete(self.ended)
+            return
+        self.fail(failure)
+        if not has_waiting_call:
+            self.connection.report(failure)
+
+    def _fail_requests(self, transaction_error: JMSError, send_error: JMSError) -> None:
+        # The transaction goes first, so that a pending commit is reported as in doubt rather than as a failed send.
+        if self.controller is not None:
+            self.controller.fail(transaction_error, in_doubt=True)
+        self.sends.fail_all(self.engine_session, send_error)
+
+    def fail(self, error: JMSError) -> None:
+        """Fail the session permanently, with its links and all waiting calls."""
+        self.failure = error
+        self._fail_requests(error, error)
+        if self.streamed_body is not None:
+            self.streamed_body.fail(error)
+        for owner in (*self.link_owners, *self.lingering, *self._detaching):
+            owner.fail(error)
+        self.ledger.clear()
+        fail(self.begun, error)
+        complete(self.ended)
+        complete(self.ending)
+        self.reconnect_waiter.wake()
+        self.wake_dispatcher()
+
+    def on_interrupted(self, cause: JMSError, interruption: Interrupted, events: list[ConnectionEvent]) -> int:
+        """Drop all broker-side state before a reconnect (see `recovery`), and describe the losses in `events`.
+
+        Return the number of sends in flight that have no caller or callback to notify.
+        """
+        if self.streamed_body is not None:
+            self.streamed_body.fail(cause)
+        if self.controller is not None:
+            if self.controller.has_work:
+                events.append(TransactionLost(self.controller.sent, cause))
+            self.controller.on_interrupted(cause, interruption)
+        unconfirmed = self._interrupt_sends(cause)
+        self._interrupt_consumers(interruption, events)
+        for producer in self.producers:
+            producer.on_interrupted(interruption)
+        for owner in self._detaching:
+            owner.link = None
+            complete(owner.detached)
+        if self.restoring:
+            fail(self.begun, interruption)
+        if self.closed:
+            complete(self.ended)
+        return unconfirmed
+
+    def _interrupt_sends(self, cause: JMSError) -> int:
+        resend_in_flight = self.connection.options.resend_in_flight
+        unconfirmed = 0
+        for delivery in messages_in_flight(self.engine_session):
+            if delivery.context is None:
+                unconfirmed += 1
+            elif not (resend_in_flight and delivery.link.context.queue_for_resend(delivery)):
+                self.sends.resolve(delivery, unknown_outcome(cause))
+        for delivery in unwritten_messages(self.engine_session):
+            if not delivery.link.context.queue_for_resend(delivery):
+                self.sends.resolve(delivery, cause)
+        self.sends.wake_all_waiters()
+        return unconfirmed if self.controller is None else 0  # Transacted sends are known to be rolled back.
+
+    def _interrupt_consumers(self, interruption: Interrupted, events: list[ConnectionEvent]) -> None:
+        consumers = [*self.consumers, *self.lingering]
+        prefetched = sum(len(consumer.buffer) for consumer in self.consumers if not consumer.browsing)
+        if prefetched or self.ledger.count:
+            affected = [consumer.destination for consumer in consumers if consumer.buffer or consumer.unsettled]
+            events.append(DeliveriesLost(tuple(dict.fromkeys(affected)), prefetched, self.ledger.count))
+        self.ledger.clear()
+        self.ledger = ClientLedger(self)
+        self.lingering.clear()
+        self.enlisted_consumers.clear()
+        self._listener_candidates.clear()
+        for consumer in consumers:
+            consumer.on_interrupted(interruption)
+        self.wake_dispatcher()
+
+    # Closing
+
+    def wait_detached(self, owner: LinkOwner) -> Procedure[None]:
+        """Wait for the broker to confirm the detach of a closed producer or consumer."""
         if self.ended.done():
-            return  # the link went with the session
-        self.leaving[detached] = party
+            return
+        self._detaching.add(owner)
         try:
-            yield detached, self.connection.close_deadline()
+            yield owner.detached, self.connection.close_deadline()
         finally:
-            self.leaving.pop(detached, None)
+            self._detaching.discard(owner)
 
     def begin_close(self, listening: bool = False) -> None:
-        """Nothing is handed over any more; blocked receives return nothing, and sends that wait for credit fail.
+        """Stop delivering messages, end blocked receives, and fail sends that are waiting for credit.
 
-        With `listening` a listener runs, whose sends may wait on until it returns (jms rule 35).
+        `listening` means that a listener is running. JMS lets it finish, so its sends keep waiting.
         """
         self.closing = True
-        self._leaves = not listening
-        self.look_again()
+        self.reconnect_waiter.closed = not listening
+        self.reconnect_waiter.wake()
         for consumer in self.consumers:
             consumer.begin_close()
-        for producer in () if listening else self.producers:
-            fail(producer.credited, IllegalStateError("the session was closed while the send waited for credit"))
-        if self.reading is not None:
-            self.reading.on_arrived()
-        settle(self.ending)
-        self.prompt()
+        if not listening:
+            for producer in self.producers:
+                fail(producer.send_waiter, IllegalStateError("the session was closed while the send waited for credit"))
+        if self.streamed_body is not None:
+            self.streamed_body.wake_reader()
+        complete(self.ending)
+        self.wake_dispatcher()
 
     def close(self) -> Procedure[None]:
-        """Close the session; on a lost connection silently."""
-        return silenced(close_session(self), lambda: self.failure is not None)
+        """Wait for pending sends, roll back, requeue unacknowledged messages and end the AMQP session."""
+        return close_quietly(self._close(), lambda: self.failure is not None)
 
-    def until_ended(self) -> Procedure[None]:
-        """Wait for the end of a session that is being closed, by whomever; once it is closed there is nothing to do."""
+    def wait_ended(self) -> Procedure[None]:
+        """Wait for a close that another call has started."""
         if self.failure is None and self in self.connection.sessions:
             yield self.ended, self.connection.close_deadline()
+
+    def _close(self) -> Procedure[None]:
+        if self.closed:
+            yield from self.wait_ended()
+            return
+        self.begin_close()
+        self.closed = True
+        if self.controller is not None and self.controller.sent:
+            _log.warning("a session closed with %d uncommitted send(s), which are rolled back", self.controller.sent)
+        for producer in self.producers:
+            producer.fail_resends(ConnectionLostError("the session was closed while waiting to reconnect"))
+        if self.failure is None:
+            try:
+                yield from self._settle_outstanding_work()
+            finally:
+                self.engine_session.end()
+                for consumer in (*self.consumers, *self.lingering):
+                    self.connection.subscriptions.unregister(consumer)
+            if self.engine_session.engine.mute:
+                complete(self.ended)  # The connection is lost, so no response will arrive.
+            try:
+                yield self.ended, self.connection.close_deadline()
+            finally:
+                self._end_waiting_calls()
+        self.connection.sessions.discard(self)
+
+    def _settle_outstanding_work(self) -> Procedure[None]:
+        for producer in list(self.producers):
+            if producer.link is not None:
+                yield from self.sends.wait_for_outcomes(producer.link)
+        self.end_streamed_body()
+        self.ledger.flush_lazy()
+        consumers = [consumer for consumer in self.consumers if not consumer.browsing]
+        try:
+            yield from self._drain(consumers, self.connection.close_deadline())
+            if self.controller is not None:
+                yield from self.controller.close()
+        finally:
+            unacknowledged = self.ledger.take_unacknowledged()
+            if self.failure is None:
+                self.ledger.return_to_broker(consumers, unacknowledged)
+            for consumer in self.consumers:
+                consumer.closed = True
+
+    def _end_waiting_calls(self) -> None:
+        """Complete pending detaches and drains, and fail pending attaches, because the session's links have ended."""
+        for owner in list(self._detaching):
+            complete(owner.detached)
+        for consumer in (*self.consumers, *self.lingering):
+            complete(consumer.drain.future)
+        pending: list[Future[None] | None] = [self.begun, *(owner.attached for owner in self.link_owners)]
+        if self.controller is not None:
+            pending += [self.controller.attached, self.controller.declaring]
+        for future in pending:
+            fail(future, IllegalStateError("the session was closed"))

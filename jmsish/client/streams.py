@@ -1,13 +1,11 @@
-"""A body that is read while it arrives: between the engine's stream of octets and the application's file object.
+"""Receives large message bodies as streams.
 
-Theory of operation.  Where the option `stream_threshold` is set, a BytesMessage of more octets is handed over as soon
-as its headers are there. Its body is then read out of the engine (`ArrivingBody.take`), which in turn keeps the
-session's window shut while much is unread; so neither end of a large message has to fit the memory of this process.
+A `BytesMessage` larger than `stream_threshold` is delivered as soon as its headers arrive. The engine closes the
+session window while too much of the body is unread, so the message never has to fit into memory.
 
-A session has one body that is being read. It is over when its end was read or it was closed, when the session hands
-over its next message, and when the message is acknowledged, given back or lost; what still comes of it is then dropped.
-In the modes in which the session acknowledges by itself that is the moment of the acknowledgement: a connection that is
-lost in the middle of a body brings the message again.
+A session streams one body at a time. Streaming ends when the body is fully read or closed, when the next message is
+delivered, or when the message is settled or lost. Any remaining data is discarded. The automatic acknowledge modes
+accept the message only then, so a connection loss in the middle of a body causes a redelivery.
 """
 
 from __future__ import annotations
@@ -17,28 +15,28 @@ from struct import error as struct_error
 from struct import unpack_from
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.operations import Answer, Procedure, settle
+from jmsish.client.operations import Answer, Procedure, complete
+from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import FOOTER, section_at
-from jmsish.codec.transactions import ACCEPTED, DecodeError
-from jmsish.engine.native.transfers import IncomingStream, want
+from jmsish.codec.states import ACCEPTED
+from jmsish.engine.native.transfers import IncomingStream
 from jmsish.errors import IllegalStateError, JMSError, MessageFormatError
 from jmsish.message.fields import CONTENT_TYPE, DATA, MESSAGE_TYPE, OCTET_STREAM
-from jmsish.modes import AcknowledgeMode
 
 if TYPE_CHECKING:
-    from jmsish.client.consumer import ClientConsumer
+    from jmsish.client.session import ClientSession
     from jmsish.engine.native.delivery import Delivery
 
 BYTES_MESSAGE = 3
-_SHORT, _LONG = 0xA0, 0xB0
-"""The constructors of binary (Part 1, 1.6.19)."""
-_LONGEST_HEAD = 16
-"""A section of data begins with so many octets at most, as anybody writes it."""
+_VBIN8, _VBIN32 = 0xA0, 0xB0
+"""The format codes for binary values (Part 1, 1.6.19)."""
+_MAX_SECTION_PREFIX = 16
+"""The longest prefix, in bytes, that known encoders write before the contents of a data section."""
 
 
-class ArrivingMessage(ReceivedMessage):
-    """What is there of a message whose body still arrives: all that stands before the body."""
+class StreamedMessage(ReceivedMessage):
+    """The sections that precede the body, for a message whose body is still arriving."""
 
     __slots__ = ("arriving",)
 
@@ -50,125 +48,111 @@ class ArrivingMessage(ReceivedMessage):
         return DATA
 
     def body(self) -> tuple[int, Any]:
-        raise IllegalStateError("the body of this message is still arriving: message.open() reads it")
+        raise IllegalStateError("the body of this message is still arriving: read it with message.open()")
 
     def encoded_body(self) -> bytes:
         self.body()
         return b""
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Half a message is not pickled."""
+        """Refuse to pickle an incomplete message."""
         self.body()
         return super().__reduce__()
 
 
-def begin_arrival(delivery: Delivery) -> bool:
-    """Make a delivery that is partly here one that is read while it arrives, if it is a BytesMessage."""
+def start_streaming(delivery: Delivery) -> bool:
+    """Switch a partly received `BytesMessage` to streaming. Return False for any other delivery."""
     if delivery.complete or delivery.parts is None:
         return False
-    octets = b"".join(delivery.parts)
+    data = b"".join(delivery.parts)
     try:
-        received = ReceivedMessage(octets)
-        at = received.body_offset()
-        if section_at(octets, at)[0] != DATA:
+        received = ReceivedMessage(data)
+        offset = received.body_offset()
+        if section_at(data, offset)[0] != DATA:
             return False
-        kind = received.prefix.annotations.get(MESSAGE_TYPE)
-        content = received.property(CONTENT_TYPE)
+        message_type = received.prefix.annotations.get(MESSAGE_TYPE)
+        content_type = received.property(CONTENT_TYPE)
     except (DecodeError, IndexError, struct_error):
-        return False  # even the headers are larger than a frame, or broken: it is looked at when it is whole
-    if kind != BYTES_MESSAGE and (kind is not None or content not in (None, OCTET_STREAM)):
+        return False  # The headers are incomplete or invalid. Decode the message when all of it has arrived.
+    if message_type != BYTES_MESSAGE and (message_type is not None or content_type not in (None, OCTET_STREAM)):
         return False
     delivery.parts = None
-    delivery.payload = octets[:at]
-    delivery.stream = IncomingStream(delivery, (octets[at:],))
+    delivery.payload = data[:offset]
+    delivery.stream = IncomingStream(delivery, (data[offset:],))
     return True
 
 
-def arriving_message(consumer: ClientConsumer, delivery: Delivery) -> ArrivingMessage:
-    """The view of what has arrived before the body."""
-    return ArrivingMessage(delivery.payload, ArrivingBody(consumer, delivery))
-
-
-def begin_reading(consumer: ClientConsumer, delivery: Delivery, in_listener: bool) -> None:
-    """The message is handed over: what the session was reading is over, and this is what it reads now."""
-    session = consumer.session
-    session.end_reading()
-    reading: ArrivingBody = delivery.context._source.arriving
-    by_itself = session.mode is AcknowledgeMode.AUTO or session.mode is AcknowledgeMode.DUPS_OK
-    reading.acknowledges = by_itself and not in_listener and not delivery.remote_settled
-    session.reading = reading
-
-
 class ArrivingBody:
-    """The octets of a body, in the order of their arrival."""
+    """Extracts the body bytes from the data sections of a streamed delivery."""
 
-    def __init__(self, consumer: ClientConsumer, delivery: Delivery) -> None:
+    def __init__(self, session: ClientSession, delivery: Delivery) -> None:
         assert delivery.stream is not None
-        self.consumer = consumer
+        self._session = session
         self.delivery = delivery
-        self.acknowledges = False
-        """The end of the reading is the acknowledgement."""
+        self.acknowledge_at_end = False
         self.opened = False
         self._stream = delivery.stream
-        self._rest = memoryview(b"")
-        self._left = 0  # of the section of data that is being read
+        self._buffer = memoryview(b"")
+        self._remaining = 0  # Unread bytes in the current data section.
         self._ended = False
-        self._over: JMSError | None = None
+        self._end_reason: JMSError | None = None
         self._waiter: Future[None] | None = None
 
     def open(self) -> None:
-        """It is read once, by one reader."""
+        """Claim the body for a reader. It can be read only once."""
         if self.opened:
-            raise IllegalStateError("the body of this message was opened before: it can be read once")
+            raise IllegalStateError("the body of this message has already been opened: it can be read only once")
         self.opened = True
 
     def take(self, size: int) -> bytes | None:
-        """At most `size` octets, empty at the end of the body; None when more has to arrive first.
+        """Return up to `size` bytes, b"" at the end of the body, or None if more data must arrive first.
 
-        Raises `IllegalStateError` when the session has gone on to something else, and why the body was lost.
+        Raises:
+            IllegalStateError: The body was closed, or the session has moved on.
+            JMSError: The rest of the body was lost or is malformed.
         """
         if self._ended:
             return b""
-        if self._over is not None:
-            raise self._over
+        if self._end_reason is not None:
+            raise self._end_reason
         while True:
-            if not self._left:
+            if not self._remaining:
                 if not self._next_section():
                     return b"" if self._ended else None
                 continue
-            if not self._rest:
-                self._rest = memoryview(self._stream.take())
-            if not self._rest:
+            if not self._buffer:
+                self._buffer = memoryview(self._stream.take())
+            if not self._buffer:
                 if self.delivery.complete:
-                    raise MessageFormatError("the message ends inside its body")
+                    raise MessageFormatError("the message is truncated: it ends inside its body")
                 return None
-            piece = bytes(self._rest[: min(size, self._left)])
-            self._rest = self._rest[len(piece) :]
-            self._left -= len(piece)
-            return piece
+            chunk = bytes(self._buffer[: min(size, self._remaining)])
+            self._buffer = self._buffer[len(chunk) :]
+            self._remaining -= len(chunk)
+            return chunk
 
     def _next_section(self) -> bool:
-        """Read the beginning of the next section of data; false when the body ends, or more has to arrive."""
-        head = bytes(self._rest)
-        while len(head) < _LONGEST_HEAD and (more := self._stream.take()):
+        """Parse the start of the next data section. Return False at the end of the body or if more data is needed."""
+        head = bytes(self._buffer)
+        while len(head) < _MAX_SECTION_PREFIX and (more := self._stream.take()):
             head += more
-        self._rest = memoryview(head)
+        self._buffer = memoryview(head)
         if not head and self.delivery.complete:
             self._end()
             return False
         try:
-            code, at = section_at(head, 0)
+            code, offset = section_at(head, 0)
             if code == FOOTER:
                 self._end()
                 return False
-            if code != DATA or head[at] not in (_SHORT, _LONG):
-                raise MessageFormatError(f"section {code:#x} inside a body of data")
-            self._left = head[at + 1] if head[at] == _SHORT else unpack_from(">I", head, at + 1)[0]
+            if code != DATA or head[offset] not in (_VBIN8, _VBIN32):
+                raise MessageFormatError(f"unexpected section {code:#x} between the data sections of the body")
+            self._remaining = head[offset + 1] if head[offset] == _VBIN8 else unpack_from(">I", head, offset + 1)[0]
         except (DecodeError, IndexError, struct_error):
-            if self.delivery.complete or len(head) >= _LONGEST_HEAD:
-                raise MessageFormatError("the message ends inside its body") from None
+            if self.delivery.complete or len(head) >= _MAX_SECTION_PREFIX:
+                raise MessageFormatError("the message is truncated: it ends inside its body") from None
             return False
-        self._rest = self._rest[at + (2 if head[at] == _SHORT else 5) :]
+        self._buffer = self._buffer[offset + (2 if head[offset] == _VBIN8 else 5) :]
         return True
 
     def _end(self) -> None:
@@ -176,47 +160,44 @@ class ArrivingBody:
         self.leave()
 
     def wait(self) -> Procedure[None]:
-        """Wait until more has arrived, or it is over."""
-        if self._over is not None or self.delivery.complete or self._stream.await_more():
+        """Wait until more data arrives or streaming ends."""
+        if self._end_reason is not None or self.delivery.complete or self._stream.await_more():
             return
-        session = self.consumer.session
+        session = self._session
         if session.closing:
-            raise IllegalStateError("the session was closed while the body was read")
+            raise IllegalStateError("the session was closed while the body was being read")
         waiter = self._waiter = Answer()
-        want(session.engine_session, True)
+        session.engine_session.set_waiting(True)
         try:
             yield waiter, session.connection.request_deadline()
         finally:
-            want(session.engine_session, False)
+            session.engine_session.set_waiting(False)
 
-    def on_arrived(self) -> None:
-        """Who waits looks again."""
-        settle(self._waiter)
-
-    # -- the end ---------------------------------------------------------------------------------------------------
+    def wake_reader(self) -> None:
+        complete(self._waiter)
 
     def leave(self) -> None:
-        """The application is done with it, at its end or before."""
+        """Stop streaming because the application has finished with the body."""
         self._finish(IllegalStateError("the body was closed"))
 
-    def supersede(self) -> None:
-        """The session goes on to something else."""
-        self._finish(IllegalStateError("the body can be read until the session goes on: to its next message, a commit,"
-                                       " a rollback, a close"))  # fmt: skip
+    def invalidate(self) -> None:
+        """Stop streaming because the session is moving on."""
+        text = "the body is no longer available: read it before the next receive, commit, rollback or close"
+        self._finish(IllegalStateError(text))
 
     def fail(self, error: JMSError) -> None:
-        """What has not come of it never will."""
-        self.acknowledges = False
+        """Stop streaming without acknowledging the message."""
+        self.acknowledge_at_end = False
         self._finish(error)
 
-    def _finish(self, why: JMSError) -> None:
-        if self._over is not None:
+    def _finish(self, reason: JMSError) -> None:
+        if self._end_reason is not None:
             return
-        self._over = why
+        self._end_reason = reason
         self._stream.drop()
-        settle(self._waiter)
-        session = self.consumer.session
-        if session.reading is self:
-            session.reading = None
-        if self.acknowledges and session.failure is None:
-            session.ledger.resolve(self.delivery, ACCEPTED)
+        complete(self._waiter)
+        session = self._session
+        if session.streamed_body is self:
+            session.streamed_body = None
+        if self.acknowledge_at_end and session.failure is None:
+            session.ledger.settle(self.delivery, ACCEPTED)

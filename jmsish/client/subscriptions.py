@@ -1,195 +1,175 @@
-"""Named subscriptions to topics: their link names, what of them is refused here, and how one is ended (M62 to M68).
+"""Durable and shared topic subscriptions: link names, conflict checks and unsubscribing.
 
-A broker knows a subscription by the name of the link up to the first ``|`` and by the container id, or, for a shared
-subscription of a connection whose application set no client id, by the name alone.  What stands behind the ``|`` only
-tells the links of one connection apart.
+A broker identifies a subscription by the container ID and the part of the link name before the first ``|``. A shared
+subscription on a connection without a client ID is global, and is identified by its name alone. The rest of the link
+name only distinguishes the links of one connection.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from jmsish.client.connection_session import OwnLink
-from jmsish.client.links import attaching
+from jmsish.client.connection_session import ConnectionSession, ControlLink
+from jmsish.client.links import convert_attach_errors
 from jmsish.client.operations import Interrupted, Procedure
-from jmsish.codec.transactions import Target
+from jmsish.codec.termini import Target
+from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, InvalidDestinationError
-
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
-    from jmsish.client.consumer import ClientConsumer
 
 
 @dataclass(frozen=True)
 class Subscription:
-    """Which subscription of its topic a consumer reads."""
+    """The name and type of a subscription."""
 
     name: str
     durable: bool
     shared: bool
 
     def __post_init__(self) -> None:
-        """M63; any other character and any length may be part of a name (jms rule 139 asks for less)."""
         if not isinstance(self.name, str):
-            raise TypeError(f"the name of a subscription is a str, not {type(self.name).__name__}")
+            raise TypeError(f"a subscription name must be a str, not {type(self.name).__name__}")
         if not self.name or "|" in self.name:
-            raise ValueError(f"the name of a subscription is one character or more without '|', not {self.name!r}")
+            raise ValueError(f"invalid subscription name {self.name!r}: expected a non-empty name without '|'")
 
     def __str__(self) -> str:
-        kind = ("shared " if self.shared else "") + ("durable " if self.durable else "")
-        return f"{kind}subscription {self.name!r}"
+        qualifiers = ("shared " if self.shared else "") + ("durable " if self.durable else "")
+        return f"{qualifiers}subscription {self.name!r}"
+
+
+class Subscriber(Protocol):
+    """The members of a consumer that the registry uses."""
+
+    subscription: Subscription | None
+    destination: Destination
+    selector: str | None
+    closed: bool
+
+    def detach(self) -> None: ...
 
 
 @dataclass
-class _Sharers:
-    """The consumers of one shared subscription whose links are there."""
+class _SubscriberGroup:
+    """The attached consumers of one subscription."""
 
-    consumers: list[ClientConsumer] = field(default_factory=list)
-    opened: int = 0
-    """How many there ever were while at least one was there: so no link name is used twice (M62)."""
+    consumers: list[Subscriber] = field(default_factory=list)
+    last_link_number: int = 0
+    """Never decreases while the group exists, so that link names stay unique."""
 
 
-class Subscriptions:
-    """What one connection has open of named subscriptions."""
+class SubscriptionRegistry:
+    """The named subscriptions that one connection is using."""
 
-    def __init__(self, connection: ClientConnection) -> None:
-        self.connection = connection
-        self._unshared: dict[str, ClientConsumer] = {}
-        self._shared: dict[Subscription, _Sharers] = {}
+    def __init__(self, session: ConnectionSession) -> None:
+        self._session = session
+        self._connection = session.connection
+        self._groups: dict[Subscription, _SubscriberGroup] = {}
 
-    # -- names -----------------------------------------------------------------------------------------------------
-
-    def link_name(self, subscription: Subscription, number: int) -> str:
-        """The name of the `number`-th link of a subscription, from 1 (M62)."""
-        name, is_global = subscription.name, not self.connection.client_id_given
+    def _link_name(self, subscription: Subscription, number: int) -> str:
+        """Return the name that the JMS mapping gives to a subscription's link. `number` counts from 1."""
+        name, is_global = subscription.name, self._connection.client_id is None
         if not subscription.shared:
             return name
         if not subscription.durable:
             return f"{name}|{'global-' if is_global else ''}volatile{number}"
-        counted = "" if number == 1 else str(number)
-        if is_global:
-            return f"{name}|global{counted}"
-        return f"{name}|{counted}" if counted else name
+        suffix = ("global" if is_global else "") + ("" if number == 1 else str(number))
+        return f"{name}|{suffix}" if suffix else name
 
     def capabilities(self, subscription: Subscription | None) -> tuple[str, ...]:
-        """What the source says besides the kind of its node (M56)."""
+        """Return the source capabilities that describe a subscription."""
         if subscription is None or not subscription.shared:
             return ()
-        return ("shared",) if self.connection.client_id_given else ("shared", "global")
+        return ("shared", "global") if self._connection.client_id is None else ("shared",)
 
-    # -- consumers -------------------------------------------------------------------------------------------------
+    def register(self, consumer: Subscriber) -> str:
+        """Register a consumer and return its link name.
 
-    def enter(self, consumer: ClientConsumer) -> str:
-        """Admit a consumer; the name of its link.
-
-        Raises `IllegalStateError` where an unshared durable subscription has no client id to belong to (jms rule 127),
-        is read by another consumer (jms rule 130), is shared where it was unshared or the reverse (jms rule 134), or is
-        shared with a consumer of another topic or selector (jms rule 133).
+        Raises:
+            IllegalStateError: The subscription needs a client ID, or conflicts with an open consumer (JMS 3.1, 8.3).
         """
         subscription = consumer.subscription
         assert subscription is not None
-        if subscription.shared:
-            return self._share(consumer, subscription)
-        if not self.connection.client_id_given:
+        if not subscription.shared and self._connection.client_id is None:
             raise IllegalStateError(
-                f"a {subscription} belongs to a client id, and none was set: connect(…, client_id=…), "
-                "or create_shared_durable_consumer"
+                f"{subscription} requires a client id: pass client_id to connect(), "
+                "or use create_shared_durable_consumer()"
             )
-        self._refuse_other_kind(subscription)
-        holder = self._unshared.get(subscription.name)
-        if holder is not None:
-            if not holder.closed:
-                raise IllegalStateError(f"the {subscription} has a consumer already; only one at a time may read it")
-            holder.detach()  # closed, and attached only for what it handed over: the name goes to the next
-        self._unshared[subscription.name] = consumer
-        return self.link_name(subscription, 1)
-
-    def _share(self, consumer: ClientConsumer, subscription: Subscription) -> str:
-        if subscription.durable:
-            self._refuse_other_kind(subscription)
-        sharers = self._shared.setdefault(subscription, _Sharers())
-        for other in sharers.consumers:
-            if not other.closed and (other.destination, other.selector) != (consumer.destination, consumer.selector):
+        for other in self._consumers(subscription.name, subscription.durable):
+            can_share = subscription.shared and other.subscription == subscription
+            if other.closed:
+                if not can_share:
+                    other.detach()  # It is attached only for unsettled messages, and may hold the link name.
+            elif other.subscription != subscription:
+                raise IllegalStateError(f"cannot open {subscription}: {other.subscription} has a consumer")
+            elif not can_share:
                 raise IllegalStateError(
-                    f"the {subscription} has consumers of {other.destination} with the selector {other.selector!r}; "
-                    f"one of {consumer.destination} with {consumer.selector!r} cannot share it"
+                    f"{subscription} has a consumer already: close it, or use a shared subscription"
                 )
-        sharers.consumers.append(consumer)
-        sharers.opened += 1
-        return self.link_name(subscription, sharers.opened)
+            elif (other.destination, other.selector) != (consumer.destination, consumer.selector):
+                raise IllegalStateError(
+                    f"{subscription} is in use for {other.destination} with selector {other.selector!r}: "
+                    f"a consumer of {consumer.destination} with selector {consumer.selector!r} cannot share it"
+                )
+        group = self._groups.setdefault(subscription, _SubscriberGroup())
+        group.consumers.append(consumer)
+        group.last_link_number += 1
+        return self._link_name(subscription, group.last_link_number)
 
-    def _refuse_other_kind(self, subscription: Subscription) -> None:
-        """M64: a durable subscription in use is shared or it is not."""
-        for other in self._durable_consumers(subscription.name):
-            assert other.subscription is not None
-            if other.subscription.shared != subscription.shared:
-                if not other.closed:
-                    raise IllegalStateError(
-                        f"the {other.subscription} has a consumer: no {subscription} can be had beside it"
-                    )
-                other.detach()  # the first names of both kinds are alike
-
-    def _durable_consumers(self, name: str) -> list[ClientConsumer]:
-        sharers = self._shared.get(Subscription(name, durable=True, shared=True), _Sharers())
-        unshared = self._unshared.get(name)
-        return [*sharers.consumers, *([] if unshared is None else [unshared])]
-
-    def leave(self, consumer: ClientConsumer) -> None:
-        """The link of a consumer is gone."""
-        subscription = consumer.subscription
-        if subscription is None:
+    def unregister(self, consumer: Subscriber) -> None:
+        """Remove a consumer whose link has ended, if it is registered."""
+        if consumer.subscription is None:
             return
-        if self._unshared.get(subscription.name) is consumer:
-            del self._unshared[subscription.name]
-        sharers = self._shared.get(subscription)
-        if sharers is not None and consumer in sharers.consumers:
-            sharers.consumers.remove(consumer)
-            if not sharers.consumers:
-                del self._shared[subscription]
+        group = self._groups.get(consumer.subscription)
+        if group is not None and consumer in group.consumers:
+            group.consumers.remove(consumer)
+            if not group.consumers:
+                del self._groups[consumer.subscription]
 
-    # -- the end of a subscription ---------------------------------------------------------------------------------
+    def clear(self) -> None:
+        self._groups.clear()
+
+    def _consumers(self, name: str, durable: bool) -> list[Subscriber]:
+        """Return the consumers that use a name. Durable and non-durable subscriptions have separate namespaces."""
+        groups = (self._groups.get(Subscription(name, durable, shared)) for shared in (True, False))
+        return [consumer for group in groups if group is not None for consumer in group.consumers]
 
     def unsubscribe(self, name: str) -> Procedure[None]:
-        """End a durable subscription: look its link up by name alone, and close it (M68).
+        """Delete a durable subscription by attaching to it and closing the link.
 
-        Raises `InvalidDestinationError` when there is no such subscription, `IllegalStateError` while a consumer of
-        this connection reads it or has not settled what it took from it (jms rule 137), and what the broker refuses
-        with.
+        Raises:
+            InvalidDestinationError: The subscription does not exist.
+            IllegalStateError: This connection has a consumer or unsettled messages on the subscription.
         """
-        closing = False
+        close_was_sent = False
         while True:
             try:
-                yield from self.connection.until_online()
-                lookup = yield from self.connection.subscriptions.look_up(name)
-                closing = True
-                yield from lookup.close()
+                yield from self._connection.wait_online()
+                link = yield from self._look_up(name)
+                close_was_sent = True
+                yield from link.close()
             except Interrupted:
                 continue
             except InvalidDestinationError:
-                if not closing:
-                    raise  # else it is gone: by the close whose answer was lost
+                if not close_was_sent:  # Otherwise an earlier attempt succeeded, and only its response was lost.
+                    raise
             return
 
-    def look_up(self, name: str) -> Procedure[OwnLink]:
-        """The link of a durable subscription, attached by name alone."""
-        connection = self.connection
+    def _look_up(self, name: str) -> Procedure[ControlLink]:
+        """Attach a link without a source, which asks the broker to find the subscription by link name."""
+        connection = self._connection
         connection.check()
-        wanted = Subscription(name, durable=True, shared=True)
-        if self._durable_consumers(name):
+        if self._consumers(name, durable=True):
             raise IllegalStateError(
-                f"the durable subscription {name!r} cannot end: a consumer reads it, or has messages of it that are "
-                "not acknowledged or not committed"
+                f"cannot unsubscribe from {name!r}: close its consumers, and acknowledge or commit their messages"
             )
         yield from connection.open()
-        given = connection.client_id_given
-        with attaching(f"nothing that asks for the subscription {name[:80]!r}"):
-            link = connection.own_session.begin().receiver(
-                self.link_name(wanted, 1),
+        with convert_attach_errors(f"to the subscription {name[:80]!r}"):
+            link = self._session.begin().receiver(
+                self._link_name(Subscription(name, durable=True, shared=True), 1),
                 source=None,
                 target=Target(),
-                desired_capabilities=() if given else ("shared", "global"),
+                desired_capabilities=("shared", "global") if connection.client_id is None else (),
             )
-        lookup = OwnLink(connection.own_session, link, f"durable subscription {name!r}")
-        yield from lookup.until_attached()
-        return lookup
+        control = ControlLink(self._session, link, f"durable subscription {name!r}")
+        yield from control.wait_attached()
+        return control

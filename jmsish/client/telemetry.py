@@ -1,7 +1,6 @@
-"""What watches connections from outside, for traces and metrics (see `jmsish.otel`).
+"""The hook through which `jmsish.otel` adds traces and metrics.
 
-Nobody pays who does not look: a connection asks once, when it is made, whether somebody watches it, and one that is
-watched makes sessions of another class. The sessions of all others know nothing of it.
+An instrumented connection creates sessions of an instrumented subclass, so other connections have no overhead.
 """
 
 from __future__ import annotations
@@ -14,29 +13,29 @@ if TYPE_CHECKING:
 
 
 class Telemetry(Protocol):
-    """Watches connections."""
+    """Instruments connections."""
 
     def watch(self, connection: ClientConnection) -> None:
-        """A connection is made."""
+        """Start observing a new connection."""
 
-    def session_kind(self, plain: type[Any]) -> type[Any]:
-        """The class of the sessions of a watched connection, an heir of the `plain` one."""
+    def session_kind(self, base: type[Any]) -> type[Any]:
+        """Return the instrumented subclass of a session class."""
 
     def told(self, connection: ClientConnection, event: ConnectionEvent) -> None:
-        """Something happened to a connection; called where the event listener is."""
+        """Record a connection event. This runs in the same thread or task as the event listener."""
 
 
 _default: Telemetry | None = None
 
 
 def watch_all(telemetry: Telemetry | None) -> None:
-    """Who watches the connections that are made from now on and have no option that says otherwise; None for nobody."""
+    """Set the telemetry for new connections that have no `tracing` option. None turns it off."""
     global _default
     _default = telemetry
 
 
-def telemetry_of(wanted: Any) -> Telemetry | None:
-    """Who watches a connection with this value of the option `tracing`: None is the default, False nobody."""
-    if wanted is None:
+def telemetry_of(tracing: Any) -> Telemetry | None:
+    """Return the telemetry for a value of the `tracing` option: None selects the default, and False disables it."""
+    if tracing is None:
         return _default
-    return None if wanted is False else wanted
+    return None if tracing is False else tracing

@@ -1,133 +1,124 @@
-"""Temporary destinations of one connection: each lives as long as the link that made it (M103, M104)."""
+"""Temporary queues and topics. Each exists for as long as the link that created it."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from contextlib import suppress
 
-from jmsish.client.connection_session import OwnLink
+from jmsish.client.connection_session import ConnectionSession, ControlLink
 from jmsish.client.links import OUTCOMES
 from jmsish.client.operations import Interrupted, Procedure
-from jmsish.codec.transactions import Source, Target
+from jmsish.codec.termini import Source, Target
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic
 from jmsish.errors import IllegalStateError, InvalidDestinationError
-from jmsish.events import TemporaryDestinationRenamed
 from jmsish.profiles.profile import TEMPORARY
 from jmsish.types import Described, Symbol, ULong
 
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
+_DELETE_ON_CLOSE = Described(ULong(0x2B), [])  # A lifetime policy (Part 3, 3.5.10).
 
-DELETE_ON_CLOSE = Described(ULong(0x2B), [])
-"""The lifetime policy of Part 3, 3.5.10: the node goes when the link that created it goes."""
-
-FORMER = 16
-"""So many of the names that a temporary destination had before are known on: the first, and the last ones."""
+MAX_ALIASES = 16
+"""The number of former names kept for each destination: the original name and the most recent ones."""
 
 
-class TemporaryNodes:
-    """Creates and deletes the temporary destinations, in the connection's own AMQP session (M41).
+class TemporaryDestinations:
+    """Creates and deletes the temporary destinations of one connection.
 
-    A lost connection takes them along.  They are made again before everything else, under other names (M105), and the
-    objects that the application has stand for the new ones.
+    A reconnect recreates them under new names. The application's destination objects then act as aliases.
     """
 
-    def __init__(self, connection: ClientConnection) -> None:
-        self.connection = connection
-        self.nodes: dict[Destination, OwnLink] = {}
+    def __init__(
+        self,
+        session: ConnectionSession,
+        count_consumers: Callable[[Destination], int],
+        on_renamed: Callable[[Destination, Destination], None],
+    ) -> None:
+        self._session = session
+        self._connection = session.connection
+        self._count_consumers = count_consumers
+        self._on_renamed = on_renamed
+        self.nodes: dict[Destination, ControlLink] = {}
         self.aliases: dict[Destination, Destination] = {}
-        """What was called otherwise before a loss, by its former names."""
+        """Maps former names to current ones."""
+
+    def current(self, destination: Destination) -> Destination:
+        """Return the destination under its current name."""
+        return self.aliases.get(destination, destination)
+
+    def check_consumable(self, destination: Destination) -> None:
+        """Raise `InvalidDestinationError` for a temporary destination that this connection does not own."""
+        if destination.is_temporary and destination not in self.nodes:
+            raise InvalidDestinationError(
+                f"cannot consume from {destination}: it was deleted or belongs to another connection"
+            )
 
     def create(self, topic: bool) -> Procedure[Destination]:
-        """A new temporary destination.  Raises what the broker refuses it with."""
+        """Create a temporary queue or topic, retrying after a reconnect."""
         while True:
             try:
-                yield from self.connection.open()
-                self.connection.profile.require(TEMPORARY)
-                return self.current((yield from self._make(topic)))
+                yield from self._connection.open()
+                self._connection.profile.require(TEMPORARY)
+                return self.current((yield from self._create_node(topic)))
             except Interrupted:
                 continue
 
-    def _make(self, topic: bool) -> Procedure[Destination]:
-        connection = self.connection
-        kind = TemporaryTopic if topic else TemporaryQueue
-        name = connection.unique_name(f"{kind.capability}-creator")
-        link = connection.own_session.begin().sender(
+    def _create_node(self, topic: bool) -> Procedure[Destination]:
+        destination_class = TemporaryTopic if topic else TemporaryQueue
+        name = self._connection.unique_name(f"{destination_class.capability}-creator")
+        link = self._session.begin().sender(
             name,
             source=Source(address=name, outcomes=OUTCOMES),
             target=Target(
                 address=None,
                 dynamic=True,
                 expiry_policy="link-detach",
-                capabilities=(kind.capability,),
-                dynamic_node_properties={Symbol("lifetime-policy"): DELETE_ON_CLOSE},
+                capabilities=(destination_class.capability,),
+                dynamic_node_properties={Symbol("lifetime-policy"): _DELETE_ON_CLOSE},
             ),
         )
-        made: list[Destination] = []
 
-        def known(node: OwnLink) -> None:
+        def destination() -> Destination:
             assert isinstance(link.remote_target, Target)
-            made.append(kind(str(link.remote_target.address)))
-            self.nodes[made[0]] = node
+            return destination_class(str(link.remote_target.address))
 
-        # Known from the first moment on: a loss may be faster than whoever waits here, and then it is made again.
-        yield from OwnLink(connection.own_session, link, "temporary destination", known).until_attached()
-        return made[0]
+        def register(node: ControlLink) -> None:
+            self.nodes[destination()] = node
+
+        # Register in a callback, so that the node is restored if the connection is lost before this procedure resumes.
+        yield from ControlLink(self._session, link, "temporary destination", register).wait_attached()
+        return destination()
 
     def restore(self) -> Procedure[None]:
-        """Make all of them again."""
+        """Recreate every destination after a reconnect."""
         for old in list(self.nodes):
-            new = yield from self._make(old.is_topic)
-            if self.nodes.pop(old, None) is not None:  # else deleted meanwhile
+            new = yield from self._create_node(old.is_topic)
+            if self.nodes.pop(old, None) is not None:  # It may have been deleted in the meantime.
                 self._rename(old, new)
 
     def _rename(self, old: Destination, new: Destination) -> None:
-        former = [*(name for name, current in self.aliases.items() if current == old), old]
-        for name in former[1 : 1 - FORMER]:
-            del self.aliases[name]
-        for name in (former[0], *former[1:][1 - FORMER :]):
-            self.aliases[name] = new
-        for session in self.connection.sessions:
-            for producer in session.producers:
-                if producer.destination == old:
-                    producer.destination = new
-            for consumer in [each for each in session.consumers if each.destination == old]:
-                session.strike(consumer)
-                consumer.rename(new)
-                session.enroll(consumer)
-        self.connection.tell(TemporaryDestinationRenamed(old, new))
-
-    def current(self, destination: Destination) -> Destination:
-        """What a destination is called now."""
-        return self.aliases.get(destination, destination)
+        former = [*(alias for alias, current in self.aliases.items() if current == old), old]
+        if len(former) > MAX_ALIASES:
+            del self.aliases[former.pop(1)]
+        self.aliases.update(dict.fromkeys(former, new))
+        self._on_renamed(old, new)
 
     def delete(self, destination: Destination) -> Procedure[None]:
-        """Delete one of ours.
-
-        Raises `IllegalStateError` while a consumer reads it, and after the close of the connection (jms rules 145, 30).
-        """
-        if self.connection.closed:
-            self.connection.check()
+        """Delete a destination. Raise `IllegalStateError` if it has consumers or the connection is closed."""
+        if self._connection.closed:
+            self._connection.check()
         destination = self.current(destination)
         node = self.nodes.get(destination)
         if node is None:
             return
-        users = [c for s in self.connection.sessions for c in s.consumers if c.destination == destination]
-        if users:
-            raise IllegalStateError(f"{destination} cannot be deleted: {len(users)} consumer(s) still read it")
+        consumers = self._count_consumers(destination)
+        if consumers:
+            raise IllegalStateError(f"{destination} cannot be deleted: close its {consumers} consumer(s) first")
         del self.nodes[destination]
-        self.aliases = {name: current for name, current in self.aliases.items() if current != destination}
-        if node in self.connection.own_session.links:
-            try:
+        self.aliases = {alias: current for alias, current in self.aliases.items() if current != destination}
+        if node in self._session.links:
+            with suppress(Interrupted):  # Losing the connection also deletes the node.
                 yield from node.close()
-            except Interrupted:
-                pass  # it went with the connection
 
-    def check_consumable(self, destination: Destination) -> None:
-        """Only the connection that made a temporary destination may consume from it (jms rule 143)."""
-        if destination.is_temporary and destination not in self.nodes:
-            raise InvalidDestinationError(f"{destination} is a temporary destination of another connection, or deleted")
-
-    def forget(self) -> None:
-        """They went with the session that made them."""
+    def clear(self) -> None:
+        """Forget all destinations after the session that created them has ended."""
         self.nodes.clear()
         self.aliases.clear()

@@ -1,37 +1,37 @@
-"""The life of each delivery, told on the logger `jmsish.trace` at DEBUG, for tools that draw it.
+"""Logs the life cycle of each delivery to `jmsish.trace` at DEBUG level, for tools that visualise it.
 
-A record's attributes are `event`, `queue`, `consumer`, `delivery_id`, `message_id` and `count` (JMSXDeliveryCount).
-Whether anybody listens is asked once, when the connection is made, so that nobody pays who does not look.
+Records have the attributes `event`, `queue`, `consumer`, `delivery_id`, `message_id` and `count` (JMSXDeliveryCount).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from jmsish.client.operations import CallbackQueue
 from jmsish.codec.message import MESSAGE_ID, delivery_count_of, peek_properties
+from jmsish.destination import Destination
+from jmsish.engine.native.delivery import Delivery
 
-if TYPE_CHECKING:
-    from jmsish.destination import Destination
-    from jmsish.engine.native.delivery import Delivery
-
-log = logging.getLogger("jmsish.trace")
-
-Calls = list[tuple[Callable[..., Any], tuple[Any, ...]]]
+_log = logging.getLogger("jmsish.trace")
 
 
-class Trace:
-    """Tells what happens to deliveries; the telling itself happens outside the ownership, as one of `calls`."""
+class DeliveryTrace:
+    """Queues trace records as callbacks, so that log handlers run with no lock held."""
 
-    def __init__(self, calls: Calls) -> None:
-        self._calls = calls
+    def __init__(self, callbacks: CallbackQueue) -> None:
+        self._callbacks = callbacks
         self._enlisted: dict[object, list[tuple[Delivery, Destination]]] = {}
 
-    def delivery(self, event: str, delivery: Delivery, queue: Destination, consumer: object = None) -> None:
-        self.message(event, delivery.payload, queue, consumer, delivery.id)
+    @classmethod
+    def if_enabled(cls, callbacks: CallbackQueue) -> DeliveryTrace | None:
+        """Return a trace if the logger is enabled. A connection checks this once, to keep the hot path fast."""
+        return cls(callbacks) if _log.isEnabledFor(logging.DEBUG) else None
 
-    def message(
+    def log_delivery(self, event: str, delivery: Delivery, queue: Destination, consumer: object = None) -> None:
+        self.log_message(event, delivery.payload, queue, consumer, delivery.id)
+
+    def log_message(
         self, event: str, payload: bytes, queue: Destination | None, consumer: object = None, delivery_id: int = -1
     ) -> None:
         fields = {
@@ -42,21 +42,17 @@ class Trace:
             "message_id": peek_properties(payload, MESSAGE_ID)[0],
             "count": delivery_count_of(payload) + 1,
         }
-        self._calls.append((tell, (fields,)))
+        self._callbacks.append((_write_record, (fields,)))
 
-    def enlisted(self, session: object, delivery: Delivery, queue: Destination) -> None:
+    def log_enlisted(self, session: object, delivery: Delivery, queue: Destination) -> None:
         self._enlisted.setdefault(session, []).append((delivery, queue))
-        self.delivery("enlisted", delivery, queue)
+        self.log_delivery("enlisted", delivery, queue)
 
-    def discharged(self, session: object, event: str) -> None:
-        """The transaction of `session` ended: what was enlisted in it is committed or rolled back."""
+    def log_discharged(self, session: object, event: str) -> None:
+        """Log the commit or rollback of every delivery in the session's transaction."""
         for delivery, queue in self._enlisted.pop(session, ()):
-            self.delivery(event, delivery, queue)
+            self.log_delivery(event, delivery, queue)
 
 
-def tell(fields: dict[str, Any]) -> None:
-    log.debug("%(event)s %(message_id)s %(queue)s", fields, extra=fields)
-
-
-def trace_if_wanted(calls: Calls) -> Trace | None:
-    return Trace(calls) if log.isEnabledFor(logging.DEBUG) else None
+def _write_record(fields: dict[str, Any]) -> None:
+    _log.debug("%(event)s %(message_id)s %(queue)s", fields, extra=fields)

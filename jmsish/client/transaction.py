@@ -1,16 +1,17 @@
-"""The transaction controller of one transacted session (AMQP 1.0 Part 4).
+"""The transaction controller of a transacted session (AMQP 1.0 Part 4).
 
-Theory of operation.  A transacted session is always inside a transaction: the first is declared when the session is
-made, each further one right behind the discharge of its predecessor, in the same write, so that a commit costs one
-round trip.  A coordinator that grants less credit than two (Broker-J grants one) simply gets the declare later.
+A transacted session always has a transaction. The first is declared when the session is created. Each later one is
+declared in the same write as the previous discharge, which saves a round trip. If the coordinator grants only one
+credit, as Broker-J does, the declare follows later.
 
-    NONE ──declare──► DECLARING ──declared──► DECLARED ──discharge──► DISCHARGING ──accepted/rejected──► NONE
+    NONE ──declare──► DECLARING ──declared──► DECLARED ──discharge──► DISCHARGING ──outcome──► DECLARING
                           │                       │                        │
-                          └────── control link, session or connection lost ┴──► NONE, with `broken` set to the cause
-                                                                                where there was work
+                          └────── control link, session or connection lost ┴──► NONE
 
-`broken` makes the next commit raise, because the work of the lost transaction was rolled back (Part 4, 4.1: "If the
-link is closed ... all of the non-discharged transactions are immediately rolled back").
+The broker rolls back an open transaction when its control link closes (Part 4, 4.1), so the next commit must raise.
+
+A broker should fail the commit if it rejected a pre-settled send (Part 4, 4.4.4.1), but ActiveMQ Classic commits the
+rest. Sends are therefore unsettled, and a commit waits for their outcomes, unless the broker is known to comply.
 """
 
 from __future__ import annotations
@@ -19,25 +20,20 @@ import logging
 from collections import deque
 from collections.abc import Hashable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple, Protocol
 
+from jmsish.client.errors import typed_error, wrap_error
+from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES
-from jmsish.client.operations import Answer, Interrupted, Procedure, fail, settle
+from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, complete, fail
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import MESSAGE_ID, peek_properties
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    Accepted,
-    AmqpError,
-    Coordinator,
-    Declare,
-    Declared,
-    Discharge,
-    Rejected,
-    Source,
-    TransactionalState,
-    encode_control,
-)
+from jmsish.codec.states import ACCEPTED, Accepted, AmqpError, Declared, Rejected, TransactionalState
+from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.transactions import Declare, Discharge, encode_control
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.session import EngineSession
 from jmsish.errors import (
     ConnectionLostError,
     JMSError,
@@ -49,386 +45,390 @@ from jmsish.errors import (
     UnsupportedFeatureError,
 )
 
-if TYPE_CHECKING:
-    from jmsish.client.session import ClientSession
-    from jmsish.client.waiters import Waiting
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-
 NONE, DECLARING, DECLARED, DISCHARGING = range(4)
 
 LOCAL_TRANSACTIONS = "amqp:local-transactions"
 
-LARGEST_CONTROL = len(encode_control(Discharge(bytes(32), True)))
-"""Octets of a discharge, with an id as long as any (Part 4, 4.5.8)."""
+MAX_COMMAND_SIZE = len(encode_control(Discharge(bytes(32), True)))
+"""The size in bytes of a discharge with the longest permitted transaction ID."""
+
+_NO_TRANSACTIONS = "the broker has no transactions for this session"
 
 _log = logging.getLogger("jmsish.client")
 
 
-class TransactionController:
-    """Declares and discharges the transactions of one session, one after the other."""
+class TransactionHost(Protocol):
+    """The members of a session that its transaction controller uses."""
 
-    def __init__(self, session: ClientSession) -> None:
-        self.session = session
-        self.state = NONE
+    engine_session: EngineSession
+    reconnect_waiter: ReconnectWaiter
+    restoring: bool
+
+    def check(self) -> None: ...
+
+    def wake_dispatcher(self) -> None: ...
+
+
+class _Summary(NamedTuple):
+    """The contents of a transaction, kept during its discharge in case the outcome is lost."""
+
+    txn_id: bytes
+    sent: int
+    received: int
+    last_sent: bytes
+    last_received: bytes
+
+
+class TransactionController:
+    """Declares and discharges the transactions of one session."""
+
+    def __init__(self, connection: ConnectionContext, session: TransactionHost) -> None:
+        self._connection = connection
+        self._session = session
+        self._state = NONE
         self.link: Link | None = None
         self.attached: Future[None] = Answer()
         self.declaring: Future[Any] | None = None
-        self.discharging: Future[Any] | None = None
-        self.committing = False
-        """What is discharged is to be committed."""
+        self._discharging: Future[Any] | None = None
+        self._is_commit = False
+        self._summary: _Summary | None = None
+        self._unsent_commands: deque[tuple[bytes, Future[Any]]] = deque()
+
         self.accepted: TransactionalState | None = None
+        """The delivery state that acknowledges a message in the transaction. None until it is declared."""
         self.posting: TransactionalState | None = None
-        self.retired: dict[Hashable, None] = {}
-        """The queues and subscriptions that messages were taken from."""
+        """The delivery state that sends a message in the transaction. None until it is declared."""
+        self.sources: dict[Hashable, None] = {}
+        """The queues and subscriptions that the transaction has received from."""
         self.sent = self.received = 0
         self.last_sent = self.last_received = b""
-        """The messages sent and received last in the transaction."""
-        self._discharged: tuple[bytes, int, int, bytes, bytes] = (b"", 0, 0, b"", b"")
-        """What is under discharge: its id and the four above."""
-        self.broken: JMSError | None = None
-        self.spoiled: JMSError | None = None
-        """Why what was sent and received by a link in the transaction may not have got there."""
+
         self.presettles = False
         self.unconfirmed: set[Delivery] = set()
+        """Sends whose outcome the commit must wait for."""
         self._confirmed: Future[None] | None = None
+
+        self.loss: JMSError | None = None
+        """Why a transaction with work was lost. It stays set until the application commits or rolls back."""
+        self.rollback_reason: JMSError | None = None
+        """Why the open transaction may be incomplete at the broker, and so must not be committed."""
         self.orphaned = False
-        """The connection was lost in a transaction that the application has not ended yet."""
-        self._unsent: deque[tuple[bytes, Future[Any]]] = deque()
+        """The connection was lost, and the application has not committed or rolled back since."""
 
     @property
     def has_work(self) -> bool:
-        return bool(self.sent or self.retired)
+        return bool(self.sent or self.sources)
 
-    # -- control link ----------------------------------------------------------------------------------------------
+    @property
+    def is_waiting_for_sends(self) -> bool:
+        return self._confirmed is not None
+
+    @property
+    def _is_discharging(self) -> bool:
+        return self._discharging is not None and not self._discharging.done()
+
+    # Control link
 
     def attach(self) -> Future[None]:
-        """Attach the control link and declare the first transaction behind it; done when the link is granted."""
-        connection = self.session.connection
-        name = connection.unique_name("coordinator")
-        is_router = connection.remote is not None and "router-id" in (connection.remote.properties or {})
-        self.presettles = connection.profile.fails_commit_after_rejected_send and not (
-            is_router or connection.options.force_sync_send
+        """Attach the control link and declare a transaction. The returned future tracks the attach."""
+        connection = self._connection
+        remote = connection.engine.remote
+        # A router can forward the transaction to any broker, so its own profile proves nothing.
+        is_direct = remote is not None and "router-id" not in (remote.properties or {})
+        self.presettles = (
+            is_direct and connection.profile.fails_commit_after_rejected_send and not connection.options.force_sync_send
         )
         if self.attached.done():
             self.attached = Answer()
-        attached = self.attached
-        self.link = self.session.engine_session.sender(
+        name = connection.unique_name("coordinator")
+        self.link = self._session.engine_session.sender(
             name,
             source=Source(address=name, outcomes=OUTCOMES),
             target=Coordinator(capabilities=(LOCAL_TRANSACTIONS,)),
             context=self,
         )
-        self.declare()
-        return attached
+        self._declare()
+        return self.attached
 
-    def declare(self) -> None:
-        self.state = DECLARING
-        self.declaring = self._control(Declare())
-
-    def _control(self, command: Declare | Discharge) -> Future[Any]:
-        answer: Future[Any] = Answer()
-        self._unsent.append((encode_control(command), answer))
+    def _send_command(self, command: Declare | Discharge) -> Future[Any]:
+        response: Future[Any] = Answer()
+        self._unsent_commands.append((encode_control(command), response))
         self.on_credit()
-        return answer
+        return response
 
     def on_credit(self) -> None:
-        """Send the control messages for which the coordinator has granted credit."""
         link = self.link
-        while self._unsent and link is not None and link.credit > 0:
-            payload, answer = self._unsent.popleft()
-            link.send(payload, context=answer)
-
-    # -- what happened ---------------------------------------------------------------------------------------------
+        while self._unsent_commands and link is not None and link.credit > 0:
+            payload, response = self._unsent_commands.popleft()
+            link.send(payload, context=response)
 
     def on_attached(self) -> None:
-        """The coordinator's capabilities are looked at by the controller, who detaches if they do not do (4.5.1)."""
         link = self.link
         if link is None or link.remote_target is None:
-            return  # the detach with the reason follows
-        target = link.remote_target
-        capabilities = target.capabilities if isinstance(target, Coordinator) else ("none",)
-        # Some brokers say nothing of what they can do, and can.
-        if capabilities and LOCAL_TRANSACTIONS not in capabilities:
+            return  # A detach with the reason follows (Part 2, 2.6.3).
+        error = _unusable_coordinator_error(link)
+        if error is None:
+            complete(self.attached)
+        else:
             link.context = None
             link.detach(closed=True)
-            self.lost(UnsupportedFeatureError("the broker's coordinator has no local transactions", scope="link"))
-            return
-        if 0 < link.remote_max_message_size < LARGEST_CONTROL:
-            limit = link.remote_max_message_size
-            link.context = None
-            link.detach(closed=True)
-            self.lost(no_room(limit))
-            return
-        settle(self.attached)
+            self.fail(error)
 
     def on_detached(self, error: AmqpError | None) -> None:
         link = self.link
         if link is not None and link.attached:
             link.detach(closed=True)
-        reason = f": {error.description or error.condition}" if error is not None else ""
-        condition = error.condition if error is not None else None
         if link is not None and link.remote_target is None:
-            self.lost(no_coordinator(reason, condition))
+            self.fail(no_coordinator_error(typed_error(JMSError, "the coordinator link was refused", error, "link")))
             return
-        text = f"the broker closed the transaction coordinator link{reason}"
-        rolled_back = condition is not None and condition.startswith("amqp:transaction:")
-        cause = TransactionRolledBackError(text, scope="transaction", condition=condition)
-        if self._is_discharging and not self.committing:
-            settle(self.discharging, ACCEPTED)  # "all of the non-discharged transactions are ... rolled back" (4.1)
-        self.lost(cause, in_doubt=not rolled_back)
+        if not self._is_commit:
+            complete(self._discharging, ACCEPTED)  # Closing the link achieves a pending rollback.
+        context = "the broker closed the transaction coordinator link"
+        is_rolled_back = error is not None and error.condition.startswith("amqp:transaction:")
+        self.fail(typed_error(TransactionRolledBackError, context, error, "transaction"), in_doubt=not is_rolled_back)
 
-    @property
-    def _is_discharging(self) -> bool:
-        """A discharge waits for its answer."""
-        return self.discharging is not None and not self.discharging.done()
+    # Failures
 
-    def lost(self, cause: JMSError, in_doubt: bool = False) -> None:
-        """The control link is gone: what it declared is rolled back, or unknown where a commit was under way."""
-        if self._is_discharging and self.committing:
+    def fail(self, cause: JMSError, in_doubt: bool = False) -> None:
+        """Handle the loss of the control link. With `in_doubt`, a pending commit may have succeeded."""
+        if self._is_discharging and self._is_commit:
             if in_doubt:
-                cause = self._doubt(f"the answer to the commit was lost: {cause}", cause)
+                cause = self._in_doubt_error(f"the response to the commit was lost: {cause}", cause)
             _log.warning("a commit did not succeed: %s", cause)
-        fail(self.discharging, cause)
-        fail(self.declaring, cause)
-        fail(self.attached, cause)
-        self._end_link(cause)
+        for future in (self._discharging, self.declaring, self.attached):
+            fail(future, cause)
+        self._drop_link(cause)
 
-    def interrupted(self, cause: JMSError, broken: Interrupted) -> None:
-        """The connection is lost and will be made again, with a new control link; `attach` follows then.
-
-        A commit that had been said is in doubt, one that had not is undone with the rest.  A rollback is done.
-        """
-        if self._is_discharging and not self.committing:
-            settle(self.discharging, ACCEPTED)
+    def on_interrupted(self, cause: JMSError, interruption: Interrupted) -> None:
+        """Prepare for a reconnect. A pending rollback succeeds; a pending commit is in doubt if it was sent."""
+        if not self._is_commit:
+            complete(self._discharging, ACCEPTED)
         elif self._is_discharging:
             error: JMSError
-            if any(answer is self.discharging for _, answer in self._unsent):
-                text = f"the connection was lost before the commit was said: {cause}"
-                error = TransactionRolledBackError(text, scope="transaction", condition=cause.condition)
-                error.__cause__ = cause
+            if any(response is self._discharging for _, response in self._unsent_commands):
+                text = f"the connection was lost before the commit was sent: {cause}"
+                error = wrap_error(TransactionRolledBackError, text, cause, "transaction")
             else:
-                error = self._doubt(f"the answer to the commit was lost: {cause}", cause)
+                error = self._in_doubt_error(f"the response to the commit was lost: {cause}", cause)
             _log.warning("a commit did not succeed: %s", error)
-            fail(self.discharging, error)
-        fail(self.declaring, broken)
-        if self.session.restoring:
-            fail(self.attached, broken)
-        self._end_link(cause)
+            fail(self._discharging, error)
+        fail(self.declaring, interruption)
+        if self._session.restoring:
+            fail(self.attached, interruption)
+        self._drop_link(cause)
 
-    def _end_link(self, cause: JMSError) -> None:
+    def _drop_link(self, cause: JMSError) -> None:
         if self.has_work:
             _log.warning("a transaction was lost with %d messages sent in it: %s", self.sent, cause)
-            self.broken = cause
-        self._unsent.clear()
+            self.loss = cause
+        self._unsent_commands.clear()
         self.link = None
-        self._forget()
+        self._reset()
 
-    def orphan(self) -> None:
-        """A connection that stood is lost: the transaction that is open now ends with the application's next word."""
+    def mark_orphaned(self) -> None:
+        """Record that an established connection was lost while the transaction was open."""
         self.orphaned = not self._is_discharging
 
-    def sending(self) -> None:
-        """A message sent while the connection is lost belongs to the transaction that was (scenario 167).
+    def on_link_detached(self, label: str, error: AmqpError | None) -> None:
+        """Prevent the commit after the broker detached a link whose work it may not have received.
 
-        Once the application has ended that one, what it sends belongs to the next, for which it waits.
+        A commit that has already been sent becomes in doubt.
         """
-        if self.orphaned and self.broken is None and self.session.connection.offline:
-            text = "a message was sent in the transaction while the connection was lost"
-            self.broken = ConnectionLostError(text, scope="connection")
+        if self.has_work or (self._is_discharging and self._is_commit):
+            context = f"the broker detached the {label} in the middle of the transaction"
+            self._set_rollback_only(typed_error(JMSError, context, error, "transaction"))
 
-    def spoil(self, text: str) -> None:
-        """The broker detached a link that may have work of the transaction under way: what had not arrived is lost.
+    def _set_rollback_only(self, reason: JMSError) -> None:
+        self.rollback_reason = self.rollback_reason or reason
+        complete(self._confirmed)
 
-        So the transaction may not be whole at the broker, and is not committed; one whose commit is under way is in
-        doubt.
-        """
-        if self.spoiled is None and (self.has_work or (self._is_discharging and self.committing)):
-            self.spoiled = JMSError(f"{text} in the middle of the transaction", scope="transaction")
-
-    def _doubt(self, text: str, cause: JMSError | None) -> TransactionInDoubtError:
-        """The error of a commit of which nobody here knows how it ended, with what helps to find out."""
-        txn_id, sent, received, last_sent, last_received = self._discharged
+    def _in_doubt_error(self, text: str, cause: JMSError | None) -> TransactionInDoubtError:
+        """Return an error with the details that help the application find out whether the commit succeeded."""
+        summary = self._summary
+        assert summary is not None
         error = TransactionInDoubtError(
-            text, scope="transaction", condition=None if cause is None else cause.condition,
-            transaction_id=txn_id, sent=sent, received=received,
-            last_sent_id=_message_id(last_sent), last_received_id=_message_id(last_received),
-        )  # fmt: skip
+            text,
+            scope="transaction",
+            condition=None if cause is None else cause.condition,
+            description=None if cause is None else cause.description,
+            transaction_id=summary.txn_id,
+            sent=summary.sent,
+            received=summary.received,
+            last_sent_id=_message_id(summary.last_sent),
+            last_received_id=_message_id(summary.last_received),
+        )
         error.__cause__ = cause
         return error
 
+    # Sends
+
+    def before_send(self) -> None:
+        """Treat a send during an outage as part of the orphaned transaction, so that its commit fails.
+
+        After the application has ended that transaction, sends wait for the next one instead.
+        """
+        if self.orphaned and self.loss is None and self._connection.offline:
+            text = "a message was sent in the transaction while the connection was lost"
+            self.loss = ConnectionLostError(text, scope="connection")
+
     def on_send_outcome(self, delivery: Delivery, error: JMSError | None) -> None:
-        """Record the outcome of a send. A send that was not accepted makes the commit fail."""
-        if delivery in self.unconfirmed:
-            self.unconfirmed.remove(delivery)
-            self.spoiled = self.spoiled or error
-            if not self.unconfirmed:
-                settle(self._confirmed)
+        """Record the outcome of an unconfirmed send. Any error makes the commit fail."""
+        if error is not None:
+            self._set_rollback_only(error)
+        self.unconfirmed.discard(delivery)
+        if not self.unconfirmed:
+            complete(self._confirmed)
 
     def wait_for_sends(self) -> Procedure[None]:
-        """Wait until the broker has accepted or rejected every send in the transaction."""
-        if self.unconfirmed and self.spoiled is None:
-            self._confirmed = Answer()
-            try:
-                yield self._confirmed, self.session.connection.request_deadline()
-            except OperationTimeoutError as error:
-                self.spoiled = self.spoiled or error
+        """Wait until the broker has accepted every send, or the transaction can no longer be committed."""
+        if not self.unconfirmed or self.rollback_reason is not None:
+            return
+        self._confirmed = Answer()
+        try:
+            yield self._confirmed, self._connection.request_deadline()
+        except OperationTimeoutError:
+            if self.unconfirmed:
+                text = f"the broker did not confirm {len(self.unconfirmed)} send(s) within request_timeout"
+                self._set_rollback_only(OperationTimeoutError(text, scope="transaction"))
+        finally:
+            self._confirmed = None
 
-    def _forget(self) -> None:
-        self.unconfirmed.clear()
-        settle(self._confirmed)
-        self.state = NONE
-        self.accepted = self.posting = self.spoiled = None
-        self.retired = {}
-        self.sent = self.received = 0
-        self.last_sent = self.last_received = b""
+    # Declare and discharge
 
-    def _on_declared(self, outcome: Any) -> None:
-        if not isinstance(outcome, Declared):
-            self._forget()
-            raise refused("declare a transaction", outcome)
-        self.state = DECLARED
-        self.orphaned = False
-        self.posting = TransactionalState(outcome.txn_id)
-        self.accepted = TransactionalState(outcome.txn_id, ACCEPTED)
-        self.session.prompt()
+    def _declare(self) -> None:
+        self._state = DECLARING
+        self.declaring = self._send_command(Declare())
 
-    # -- procedures ------------------------------------------------------------------------------------------------
+    def wait_declared(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]:
+        """Wait for a transaction, declaring a new one if the last was lost before it had any work.
 
-    def ready(self, deadline: float | None = None, party: Waiting | None = None) -> Procedure[None]:
-        """Wait until a transaction is declared; attach and declare again where the last one was lost unused.
-
-        At most `request_timeout` seconds, and not beyond `deadline`; for the session's sake, or that of `party`.
+        The wait ends at `deadline` or after `request_timeout`. `waiter` defaults to the session's.
         """
-        connection = self.session.connection
+        connection = self._connection
         while True:
-            self.session.check()
-            if self.broken is not None or self.state not in (NONE, DECLARING):
+            self._session.check()
+            if self.loss is not None or self._state not in (NONE, DECLARING):
                 return
             limit = connection.request_deadline()
             if deadline is not None:
                 limit = deadline if limit is None else min(limit, deadline)
-            if self.state == NONE:
+            if self._state == NONE:
                 if connection.offline:
-                    yield from connection.until_online(limit, party or self.session)
+                    yield from connection.wait_online(limit, waiter or self._session.reconnect_waiter)
                     continue
                 if self.link is None:
                     self.attach()
                 else:
-                    self.declare()
+                    self._declare()
             declaring = self.declaring
             assert declaring is not None
             try:
                 outcome = yield declaring, limit
             except Interrupted:
                 continue
-            if self.declaring is declaring and self.state == DECLARING:
-                self._on_declared(outcome)
+            self._on_declare_outcome(declaring, outcome)
 
-    def discharge(self, failed: bool) -> Procedure[None]:
+    def _on_declare_outcome(self, declaring: Future[Any], outcome: object) -> None:
+        if self.declaring is not declaring or self._state != DECLARING:
+            return  # Another call has handled the outcome, or the link has been lost since.
+        if not isinstance(outcome, Declared):
+            self._reset()
+            raise _command_error(JMSError, "the broker refused to declare a transaction", outcome)
+        self._state = DECLARED
+        self.orphaned = False
+        self.posting = TransactionalState(outcome.txn_id)
+        self.accepted = TransactionalState(outcome.txn_id, ACCEPTED)
+        self._session.wake_dispatcher()
+
+    def discharge(self, commit: bool) -> Procedure[None]:
         """Commit or roll back, and declare the next transaction in the same write.
 
-        Raises `TransactionRolledBackError` when the coordinator rejects a commit.
+        Raises:
+            TransactionRolledBackError: The coordinator rejected the commit.
+            TransactionInDoubtError: The outcome of the commit is unknown.
         """
-        assert self.posting is not None
-        txn_id = self.posting.txn_id
-        self._discharged = (txn_id, self.sent, self.received, self.last_sent, self.last_received)
-        self._forget()
-        self.state = DISCHARGING
-        self.committing = not failed
-        answer = self.discharging = self._control(Discharge(txn_id, failed))
-        following = self.declaring = self._control(Declare())
-        deadline = self.session.connection.request_deadline()
+        response = self._send_discharge(commit)
+        declaring = self.declaring = self._send_command(Declare())
+        deadline = self._connection.request_deadline()
         try:
-            outcome = yield answer, deadline
-            spoiled, self.spoiled = self.spoiled, None
-            if spoiled is not None and isinstance(outcome, Accepted):
-                raise self._doubt(f"the commit may have been done without all that was in it: {spoiled}", spoiled)
+            outcome = yield response, deadline
+            reason, self.rollback_reason = self.rollback_reason, None
+            if reason is not None and isinstance(outcome, Accepted):
+                raise self._in_doubt_error(f"the broker may have committed only part of the work: {reason}", reason)
         except OperationTimeoutError as error:
-            self.state = DECLARING  # the declare behind it is still on its way
-            if failed:
+            if not commit:
                 raise
             text = f"the broker has not answered the commit: {error}"
             _log.warning("a commit is in doubt: %s", text)
-            raise self._doubt(text, None) from None
-        except BaseException:
-            if self.state == DISCHARGING:  # interrupted: the declare behind it is on its way
-                self.state = DECLARING
-            raise
+            raise self._in_doubt_error(text, None) from None
         finally:
-            self.discharging = None
-            self._discharged = (b"", 0, 0, b"", b"")
-        if self.state == DISCHARGING:
-            self.state = DECLARING
-            yield from self._follow(following, deadline)
-        if not isinstance(outcome, Accepted) and not failed:
-            cause = rolled_back(outcome)
-            _log.warning("a commit did not succeed: %s", cause)
-            raise cause
+            self._discharging = self._summary = None
+            if self._state == DISCHARGING:
+                self._state = DECLARING
+        if self._state == DECLARING and self.declaring is declaring:
+            try:
+                self._on_declare_outcome(declaring, (yield declaring, deadline))
+            except JMSError:
+                pass  # This must not hide the outcome of the discharge. The next operation retries or reports it.
+        if commit and not isinstance(outcome, Accepted):
+            failure = _command_error(TransactionRolledBackError, "the broker rolled the transaction back", outcome)
+            _log.warning("a commit did not succeed: %s", failure)
+            raise failure
 
-    def _follow(self, following: Future[Any], deadline: float | None) -> Procedure[None]:
-        """Take the declare's answer in. Whatever becomes of it, the discharge before it stands as it was answered."""
-        try:
-            declared = yield following, deadline
-        except JMSError:
-            return  # whoever works next declares again, or waits on, and hears why
-        if self.state != DECLARING or self.declaring is not following:
-            return
-        if isinstance(declared, Declared):
-            self._on_declared(declared)
-        else:
-            self.state = NONE
+    def close(self) -> Procedure[None]:
+        """Roll back the open transaction without declaring another."""
+        if self._state == DECLARED:
+            yield self._send_discharge(commit=False), self._connection.request_deadline()
+            self._state, self._summary = NONE, None
 
-    def end(self) -> Procedure[None]:
-        """Roll back what is open, for a session that closes (scenario 128)."""
-        if self.state != DECLARED or self.posting is None:
-            return
+    def _send_discharge(self, commit: bool) -> Future[Any]:
+        assert self.posting is not None
         txn_id = self.posting.txn_id
-        self._forget()
-        self.state = DISCHARGING
-        self.committing = False
-        answer = self.discharging = self._control(Discharge(txn_id, True))
-        yield answer, self.session.connection.request_deadline()
-        self.state = NONE
+        self._summary = _Summary(txn_id, self.sent, self.received, self.last_sent, self.last_received)
+        self._reset()
+        self._state = DISCHARGING
+        self._is_commit = commit
+        self._discharging = self._send_command(Discharge(txn_id, not commit))
+        return self._discharging
+
+    def _reset(self) -> None:
+        self._state = NONE
+        self.accepted = self.posting = self.rollback_reason = None
+        self.sources = {}
+        self.sent = self.received = 0
+        self.last_sent = self.last_received = b""
+        self.unconfirmed.clear()
+        complete(self._confirmed)
+
+
+def no_coordinator_error(cause: JMSError) -> JMSError:
+    """Return the error for a broker that refused the control link."""
+    error_class = JMSSecurityError if cause.condition == "amqp:unauthorized-access" else UnsupportedFeatureError
+    return wrap_error(error_class, f"{_NO_TRANSACTIONS}: {cause}", cause, "link")
+
+
+def _unusable_coordinator_error(link: Link) -> JMSError | None:
+    """Check that the coordinator meets our needs, which is the controller's duty (Part 4, 4.5.1)."""
+    target, limit = link.remote_target, link.remote_max_message_size
+    # Some brokers support local transactions but list no capabilities.
+    if not isinstance(target, Coordinator) or (target.capabilities and LOCAL_TRANSACTIONS not in target.capabilities):
+        return UnsupportedFeatureError("the broker's coordinator has no local transactions", scope="link")
+    if 0 < limit < MAX_COMMAND_SIZE:
+        return SendRejectedError(
+            f"{_NO_TRANSACTIONS}: a commit has up to {MAX_COMMAND_SIZE} bytes, but the broker accepts at most {limit}",
+            scope="link",
+            condition=MESSAGE_SIZE_EXCEEDED,
+            info={"message-size": MAX_COMMAND_SIZE, "max-message-size": limit},
+        )
+    return None
+
+
+def _command_error(error_class: type[JMSError], context: str, outcome: object) -> JMSError:
+    if isinstance(outcome, Rejected):
+        return typed_error(error_class, context, outcome.error, "transaction")
+    return error_class(f"{context}: {outcome!r}", scope="transaction")
 
 
 def _message_id(payload: bytes) -> str | None:
-    """The id of a message as the application knows it, or None."""
-    found = peek_properties(payload, MESSAGE_ID)[0] if payload else None
-    return found if isinstance(found, str) else None
-
-
-def no_room(limit: int) -> SendRejectedError:
-    """What a transaction meets whose commit might be more than the broker takes of any message."""
-    return SendRejectedError(
-        f"the broker has no transactions for this session: a commit has up to {LARGEST_CONTROL} octets, "
-        f"the broker takes {limit} at most",
-        scope="link",
-        condition=MESSAGE_SIZE_EXCEEDED,
-        info={"message-size": LARGEST_CONTROL, "max-message-size": limit},
-    )
-
-
-def no_coordinator(reason: str, condition: str | None) -> JMSError:
-    text = f"the broker has no transactions for this session{reason}"
-    kind = JMSSecurityError if condition == "amqp:unauthorized-access" else UnsupportedFeatureError
-    return kind(text, scope="link", condition=condition)
-
-
-def refused(what: str, outcome: Any) -> JMSError:
-    error = outcome.error if isinstance(outcome, Rejected) else None
-    condition = error.condition if error else None
-    reason = (error.description or error.condition) if error else repr(outcome)
-    return JMSError(f"the broker refused to {what}: {reason}", scope="transaction", condition=condition)
-
-
-def rolled_back(outcome: Any) -> TransactionRolledBackError:
-    error = outcome.error if isinstance(outcome, Rejected) else None
-    condition = error.condition if error else None
-    description = error.description if error else None
-    return TransactionRolledBackError(
-        f"the broker rolled the transaction back: {description or condition or outcome!r}",
-        scope="transaction",
-        condition=condition,
-        description=description,
-    )
+    message_id = peek_properties(payload, MESSAGE_ID)[0] if payload else None
+    return message_id if isinstance(message_id, str) else None

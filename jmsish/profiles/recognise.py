@@ -1,4 +1,4 @@
-"""Which kind of broker a peer is, by what it says in its open, and by the host where it says nothing."""
+"""Identifies a broker and its features from its open frame or host name."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _BY_PRODUCT: tuple[tuple[str, str], ...] = (
     (r".*solace.*", "solace"),
     (r".*service ?bus.*", "servicebus"),
 )
-"""Patterns of the property ``product``, in small letters; the first that fits counts."""
+"""Patterns for the lower-cased ``product`` property, with their profile names. The first match wins."""
 
-_AZURE = re.compile(r".*\.servicebus\.(windows\.net|chinacloudapi\.cn|usgovcloudapi\.net)\.?", re.IGNORECASE)
-"""Azure Service Bus says nothing of itself; its hosts have these names."""
+_SERVICE_BUS_HOST = re.compile(r".*\.servicebus\.(windows\.net|chinacloudapi\.cn|usgovcloudapi\.net)\.?", re.IGNORECASE)
+"""Azure Service Bus sends no product name, so it is identified by its host name."""
 
 _RABBITMQ_4 = 4
 
@@ -33,9 +33,15 @@ _RABBITMQ_4 = 4
 def recognise(
     properties: Mapping[Any, Any] | None, capabilities: Iterable[str] = (), host: str | None = None
 ) -> Profile:
-    """The profile of a peer whose open had these properties and offered capabilities; `UNKNOWN` where none fits.
+    """Select the profile for a broker.
 
-    ``host`` is the host name that the open was sent to.
+    Args:
+        properties: The properties of the broker's open frame.
+        capabilities: The capabilities that the broker offered. They do not affect the result.
+        host: The host name that the client sent in its open frame.
+
+    Returns:
+        The matching profile, or `UNKNOWN`.
     """
     properties = properties or {}
     product = str(properties.get("product") or "").strip().lower()
@@ -44,33 +50,46 @@ def recognise(
             if name == "rabbitmq" and version_of(properties) < (_RABBITMQ_4,):
                 name = "rabbitmq-3"
             return PROFILES[name]
-    if host is not None and _AZURE.fullmatch(host):
+    if host is not None and _SERVICE_BUS_HOST.fullmatch(host):
         return PROFILES["servicebus"]
     return UNKNOWN
 
 
-_OFFERED = (
+_ADVERTISED_FEATURES = (
     (ANONYMOUS_RELAY, "ANONYMOUS-RELAY", "the broker has no anonymous relay: a link is attached for each destination"),
     (SHARED, "SHARED-SUBS", "the broker does not offer shared subscriptions"),
     (DELAY, "DELAYED_DELIVERY", "the broker does not offer delayed delivery"),
 )
-"""What has to be offered, by the connection or later by a link (M34)."""
+"""Features that a broker must advertise, each with its capability and the explanation if it is absent."""
 
 
 def missing_at(profile: Profile, capabilities: Iterable[str]) -> Mapping[str, str]:
-    """The features that a broker lacks: those of its profile, and those that its connection did not offer.
+    """List the features that a broker lacks.
 
-    What a profile says to be offered on links only is not missing.
+    Args:
+        profile: The broker's profile.
+        capabilities: The capabilities offered in its open frame.
+
+    Returns:
+        An explanation for each feature that the profile rules out or the broker did not offer. Features that
+        the broker offers per link are not listed.
     """
     missing = dict(profile.lacks)
-    for feature, capability, sentence in _OFFERED:
+    for feature, capability, explanation in _ADVERTISED_FEATURES:
         on_link = feature == DELAY and (profile.is_delay_per_link or profile.delay_annotation is not None)
         if capability not in capabilities and not on_link:
-            missing.setdefault(feature, sentence)
+            missing.setdefault(feature, explanation)
     return missing
 
 
 def version_of(properties: Mapping[Any, Any] | None) -> tuple[int, ...]:
-    """The numbers at the beginning of the property ``version``; none where it has none."""
-    found = re.match(r"\d+(\.\d+)*", str((properties or {}).get("version") or ""))
-    return tuple(map(int, found[0].split("."))) if found else ()
+    """Parse a broker's version.
+
+    Args:
+        properties: The properties of the broker's open frame.
+
+    Returns:
+        The leading numbers of the ``version`` property, such as ``(4, 2, 5)``, or an empty tuple.
+    """
+    match = re.match(r"\d+(\.\d+)*", str((properties or {}).get("version") or ""))
+    return tuple(map(int, match[0].split("."))) if match else ()

@@ -1,7 +1,7 @@
-"""Shared access signatures of Azure Service Bus: connection strings, and tokens made from a key.
+"""Azure Service Bus connection strings and shared access signature (SAS) tokens.
 
-A connection string is ``Endpoint=sb://HOST/;SharedAccessKeyName=NAME;SharedAccessKey=KEY[;EntityPath=…]``, as the
-portal shows it.  A token says that who has the key lets its bearer use an address until some second of the epoch.
+A connection string has the form ``Endpoint=sb://HOST/;SharedAccessKeyName=NAME;SharedAccessKey=KEY``. A token signed
+with the key grants access to one address until it expires.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["AccessKey", "ConnectionString", "expiry_of", "is_connection_string",
 
 SAS_TOKEN = "servicebus.windows.net:sastoken"
 WEB_TOKEN = "jwt"
-"""The types of tokens that the node ``$cbs`` takes."""
+"""The token types that the ``$cbs`` node accepts."""
 
 _SIGNATURE = "SharedAccessSignature "
 _ENDPOINT = re.compile(r"\w+://(?P<authority>([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?)(/.*)?")
@@ -28,29 +28,29 @@ _ENDPOINT = re.compile(r"\w+://(?P<authority>([\w.-]+|\[[0-9A-Fa-f:.]+\])(:\d+)?
 
 @dataclass(frozen=True, slots=True)
 class AccessKey:
-    """The name of a key, and the key."""
+    """A named shared access key."""
 
     name: str
     key: str = field(repr=False)
 
     def token(self, audience: str, expiry: int) -> str:
-        """A token for an audience, such as ``amqp://HOST/QUEUE``, that holds until `expiry` (seconds of the epoch)."""
+        """Sign a token for an audience such as ``amqp://HOST/QUEUE``. `expiry` is in seconds since the epoch."""
         resource = quote_plus(audience)
-        signed = hmac.new(self.key.encode(), f"{resource}\n{expiry}".encode(), sha256).digest()
-        signature = quote_plus(base64.b64encode(signed))
+        digest = hmac.new(self.key.encode(), f"{resource}\n{expiry}".encode(), sha256).digest()
+        signature = quote_plus(base64.b64encode(digest))
         return f"{_SIGNATURE}sr={resource}&sig={signature}&se={expiry}&skn={quote_plus(self.name)}"
 
 
 def type_of(token: str) -> str:
-    """Which type of token this is: a shared access signature, or else a web token (JWT)."""
+    """Return the token type: a shared access signature, or otherwise a JSON Web Token."""
     return SAS_TOKEN if token.startswith(_SIGNATURE) else WEB_TOKEN
 
 
 def expiry_of(token: str) -> int | None:
-    """Until when a token holds, in seconds of the epoch; None where it does not say."""
+    """Return a token's expiry time in seconds since the epoch, or None if it has none."""
     if token.startswith(_SIGNATURE):
-        found = parse_qs(token.removeprefix(_SIGNATURE)).get("se")
-        return int(found[0]) if found and found[0].isascii() and found[0].isdigit() else None
+        values = parse_qs(token.removeprefix(_SIGNATURE)).get("se")
+        return int(values[0]) if values and values[0].isascii() and values[0].isdigit() else None
     parts = token.split(".")
     if len(parts) != 3:  # noqa: PLR2004  # header, claims, signature
         return None

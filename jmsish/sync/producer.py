@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from jmsish._api.session import CompletionListener, Duration, ProducerFace, forbid_in_completion
 from jmsish._api.streams import Parts, message_size, pieces_of, size_of_stream
-from jmsish.client.producer import ClientProducer, StreamedSend, rejection
+from jmsish.client.errors import rejection
+from jmsish.client.producer import ClientProducer
+from jmsish.client.streamed_send import StreamedSend
 from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.modes import DeliveryMode

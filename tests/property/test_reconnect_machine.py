@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
+from jmsish.client.errors import rejection
 from jmsish.client.operations import Answer
-from jmsish.client.producer import rejection
 from jmsish.errors import ConnectionLostError, TransactionInDoubtError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig

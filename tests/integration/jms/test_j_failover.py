@@ -295,7 +295,7 @@ async def test_rule_33_a_close_ends_a_receive_while_the_connection_is_away(face:
     mending.cut()
     await mending.log.until("ConnectionInterrupted")
     waiting = await face.spawn(getattr(consumer, call)())
-    await face.eventually(lambda: play.connection._core.waiting_online > 0, lambda: "nobody waits for the connection")
+    await face.eventually(lambda: play.connection._core.online_waiters > 0, lambda: "nobody waits for the connection")
     closing: Any = {"consumer": consumer, "session": play.session, "connection": play.connection}[target]
     await closing.close()
     assert await waiting is None
@@ -308,7 +308,7 @@ async def test_who_waits_for_a_connection_that_is_away_hears_of_its_close(face: 
     mending.cut()
     await mending.log.until("ConnectionInterrupted")
     waiting = await face.spawn(outcome(play.connection.create_session()))
-    await face.eventually(lambda: play.connection._core.waiting_online > 0, lambda: "nobody waits for the connection")
+    await face.eventually(lambda: play.connection._core.online_waiters > 0, lambda: "nobody waits for the connection")
     await play.connection.close()
     assert isinstance(await waiting, jmsish.IllegalStateError)
 
@@ -487,7 +487,7 @@ async def test_m110_a_part_that_is_not_taken_back_ends_the_connection(face: Face
     error = await waiting
     assert isinstance(error, jmsish.InvalidSelectorError)
     error = await outcome(play.connection.create_session())
-    assert isinstance(error, jmsish.ConnectionLostError) and "did not take back the consumer of" in str(error)
+    assert isinstance(error, jmsish.ConnectionLostError) and "did not restore the consumer of" in str(error)
     assert play.connection.is_closed
 
 

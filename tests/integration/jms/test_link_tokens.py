@@ -58,7 +58,7 @@ async def test_a_token_that_has_run_out_is_refused_to_who_wants_the_link(face: F
     connection = await face.connect(cbs=True, token=lambda: web_token(1000))
     session = await connection.create_session()
     error = await outcome(session.create_producer(session.create_queue("orders")))
-    assert isinstance(error, jmsish.JMSSecurityError) and "takes no token of ours: ExpiredToken" in str(error)
+    assert isinstance(error, jmsish.JMSSecurityError) and "rejected the token: ExpiredToken" in str(error)
     assert "signature" not in str(error)
 
 

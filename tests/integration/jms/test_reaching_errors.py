@@ -177,7 +177,7 @@ async def test_a_token_that_is_none_is_an_attempt_that_failed(
     await face.sight("orders").comes_to(1)
     said = [record for record in caplog.records if record.name == "jmsish.client"]
     assert not [record for record in said if record.exc_info], "no fault inside the client"
-    refused = [record.getMessage() for record in said if "is not reached" in record.getMessage()]
+    refused = [record.getMessage() for record in said if "could not connect" in record.getMessage()]
     assert len(refused) == 1 and "(stage: SASL)" in refused[0] and "secret" not in caplog.text
 
 
@@ -198,7 +198,7 @@ async def test_a_file_that_is_away_for_a_moment_is_an_attempt_that_failed(face: 
         """The file is there again once somebody has missed it."""
 
         def filter(self, record: logging.LogRecord) -> bool:
-            if "is not reached" in record.getMessage():
+            if "could not connect" in record.getMessage():
                 log.add(record.getMessage())
                 authority.cert_pem.write_to_path(ca)
             return True

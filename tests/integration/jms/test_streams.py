@@ -236,7 +236,7 @@ async def test_the_next_message_ends_the_reading(face: Face, mode: str) -> None:
     """The session goes on: what is not read of the message before is skipped, and reading it is an error."""
     play, consumer, (message, body) = await partly_read(face, mode)
     await expect(consumer, "m2 none")
-    with pytest.raises(jmsish.IllegalStateError, match="goes on"):
+    with pytest.raises(jmsish.IllegalStateError, match="no longer available"):
         await body.read(1)
     if mode != "auto":
         await play.settle(message)
@@ -248,7 +248,7 @@ async def test_settling_before_the_end_skips_the_rest(face: Face, mode: str) -> 
     """`acknowledge` or `commit` take the message as it is."""
     play, consumer, (message, body) = await partly_read(face, mode)
     await play.settle(message)
-    with pytest.raises(jmsish.IllegalStateError, match="goes on"):
+    with pytest.raises(jmsish.IllegalStateError, match="no longer available"):
         await body.read(1)
     await play.queue.comes_to(1)
     (m2, _) = await expect(consumer, "m2 none")
@@ -261,7 +261,7 @@ async def test_giving_back_in_mid_body(face: Face, mode: str) -> None:
     """Recover and rollback: it comes again, counted, and whole."""
     play, consumer, (_, body) = await partly_read(face, mode)
     await play.give_back()
-    with pytest.raises(jmsish.IllegalStateError, match="goes on"):
+    with pytest.raises(jmsish.IllegalStateError, match="no longer available"):
         await body.read(1)
     message: Any = await consumer.receive(timeout=30)
     assert message.jms_redelivered and message.delivery_count == 2

@@ -73,7 +73,7 @@ async def test_it_goes_back_and_is_told(face: Face, payload: bytes) -> None:
     await expect(consumer, "good none none")
     (error,) = await heard.reach(1)
     assert isinstance(error, jmsish.MessageFormatError)
-    assert "a message on queue://orders cannot be read and was given back, for others to read: " in str(error)
+    assert "a message on queue://orders cannot be read and was returned to the broker as undeliverable: " in str(error)
     if payload in (UNREADABLE["a body that ends too early"], UNREADABLE["a footer that ends too early"]):
         await play.queue.comes_to(0, acquired=0)
         with ForeignClient(face) as client:
@@ -116,7 +116,7 @@ async def test_what_comes_settled_cannot_go_back(face: Face) -> None:
     session = await play.connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.NONE)
     await expect(await session.create_consumer(play.destination), "good none")
     (error,) = await heard.reach(1)
-    assert "cannot be read and was passed over" in str(error)
+    assert "cannot be read and was skipped" in str(error)
     await play.queue.holds(0)
 
 
@@ -138,7 +138,7 @@ async def test_a_browser_passes_over_it(face: Face) -> None:
     browser = await play.session.create_browser(play.destination)
     assert [message.body async for message in browser] == ["good"]
     (error,) = await heard.reach(1)
-    assert "cannot be read and was passed over" in str(error)
+    assert "cannot be read and was skipped" in str(error)
     await play.queue.holds(2, acquired=0)
 
 
@@ -164,7 +164,7 @@ async def test_without_an_exception_listener_the_log_has_it(face: Face, caplog: 
         client.put("orders", UNREADABLE["text for a map"])
     with caplog.at_level(logging.WARNING, "jmsish.client"):
         await expect(await play.consumer(), "none")
-    assert "cannot be read and was given back" in caplog.text
+    assert "cannot be read and was returned" in caplog.text
 
 
 async def test_a_body_of_octets_is_never_unreadable(face: Face) -> None:

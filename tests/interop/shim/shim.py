@@ -17,7 +17,7 @@ import contents
 import typed
 
 import jmsish
-from jmsish.client.producer import rejection
+from jmsish.client.errors import rejection
 from jmsish.codec.message.encoder import encode_message
 from jmsish.codec.message.sections import Header
 from jmsish.message.fields import AMQP_VALUE

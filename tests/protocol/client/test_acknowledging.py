@@ -38,7 +38,7 @@ def outcomes(peer: Peer) -> list[Frame]:
 
 def test_m81_auto_accepts_before_receive_returns() -> None:
     """Settled, and one disposition a message: nothing is left to do when the application has it."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, AUTO)
     for number in range(2):
         assert consumer.receive_now() is not None
@@ -47,7 +47,7 @@ def test_m81_auto_accepts_before_receive_returns() -> None:
 
 def test_m81_auto_accepts_when_the_listener_has_returned() -> None:
     """Not before: until then the message is the broker's."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, AUTO)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
@@ -58,7 +58,7 @@ def test_m81_auto_accepts_when_the_listener_has_returned() -> None:
 
 def test_m113_d12_dups_ok_is_no_other_name_of_auto() -> None:
     """Ten at a time, the rest a second after the last receive; Qpid JMS has AUTO for it."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, DUPS_OK, 12, prefetch=100)
     peer.core.tick(100.0)
     peer.receive(consumer, 9)
@@ -74,7 +74,7 @@ def test_m113_d12_dups_ok_is_no_other_name_of_auto() -> None:
 @pytest.mark.parametrize("mode", [AUTO, DUPS_OK])
 def test_m86_m113_d6_what_a_listener_raised_on_is_failed_and_not_released(mode: AcknowledgeMode) -> None:
     """So that its count goes up; what was not read goes back behind it, uncounted, and credit is given again."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, mode, 3, prefetch=10)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
@@ -85,7 +85,7 @@ def test_m86_m113_d6_what_a_listener_raised_on_is_failed_and_not_released(mode: 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL, AcknowledgeMode.TRANSACTED])
 def test_m86_in_other_modes_nothing_is_said_of_it(mode: AcknowledgeMode) -> None:
     """The application gives it back, or does not."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, mode, 3)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
@@ -99,7 +99,7 @@ def test_m86_in_other_modes_nothing_is_said_of_it(mode: AcknowledgeMode) -> None
 
 def test_m82_acknowledge_is_for_all_consumers_and_for_what_was_handed_over() -> None:
     """Message 1 is in a buffer still."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     session = peer.session(CLIENT)
     consumers = []
     for number, queue in enumerate(("q", "r")):
@@ -117,7 +117,7 @@ def test_m82_acknowledge_is_for_all_consumers_and_for_what_was_handed_over() -> 
 
 def test_m82_m113_an_old_message_acknowledges_the_newer_ones() -> None:
     """Acknowledging is the session's, not the message's; in Qpid JMS a message can say it once."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, CLIENT)
     ledger = consumer.session.ledger
     peer.receive(consumer, 1)
@@ -131,7 +131,7 @@ def test_m82_m113_an_old_message_acknowledges_the_newer_ones() -> None:
 def test_m82_what_nobody_acknowledges_is_failed_by_default() -> None:
     """Qpid JMS keeps modified(delivery-failed) as the state of each delivery; ours is the default outcome of the link
     (D4), so the broker knows it without a word."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     given(peer, CLIENT)
     source = peer.links[0].remote_source
     assert isinstance(source, Source) and source.default_outcome == Modified(delivery_failed=True)
@@ -139,7 +139,7 @@ def test_m82_what_nobody_acknowledges_is_failed_by_default() -> None:
 
 def test_m83_individual_accepts_one() -> None:
     """Out of order, and each once."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, INDIVIDUAL)
     peer.receive(consumer, 3)
     ledger = consumer.session.ledger
@@ -152,7 +152,7 @@ def test_m83_individual_accepts_one() -> None:
 
 def test_m83_without_acknowledgement_the_link_is_settled() -> None:
     """By its snd-settle-mode (1); what the broker forgets when it sends is accepted by default (D4)."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = peer.consumer(peer.session(AcknowledgeMode.NONE))
     (attach,) = [frame for frame in peer.frames if frame.name == "attach"]
     assert attach.snd_settle_mode == 1
@@ -197,7 +197,7 @@ def test_m85_delivered_too_often(policy: str | None, name: str, fields: dict[str
 
 def test_m87_d3_recover_tells_the_broker() -> None:
     """Qpid JMS puts them back into its own buffer and counts by itself; then the broker and its limits know nothing."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, CLIENT, 5, prefetch=10)
     peer.receive(consumer, 2)
     peer.told()
@@ -208,7 +208,7 @@ def test_m87_d3_recover_tells_the_broker() -> None:
 @pytest.mark.parametrize("handed_over", [0, 2])
 def test_m88_the_end_of_a_session(handed_over: int) -> None:
     """Failed for what the application has seen, released for what it has not: the broker has nothing to guess."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, INDIVIDUAL, 5)
     peer.receive(consumer, handed_over)
     peer.told()
@@ -220,7 +220,7 @@ def test_m88_the_end_of_a_session(handed_over: int) -> None:
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL])
 def test_m108_what_a_lost_connection_leaves(mode: AcknowledgeMode) -> None:
     """Nothing: the buffer is empty, and what was handed over cannot be acknowledged any more; that is said."""
-    peer = Peer()
+    peer = Peer(prefetch_bytes=None)
     consumer = given(peer, mode, 5)
     peer.receive(consumer, 2)
     ledger = consumer.session.ledger

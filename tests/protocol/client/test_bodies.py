@@ -19,7 +19,7 @@ def test_a_session_that_closes_wakes_who_waits_for_more_of_a_body() -> None:
     out = OutgoingStream(link, state=None, settled=False, context=None)
     out.put(b"\x00Su\xb0\x00\x01\x00\x00" + bytes(1000), last=False)
     delivery = peer.run(consumer.receive(None))
-    reading = session.reading
+    reading = session.streamed_body
     assert reading is not None and reading.delivery is delivery
     assert reading.take(2000) == bytes(1000) and reading.take(1) is None
     waiting = peer.begin(reading.wait())
@@ -38,11 +38,11 @@ def test_a_body_that_the_broker_takes_back() -> None:
     out = OutgoingStream(link, state=None, settled=False, context=None)
     out.put(b"\x00Su\xb0\x00\x01\x00\x00" + bytes(1000), last=False)
     peer.run(consumer.receive(None))
-    reading = session.reading
+    reading = session.streamed_body
     assert reading is not None and len(reading.take(5) or b"") == 5
     out.abort()
     peer.pump()
-    with pytest.raises(JMSError, match="took the message back"):
+    with pytest.raises(JMSError, match="aborted"):
         reading.take(1)
     peer.give(1)
     assert peer.receive(consumer, 1) == [message(1)]
@@ -52,7 +52,7 @@ def test_a_body_that_the_broker_takes_back() -> None:
     ("octets", "text"),
     [
         (b"\x00Su\xb0\x00\x00\x08\x00" + bytes(2000), "ends inside its body"),
-        (b"\x00Su\xb0\x00\x00\x01\x00" + bytes(256) + b"\x00Sw\x40" + bytes(1000), "inside a body of data"),
+        (b"\x00Su\xb0\x00\x00\x01\x00" + bytes(256) + b"\x00Sw\x40" + bytes(1000), "unexpected section"),
         (b"\x00Su\xb0\x00\x00\x01\x00" + bytes(256) + b"\xff" * 1000, "inside"),
     ],
 )
@@ -65,7 +65,7 @@ def test_a_body_that_is_no_body_raises_where_it_ends(octets: bytes, text: str) -
     out = OutgoingStream(link, state=None, settled=False, context=None)
     out.put(octets[:600], last=False)
     delivery = peer.run(consumer.receive(None))
-    reading = session.reading
+    reading = session.streamed_body
     assert reading is not None and reading.delivery is delivery
     out.put(octets[600:], last=True)
     peer.pump()
@@ -83,12 +83,12 @@ def test_a_footer_ends_a_body() -> None:
     out = OutgoingStream(link, state=None, settled=False, context=None)
     out.put(b"\x00Su\xa0\x05hello\x00Su\xa0\x06 world", last=False)
     peer.run(consumer.receive(None))
-    reading = session.reading
+    reading = session.streamed_body
     assert reading is not None
     out.put(b"\x00Sx\xc1\x01\x00", last=True)
     peer.pump()
     pieces = []
     while piece := reading.take(100):
         pieces.append(piece)
-    assert b"".join(pieces) == b"hello world" and session.reading is None
+    assert b"".join(pieces) == b"hello world" and session.streamed_body is None
     assert peer.told()[-1] == "accepted 0"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from jmsish._api.session import engine_maker
-from jmsish.client.cbs import LIFETIME, TokenNode, authorised_again
+from jmsish.client.cbs import LIFETIME, TokenNode
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
 from jmsish.codec import NULL, encode, encode_described, encode_list, encode_map, encode_string
@@ -84,7 +84,7 @@ def test_one_token_for_each_address_and_one_pair_of_links() -> None:
 def test_a_refused_token_is_an_error_of_the_link_and_is_put_again_next_time() -> None:
     peer = Azure().with_key()
     peer.status = 401
-    with pytest.raises(JMSSecurityError, match="takes no token of ours: as I like it"):
+    with pytest.raises(JMSSecurityError, match="rejected the token: as I like it"):
         consumer_of(peer, "a")
     peer.status = 200
     consumer_of(peer, "a")
@@ -145,7 +145,7 @@ def test_an_application_without_another_token_is_asked_again(caplog: pytest.LogC
             peer.core.tick(LIFETIME + number * 60)
             assert len(peer.core.calls) == number, "not at once"
             peer.core.tick(LIFETIME + number * 60 + 30)
-    assert caplog.text.count("no token to renew the old one with") == 1, "told once"
+    assert caplog.text.count("none today") == 1, "told once"
 
 
 @pytest.mark.parametrize("wrong", [JMSSecurityError("none today"), TypeError("None"), ValueError("empty")], ids=repr)
@@ -230,5 +230,15 @@ def test_on_a_new_connection_all_tokens_are_put_again() -> None:
     peer = Azure().with_key()
     consumer_of(peer, "a")
     consumer_of(peer, "b")
-    peer.run(authorised_again(peer.core, ["a", "b"]))
+    peer.run(peer.core.cbs.restore(["a", "b"]))
     assert [put["name"].rpartition("/")[2] for put in peer.put] == ["a", "b", "a", "b"]
+
+
+def test_response_link_does_not_run_out_of_credit():
+    peer = Azure().with_key()
+    peer.run(peer.core.authorise("first"))
+    requests = next(link for link in peer.links[0].session.links.values() if not link.is_sender)
+    requests.flow(200)
+    for number in range(150):
+        peer.run(peer.core.authorise(f"q{number}"))
+    assert len(peer.put) == 151

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.client.credit import LATE_ANSWER
+from jmsish.client.drain import LATE_RESPONSE_SECONDS
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.link import Link
 from jmsish.errors import InvalidDestinationError, OperationTimeoutError
@@ -186,7 +186,7 @@ def test_before_it_asks_again_there_is_credit_for_a_moment_which_no_late_answer_
     peer.pump()
     assert asked(peer) == ["credit 1", "drain"] and waiting.done()
     moment, until = steps.send(None)
-    assert asked(peer) == ["credit 1"] and until == peer.core.now + LATE_ANSWER
+    assert asked(peer) == ["credit 1"] and until == peer.core.now + LATE_RESPONSE_SECONDS
     peer.messages = [message(2)]
     peer.pump()
     assert moment.done()

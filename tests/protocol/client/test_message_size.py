@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.producer import ClientProducer, Completion, StreamedSend
+from jmsish.client.producer import ClientProducer
+from jmsish.client.send_tracker import Completion
+from jmsish.client.streamed_send import StreamedSend
 from jmsish.client.subscriptions import Subscription
-from jmsish.client.transaction import LARGEST_CONTROL
+from jmsish.client.transaction import MAX_COMMAND_SIZE
 from jmsish.codec.transactions import AmqpError, Rejected
 from jmsish.destination import Queue, Topic
 from jmsish.engine.native.link import Link
@@ -123,7 +125,7 @@ def test_an_asynchronous_send_raises_in_the_caller_and_calls_nobody() -> None:
     completion = Completion(lambda message, error: pytest.fail("called"), TextMessage("m"), producer.session)
     with pytest.raises(SendRejectedError):
         producer.post(sized(LIMIT + 1), completion)
-    assert not producer.pending and not peer.core.calls
+    assert not producer.completions and not peer.core.calls
 
 
 @pytest.mark.parametrize("announced", [True, False])
@@ -174,7 +176,7 @@ def test_a_stream_of_a_known_size_is_refused_before_it_begins() -> None:
     with pytest.raises(SendRejectedError) as caught:
         next(sending.begin(LIMIT + 1))
     refused(caught, LIMIT + 1)
-    assert peer.transfers() == [] and producer.credited is None
+    assert peer.transfers() == [] and producer.send_waiter is None
 
 
 def test_a_stream_of_an_unknown_size_is_refused_as_soon_as_it_would_pass() -> None:
@@ -258,7 +260,7 @@ def test_a_message_beyond_it_ends_the_link_with_the_link_error(in_pieces: bool) 
     [detach] = [frame for frame in peer.frames if frame.name == "detach"]
     assert detach.closed and detach.condition == EXCEEDED
     assert [frame for frame in peer.frames if frame.name == "disposition"] == []
-    with pytest.raises(JMSError, match="more than 300 octets") as caught:
+    with pytest.raises(JMSError, match="more than 300 bytes") as caught:
         peer.run(consumer.receive(None, wait=False))
     assert caught.value.condition == EXCEEDED and not isinstance(caught.value, SendRejectedError)
     assert [call[1][0].condition for call in peer.core.calls] == [EXCEEDED], "nobody waited: the listener is told"
@@ -271,7 +273,7 @@ def test_who_waits_is_told_and_the_listener_is_not() -> None:
     peer, consumer = consuming()
     waiting = peer.begin(consumer.receive(None))
     peer.messages.append(sized(LIMIT + 1))
-    with pytest.raises(JMSError, match="more than 300 octets"):
+    with pytest.raises(JMSError, match="more than 300 bytes"):
         peer.run(waiting)
     assert peer.core.calls == []
 
@@ -291,12 +293,12 @@ def test_a_body_that_is_read_while_it_arrives_ends_with_the_same_error() -> None
     peer.pump()
     delivery = peer.run(consumer.receive(None, wait=False))
     assert delivery is not None and delivery.stream is not None and not delivery.complete
-    body = consumer.session.reading
+    body = consumer.session.streamed_body
     assert body is not None and body.take(1000) == bytes(100) and body.take(1000) is None
     waiting = peer.begin(body.wait())
     sending.put(bytes(LIMIT), last=True)
     peer.run(waiting)
-    with pytest.raises(JMSError, match="more than 300 octets") as caught:
+    with pytest.raises(JMSError, match="more than 300 bytes") as caught:
         body.take(1000)
     assert caught.value.condition == EXCEEDED and consumer.session.engine_session.unread == 0
 
@@ -323,13 +325,13 @@ def test_a_browser_that_got_too_much_says_so_and_not_that_this_is_all(sizes: tup
     peer.messages += [sized(size) for size in sizes]
     peer.pump()
     for _ in range(2):
-        with pytest.raises(JMSError, match="more than 300 octets") as caught:
+        with pytest.raises(JMSError, match="more than 300 bytes") as caught:
             while peer.run(browser.browse()) is not None:
                 pass
         assert caught.value.condition == EXCEEDED
 
 
-@pytest.mark.parametrize(("limit", "enough"), [(1, False), (LARGEST_CONTROL - 1, False), (LARGEST_CONTROL, True)])
+@pytest.mark.parametrize(("limit", "enough"), [(1, False), (MAX_COMMAND_SIZE - 1, False), (MAX_COMMAND_SIZE, True)])
 def test_a_limit_below_a_commit_is_told_before_a_transaction_begins(limit: int, enough: bool) -> None:
     """Such a broker would close the connection at the first of it; other sessions are as good as before."""
     peer = Peer()
@@ -338,9 +340,9 @@ def test_a_limit_below_a_commit_is_told_before_a_transaction_begins(limit: int, 
         peer.session(AcknowledgeMode.TRANSACTED)
         assert peer.declared == 1
         return
-    with pytest.raises(SendRejectedError, match=f"the broker takes {limit} at most") as caught:
+    with pytest.raises(SendRejectedError, match=f"at most {limit}") as caught:
         peer.session(AcknowledgeMode.TRANSACTED)
-    assert caught.value.info == {"message-size": LARGEST_CONTROL, "max-message-size": limit}
+    assert caught.value.info == {"message-size": MAX_COMMAND_SIZE, "max-message-size": limit}
     assert [frame for frame in peer.frames if frame.name == "transfer"] == []
     peer.answer_attach = Link.attach
     peer.messages = [message(1)]

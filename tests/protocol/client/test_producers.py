@@ -7,7 +7,10 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.producer import LINKS_KEPT, ClientProducer, Completion, StreamedSend, rejection
+from jmsish.client.errors import rejection
+from jmsish.client.producer import MAX_CACHED_LINKS, ClientProducer
+from jmsish.client.send_tracker import Completion
+from jmsish.client.streamed_send import StreamedSend
 from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, Modified, Rejected, Target, TransactionalState
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import (
@@ -176,12 +179,12 @@ def test_m49_without_a_relay_a_link_for_each_destination() -> None:
     first = peer.run(anonymous.target_for(Queue("q0")))
     assert peer.run(anonymous.target_for(Queue("q0"))) is first
     assert peer.run(anonymous.target_for(Topic("q0"))) is not first
-    for number in range(1, LINKS_KEPT):
+    for number in range(1, MAX_CACHED_LINKS):
         peer.run(anonymous.target_for(Queue(f"q{number}")))
-    assert first.closed and len(anonymous.by_destination) == LINKS_KEPT
+    assert first.closed and len(anonymous._delegates) == MAX_CACHED_LINKS
     assert [frame.name for frame in peer.frames].count("detach") == 1
     peer.run(anonymous.close())
-    assert [frame.name for frame in peer.frames].count("detach") == LINKS_KEPT + 1
+    assert [frame.name for frame in peer.frames].count("detach") == MAX_CACHED_LINKS + 1
 
 
 def test_m49_with_a_relay_one_link_for_all() -> None:
@@ -198,8 +201,8 @@ def test_m49_with_a_relay_one_link_for_all() -> None:
         (Rejected(AmqpError("amqp:resource-limit-exceeded", "the queue is full")), "rejected.*the queue is full"),
         (Rejected(None), "rejected.*no reason"),
         (RELEASED, "released"),
-        (Modified(delivery_failed=True), "modified.*counts as a failure"),
-        (Modified(undeliverable_here=True), "modified.*not be taken here"),
+        (Modified(delivery_failed=True), "modified.*delivery failed"),
+        (Modified(undeliverable_here=True), "modified.*undeliverable here"),
         (None, "without an outcome"),
     ],
 )

@@ -136,7 +136,7 @@ def test_undeliverable_here_is_rejected_where_there_is_no_modified() -> None:
     peer.give(1)
     delivery = consumer.buffer.popleft()
     peer.told()
-    session.ledger.dispose(delivery, Modified(delivery_failed=True, undeliverable_here=True))
+    session.ledger.send_outcome(delivery, Modified(delivery_failed=True, undeliverable_here=True))
     assert peer.told() == ["rejected 0"]
 
 
@@ -204,7 +204,7 @@ def test_an_echo_that_never_comes_ends_in_time() -> None:
         for _ in range(20):
             steps.throw(OperationTimeoutError("nothing came"))
             peer.core.now += 3600
-    assert consumer.drained is None
+    assert consumer.drain.future is None
 
 
 def test_rabbitmq_3_is_asked_to_keep_the_queues_it_makes() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.client.operations import Answer
-from jmsish.client.reattach import HOPS, IN_A_ROW, SOON
+from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.link import Link
 from jmsish.errors import ConnectionLostError, JMSError
@@ -135,9 +135,9 @@ def test_a_link_that_is_detached_at_once_again_was_not_idle(events: list[Any]) -
     """So no broker makes us attach in a circle; a few times in a row may be the clock of a test."""
     peer = peer_with(events)
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
-    for _ in range(IN_A_ROW):
+    for _ in range(MAX_RAPID_REATTACHES):
         idle(peer, peer.links[-1])
-        peer.core.now += SOON / 2
+        peer.core.now += MIN_IDLE_SECONDS / 2
     assert consumer.failure is None
     idle(peer, peer.links[-1])
     assert isinstance(consumer.failure, JMSError)
@@ -192,4 +192,4 @@ def test_redirects_in_a_circle_end() -> None:
     asked = redirecting(peer, {"address": "q"}, times=100)
     with pytest.raises(JMSError):
         peer.consumer(session)
-    assert len(asked) == HOPS + 1
+    assert len(asked) == MAX_REDIRECTS + 1

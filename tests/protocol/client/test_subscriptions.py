@@ -341,7 +341,7 @@ def test_m64_a_second_unshared_durable_consumer() -> None:
     second = scene.peer.session(AcknowledgeMode.AUTO)
     for session in (scene.session, second):
         _, steps = scene.begin(session=session, subscription=UNSHARED_DURABLE)
-        with pytest.raises(IllegalStateError, match="only one"):
+        with pytest.raises(IllegalStateError, match="has a consumer"):
             scene.peer.run(steps)
     assert len(scene.peer.links) == 1, "the broker was not asked"
     scene.peer.run(first.close())
@@ -530,7 +530,7 @@ def test_m68_not_while_it_is_in_use(subscription: Subscription) -> None:
     scene.peer.give(1)
     scene.peer.receive(consumer, 1)
     for _ in range(2):
-        with pytest.raises(IllegalStateError, match="cannot end"):
+        with pytest.raises(IllegalStateError, match="cannot unsubscribe"):
             scene.peer.run(scene.peer.core.subscriptions.unsubscribe("s"))
         scene.peer.run(consumer.close())
     assert len(scene.peer.links) == 1, "the broker was not asked"

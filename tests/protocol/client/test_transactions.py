@@ -286,13 +286,13 @@ def test_a_drain_answered_in_mid_delivery_waits_for_its_rest() -> None:
         write("transfer", payload=whole[:3], handle=link.handle, delivery_id=5, delivery_tag=b"6", more=True)
         + write("flow", **numbers, next_outgoing_id=6, delivery_count=limit, link_credit=0, drain=True)
     )
-    assert consumer.drained is not None and not consumer.drained.done(), "half a delivery is still under way"
+    assert consumer.drain.future is not None and not consumer.drain.future.done(), "half a delivery is still under way"
     assert consumer.link is not None and consumer.link.credit == 1
     peer.core.receive(
         write("transfer", payload=whole[3:], handle=link.handle, delivery_id=5, delivery_tag=b"6")
         + write("flow", **numbers, next_outgoing_id=7, delivery_count=limit + 1, link_credit=0, drain=True)
     )
-    assert consumer.drained.done()
+    assert consumer.drain.future.done()
     assert [d.payload for d in consumer.buffer] == [message(n) for n in range(3, 7)]
     steps.close()
 
@@ -336,7 +336,7 @@ def test_a_link_detached_before_the_answer_to_a_commit_leaves_it_in_doubt(how: s
         return ACCEPTED
 
     peer.answer = answer
-    with pytest.raises(TransactionInDoubtError, match="without all that was in it") as caught:
+    with pytest.raises(TransactionInDoubtError, match="only part") as caught:
         peer.run(session.commit())
     assert (caught.value.received, caught.value.sent) == ((2, 0) if how == "received" else (0, 1))
     peer.answer = lambda fail: ACCEPTED

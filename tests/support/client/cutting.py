@@ -11,7 +11,7 @@ from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.failover import Reconnection
 from jmsish.client.producer import ClientProducer
-from jmsish.client.recovery import Dial
+from jmsish.client.recovery import ConnectRequest
 from jmsish.client.session import ClientSession
 from jmsish.destination import Destination, Queue
 from jmsish.engine.native.connection import Engine
@@ -64,7 +64,7 @@ class CuttingRig:
         self.core = self._make(target)
         self.core.event_listener = self.events.append
         self.core.exception_listener = self.errors.append
-        self.core.dial_first(opening=True)
+        self.core.dial_first(send_open=True)
         self.pump()
         self.run(self.core.open())
         self.core.start()
@@ -85,7 +85,7 @@ class CuttingRig:
             self._background()
             if self._busy():
                 continue
-            if self._wait is None or self._wait[1] is None or isinstance(self._wait[0], Dial):
+            if self._wait is None or self._wait[1] is None or isinstance(self._wait[0], ConnectRequest):
                 self._tell()
                 return
             if self._wait[0].done() or not self.core.offline or self.down:
@@ -146,7 +146,7 @@ class CuttingRig:
             self._step(None, None)
         while self._wait is not None:
             future, deadline = self._wait
-            if isinstance(future, Dial) and not future.done():
+            if isinstance(future, ConnectRequest) and not future.done():
                 self._dial(future)
             if future.done():
                 error = future.exception()
@@ -162,7 +162,7 @@ class CuttingRig:
         except StopIteration:
             self._steps = self._wait = None
 
-    def _dial(self, dial: Dial) -> None:
+    def _dial(self, dial: ConnectRequest) -> None:
         if self.server is not None:
             self.server.receive_eof()
         if self.down:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.operations import Answer, fail, settle
+from jmsish.client.operations import Answer, complete, fail
 from jmsish.drivers.client.aio import LoopDriver
 
 
@@ -17,8 +17,8 @@ def test_an_answer_is_a_future_and_gives_what_came():
     assert isinstance(answer, Future)
     assert not answer.done()
     assert repr(answer) == "<Answer pending>"
-    settle(answer, 5)
-    settle(answer, 6)
+    complete(answer, 5)
+    complete(answer, 6)
     fail(answer, ValueError())
     assert answer.done()
     assert answer.result() == 5
@@ -65,7 +65,7 @@ def test_a_loop_waits_for_an_answer():
         driver.loop = asyncio.get_running_loop()
         driver._stopped = False
         answer: Answer[int] = Answer()
-        driver.loop.call_soon(settle, answer, 7)
+        driver.loop.call_soon(complete, answer, 7)
         return await driver.wait(answer, None)
 
     assert asyncio.run(wait()) == 7

@@ -17,8 +17,10 @@ from typing import Any
 import pytest
 
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.errors import rejection
 from jmsish.client.operations import Answer
-from jmsish.client.producer import ClientProducer, Completion, rejection
+from jmsish.client.producer import ClientProducer
+from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
 from jmsish.destination import Queue, Topic
@@ -433,7 +435,7 @@ def test_nobody_waits_for_a_send_whose_producer_is_closed_while_the_connection_i
     assert producer.post(encode("m"), answer)
     rig.down = True
     rig.cut()
-    assert producer.kept and not answer.done()
+    assert producer.resend_queue and not answer.done()
     rig.outcome({"producer": producer, "session": session, "connection": rig.core}[what].close())
     error = answer.exception()
     assert isinstance(error, ConnectionLostError) and error.outcome_unknown
@@ -445,6 +447,6 @@ def test_sessions_are_not_kept(recwarn: Any) -> None:
     coming_and_going(rig)
     rig.cut()
     rig.pump()
-    assert not rig.core.sessions and not rig.core.own_session.links
+    assert not rig.core.sessions and not rig.core.connection_session.links
     assert isinstance(rig.outcome(rig.core.create_session(AcknowledgeMode.AUTO)), ClientSession)
     assert JMSError and Queue

@@ -115,7 +115,7 @@ def test_an_interrupted_failure_is_completed_by_the_next(monkeypatch: pytest.Mon
     core = rig.connect()
     consumer = rig.consumer(rig.session(core, AcknowledgeMode.AUTO))
     future = waits_for(consumer.receive(None))
-    monkeypatch.setattr(core, "_lose_outcomes", lambda *args: (_ for _ in ()).throw(KeyboardInterrupt))
+    monkeypatch.setattr(consumer.session.sends, "fail_all", lambda *args: (_ for _ in ()).throw(KeyboardInterrupt))
     monkeypatch.setattr(consumer, "waiter", None)
     with pytest.raises(KeyboardInterrupt):
         core.fail(ConnectionLostError("first"))
@@ -156,5 +156,5 @@ def test_more_sessions_than_the_broker_has_channels_for_is_an_error_of_ours() ->
     core.engine.channel_max = 1
     rig.session(core, AcknowledgeMode.AUTO)
     rig.session(core, AcknowledgeMode.AUTO)
-    with pytest.raises(JMSError, match="no session can begin"):
+    with pytest.raises(JMSError, match="cannot create a session"):
         rig.session(core, AcknowledgeMode.AUTO)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.failover import HOPS, OVER, STANDING, Reconnection
+from jmsish.client.failover import CONNECTED, GAVE_UP, MAX_REDIRECTS, Reconnection
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, JMSSecurityError
 from jmsish.options import parse_url
 from jmsish.types import Symbol, UShort
@@ -25,18 +25,18 @@ class Play:
 
     def dial(self) -> tuple[str, float]:
         """Goes on to what is next: the host, and how long that was waited for."""
-        found = self.plan.next()
+        found = self.plan.next_attempt()
         assert found is not None
         place, at = found
         waited, self.now = round(at - self.now, 6), max(at, self.now)
-        self.plan.due()
+        self.plan.on_connecting()
         return str(place.host), waited
 
     def fail(self, error: JMSError = LOST) -> None:
-        self.plan.failed(self.now, error)
+        self.plan.on_failed(self.now, error)
 
     def stand(self, seconds: float = 60) -> None:
-        self.plan.restored(self.now)
+        self.plan.on_connected(self.now)
         self.now += seconds
 
     def tries(self, count: int) -> list[tuple[str, float]]:
@@ -48,16 +48,16 @@ class Play:
 
     def start(self) -> Play:
         """A first connection, to the first broker, that is lost."""
-        self.plan.lost(self.now)
+        self.plan.begin_outage(self.now)
         self.dial()
         self.stand()
-        self.plan.lost(self.now, LOST)
+        self.plan.begin_outage(self.now, LOST)
         return self
 
 
 def test_the_first_turn_begins_with_the_first_broker_and_waits_for_nothing() -> None:
     play = Play()
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     assert play.tries(3) == [("a", 0), ("b", 0), ("c", 0)]
 
 
@@ -94,7 +94,7 @@ def test_a_success_starts_the_waits_anew() -> None:
     play.tries(5)
     play.dial()
     play.stand()
-    play.plan.lost(play.now, LOST)
+    play.plan.begin_outage(play.now, LOST)
     assert play.tries(2) == [("a", 0), ("a", 0.01)]
 
 
@@ -103,13 +103,13 @@ def test_a_connection_that_is_lost_at_once_again_is_waited_for() -> None:
     play = Play("failover:(amqp://a)").start()
     play.dial()
     play.stand(seconds=0)
-    play.plan.lost(play.now, LOST)
+    play.plan.begin_outage(play.now, LOST)
     assert play.dial() == ("a", 0.01)
 
 
 def test_in_random_order_where_that_is_wanted() -> None:
     play = Play(randomize=True)
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     assert [host for host, _ in play.tries(3)] == ["c", "b", "a"]
 
 
@@ -117,46 +117,46 @@ def test_in_random_order_where_that_is_wanted() -> None:
 def test_attempts_are_turns_and_their_number_is_kept_to(url: str, tries: int) -> None:
     play = Play(url, max_reconnect_attempts=2).start()
     play.tries(tries)
-    assert play.plan.next() is None and play.plan.state == OVER
-    assert isinstance(play.plan.verdict(), ConnectionLostError)
+    assert play.plan.next_attempt() is None and play.plan.state == GAVE_UP
+    assert isinstance(play.plan.final_error(), ConnectionLostError)
 
 
 def test_at_the_start_as_many_as_later_unless_told_otherwise() -> None:
     play = Play("failover:(amqp://a)", max_reconnect_attempts=2)
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.tries(2)
-    assert play.plan.state == OVER
+    assert play.plan.state == GAVE_UP
     play = Play("failover:(amqp://a)", max_reconnect_attempts=2, startup_max_reconnect_attempts=1)
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.tries(1)
-    assert play.plan.state == OVER
+    assert play.plan.state == GAVE_UP
 
 
 def test_no_attempt_makes_a_loss_final_and_leaves_the_first_connection_one(caplog: pytest.LogCaptureFixture) -> None:
     play = Play("failover:(amqp://a)", max_reconnect_attempts=0)
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.dial()
     play.stand()
-    play.plan.lost(play.now, LOST)
-    assert play.plan.state == OVER and play.plan.verdict() is LOST
+    play.plan.begin_outage(play.now, LOST)
+    assert play.plan.state == GAVE_UP and play.plan.final_error() is LOST
     assert "is made again" not in caplog.text
 
 
 def test_the_verdict_names_each_broker_and_what_was_wrong_with_it() -> None:
     """A list with one wrong entry says which."""
     play = Play(startup_max_reconnect_attempts=1)
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     for text in ("connection refused", "no such host", "no answer within 15 s"):
         play.dial()
         play.fail(ConnectionLostError(text))
-    said = str(play.plan.verdict())
+    said = str(play.plan.final_error())
     assert "amqp://a:5672: connection refused" in said and "amqp://b:5672: no such host" in said
     assert "in 1 attempt:" in said and "amqp://c:5672: no answer within 15 s" in said
 
 
 def test_a_broker_that_refuses_the_password_is_not_asked_again() -> None:
     play = Play("failover:(amqp://a,amqp://b)")
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.dial()
     play.fail(JMSSecurityError("no", scope="connection"))
     assert [host for host, _ in play.tries(3)] == ["b", "b", "b"]
@@ -164,12 +164,12 @@ def test_a_broker_that_refuses_the_password_is_not_asked_again() -> None:
 
 def test_when_all_refuse_it_is_over() -> None:
     play = Play("failover:(amqp://a,amqp://b)")
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     for _ in range(2):
         play.dial()
         play.fail(JMSSecurityError("the credentials were refused", scope="connection"))
-    assert play.plan.next() is None
-    assert isinstance(play.plan.verdict(), JMSSecurityError)
+    assert play.plan.next_attempt() is None
+    assert isinstance(play.plan.final_error(), JMSSecurityError)
 
 
 def test_the_next_outage_asks_those_again_that_refused() -> None:
@@ -178,17 +178,17 @@ def test_the_next_outage_asks_those_again_that_refused() -> None:
     play.fail(JMSSecurityError("no", scope="connection"))
     play.dial()
     play.stand()
-    play.plan.lost(play.now, LOST)
+    play.plan.begin_outage(play.now, LOST)
     assert [host for host, _ in play.tries(2)] == ["b", "a"]
 
 
 def test_a_client_id_in_use_ends_a_first_connection_and_is_waited_for_later() -> None:
     """After a loss it is our own old connection, which the broker has not missed yet."""
     play = Play("failover:(amqp://a)")
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.dial()
     play.fail(InvalidClientIDError("in use"))
-    assert play.plan.state == OVER and isinstance(play.plan.verdict(), InvalidClientIDError)
+    assert play.plan.state == GAVE_UP and isinstance(play.plan.final_error(), InvalidClientIDError)
     play = Play("failover:(amqp://a)").start()
     play.dial()
     play.fail(InvalidClientIDError("in use"))
@@ -212,8 +212,8 @@ LIST: dict[Any, Any] = {Symbol("failover-server-list"): [entry("x", port=UShort(
 def test_m39_hosts_that_a_broker_names(action: str, hosts: list[str]) -> None:
     """They replace those of the URL, join them, or are ignored, as the option says."""
     plan = Reconnection(parse_url("failover:(amqp://a)", amqp_open_server_list_action=action))
-    plan.learned(LIST)
-    assert [f"{place.host}:{place.port}" for place in plan.places] == hosts
+    plan.update_server_list(LIST)
+    assert [f"{place.host}:{place.port}" for place in plan.targets] == hosts
 
 
 @pytest.mark.parametrize(
@@ -225,14 +225,14 @@ def test_m39_hosts_that_a_broker_names(action: str, hosts: list[str]) -> None:
 )  # fmt: skip
 def test_a_list_that_says_nothing_changes_nothing(named: Any) -> None:
     plan = Reconnection(parse_url("failover:(amqp://a)"))
-    plan.learned({Symbol("failover-server-list"): named})
-    assert [place.host for place in plan.places] == ["a"]
+    plan.update_server_list({Symbol("failover-server-list"): named})
+    assert [place.host for place in plan.targets] == ["a"]
 
 
 def test_credentials_and_options_go_along_to_a_host_that_was_learned() -> None:
     plan = Reconnection(parse_url("failover:(amqps://u:p@a?jms.prefetch=3)"))
-    plan.learned({"failover-server-list": [entry("x", hostname="shop")]})
-    place, _ = plan.places
+    plan.update_server_list({"failover-server-list": [entry("x", hostname="shop")]})
+    place, _ = plan.targets
     assert (place.url, place.username, place.password, place.options.prefetch) == ("amqps://x:5671", "u", "p", 3)
     assert place.options.vhost == "shop"
 
@@ -243,20 +243,20 @@ def redirect(host: str, **more: Any) -> ConnectionLostError:
 
 def test_m40_a_redirect_of_a_connection_is_followed_at_once() -> None:
     play = Play(initial_reconnect_delay=5)
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.dial()
     play.fail(redirect("z", port=9))
     assert play.dial() == ("z", 0)
     play.stand()
-    assert play.plan.current.url == "amqp://z:9" and play.plan.state == STANDING
-    play.plan.lost(play.now, redirect("w"))
+    assert play.plan.current.url == "amqp://z:9" and play.plan.state == CONNECTED
+    play.plan.begin_outage(play.now, redirect("w"))
     assert play.dial() == ("w", 0)
 
 
 @pytest.mark.parametrize("url", ["amqps://a", "amqpwss://a"])
 def test_m37_no_redirect_leads_out_of_tls(url: str) -> None:
     play = Play(f"failover:({url})")
-    play.plan.lost(play.now)
+    play.plan.begin_outage(play.now)
     play.dial()
     play.fail(redirect("z", scheme="amqp"))
     assert play.dial()[0] == "a"
@@ -264,10 +264,10 @@ def test_m37_no_redirect_leads_out_of_tls(url: str) -> None:
 
 def test_redirects_in_a_circle_end() -> None:
     play = Play("failover:(amqp://a)", max_reconnect_attempts=1).start()
-    for _ in range(HOPS + 1):
+    for _ in range(MAX_REDIRECTS + 1):
         play.dial()
         play.fail(redirect("z"))
-    assert play.plan.state == OVER
+    assert play.plan.state == GAVE_UP
 
 
 # -- what the log says -------------------------------------------------------------------------------------------------
@@ -279,7 +279,7 @@ def test_retries_are_in_the_log_once_a_broker_and_every_ten_attempts(caplog: pyt
     caplog.clear()
     play.tries(50)
     said = [record.getMessage() for record in caplog.records]
-    assert sum("is not reached" in line for line in said) == 2
+    assert sum("could not connect" in line for line in said) == 2
     assert [line.split(":")[0] for line in said if "attempts" in line] == [
         "10 attempts to connect have failed",
         "20 attempts to connect have failed",
@@ -290,5 +290,5 @@ def test_no_password_is_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG, "jmsish.client")
     play = Play("failover:(amqp://u:secret@a,amqp://b)", password="secret", username="u").start()
     play.tries(30)
-    play.plan.learned(LIST)
-    assert "secret" not in caplog.text and "secret" not in str(play.plan.verdict())
+    play.plan.update_server_list(LIST)
+    assert "secret" not in caplog.text and "secret" not in str(play.plan.final_error())

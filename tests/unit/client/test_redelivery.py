@@ -112,11 +112,11 @@ def test_the_window_on_demand_grows_while_it_is_read_empty_and_shrinks_when_it_i
     first, second = rig.consumer(session, prefetch=100), rig.consumer(session, prefetch=100)
     rig.send(*[f"m{number}" for number in range(40)])
     assert take(rig, first, 15) == [f"m{number}" for number in range(15)]
-    assert first.window >= 8
+    assert first._sibling_window >= 8
     assert take(rig, first, 1) == ["m15"]
     assert first.buffer, "some are read ahead now"
     assert rig.receive(second) == "m16"
-    assert first.window == 1
+    assert first._sibling_window == 1
     assert take(rig, first, 2) == ["m17", "m18"]
 
 

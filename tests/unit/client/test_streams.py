@@ -53,7 +53,7 @@ def test_nobody_reads_and_little_comes(mode: AcknowledgeMode) -> None:
 def test_what_is_skipped_does_not_have_to_come(mode: AcknowledgeMode) -> None:
     """The broker hears that the message is settled, and sends no more of it; the next one follows."""
     scene = Scene(mode)
-    reading = scene.reader.reading
+    reading = scene.reader.streamed_body
     assert reading is not None and reading.take(10) == bytes(10)
     if mode is AcknowledgeMode.AUTO:
         reading.leave()
@@ -61,13 +61,13 @@ def test_what_is_skipped_does_not_have_to_come(mode: AcknowledgeMode) -> None:
         scene.reader.ledger.acknowledge(scene.delivery)
     scene.pump()
     assert scene.came < SIZE // 2
-    assert scene.receive(scene.consumer_) == "m2" and scene.reader.reading is None
+    assert scene.receive(scene.consumer_) == "m2" and scene.reader.streamed_body is None
 
 
 def test_a_transaction_settles_as_it_begins_and_reads_on() -> None:
     """To the last octet."""
     scene = Scene(AcknowledgeMode.TRANSACTED)
-    reading = scene.reader.reading
+    reading = scene.reader.streamed_body
     assert reading is not None
     size = 0
     while (piece := reading.take(1 << 20)) != b"":
@@ -83,6 +83,6 @@ def test_a_rollback_in_the_middle_brings_it_again() -> None:
     scene = Scene(AcknowledgeMode.TRANSACTED)
     scene.run(scene.reader.rollback())
     delivery = scene.run(scene.consumer_.receive(None))
-    reading = scene.reader.reading
+    reading = scene.reader.streamed_body
     assert reading is not None and reading.delivery is delivery is not scene.delivery
     assert delivery.context.delivery_count == 2

@@ -74,5 +74,5 @@ def test_what_is_collected_while_the_connection_is_owned_is_closed_soon(
         sender.join(PATIENCE)
         assert not sender.is_alive() and collected
         producer.send("and once more")
-        assert session._core.reading is None
+        assert session._core.streamed_body is None
         assert not [consumer for consumer in session._core.consumers if consumer.browsing]

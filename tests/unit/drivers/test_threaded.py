@@ -166,7 +166,7 @@ def test_closing_a_session_ends_a_send_that_waits_for_credit(broker: jmsish.Embe
     driver = connection._driver
     driver.call(lambda: setattr(producer._core.link, "credit", 0))
     sending = begin(lambda: producer.send("m1"))
-    while producer._core.credited is None:
+    while producer._core.send_waiter is None:
         driver.call(lambda: None)
     assert prompt(session.close) is None
     assert isinstance(sending.exception(PATIENCE), jmsish.IllegalStateError)

@@ -1,0 +1,102 @@
+"""Draining a consumer's link.
+
+A drain asks the broker to send what it has and discard the remaining credit (Part 2, 2.6.7). Its completion is the only
+proof that no message is still in flight.
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+
+from jmsish.client.interfaces import ConnectionContext
+from jmsish.client.operations import Answer, Procedure, complete, fail
+from jmsish.engine.native.link import Link
+from jmsish.errors import JMSError, OperationTimeoutError
+from jmsish.profiles.profile import DRAIN
+
+RETRY_SECONDS = 0.25
+"""The delay before an unanswered drain is repeated. It doubles each time, and is well above a typical round trip."""
+
+LATE_RESPONSE_SECONDS = 0.01
+"""How long to wait, with ordinary credit, for a stale drain response to pass.
+
+Artemis responds even to a drain whose credit was used up. If that response overlaps the next drain, the next drain
+returns nothing although messages are available, and a third can be affected in turn. Ordinary credit is not affected.
+"""
+
+
+class LinkDrain:
+    """The drain state of one consumer. The consumer grants no credit between `start` and `end`."""
+
+    def __init__(self, connection: ConnectionContext) -> None:
+        self._connection = connection
+        self._link: Link | None = None
+        self.future: Future[None] | None = None
+        """Completes when the link is drained. None unless a drain has started and not yet ended."""
+        self.used_all_credit = False
+        """The last drain completed because messages used up the credit, without a response from the broker."""
+
+    def start(self, link: Link | None) -> Future[None]:
+        """Request a drain. It completes immediately if nothing can be in flight."""
+        future: Future[None] = Answer()
+        self._link, self.future = link, future
+        if link is None or not link.remote_attached or (link.credit == 0 and not _has_partial_delivery(link)):
+            complete(future)
+        else:
+            self._request(link)
+        return future
+
+    def _request(self, link: Link) -> None:
+        link.credit_heard = None
+        if self._connection.profile.has(DRAIN):
+            link.flow(max(link.credit, 1), drain=True)
+        else:  # A drain would end the session on RabbitMQ 3, so withdraw the credit and request confirmation.
+            link.flow(0, echo=True)
+
+    def wait(self, future: Future[None], deadline: float | None) -> Procedure[None]:
+        """Wait for a drain, repeating the request because Artemis can ignore one that closely follows new credit."""
+        link, delay = self._link, RETRY_SECONDS
+        while link is not None and not future.done():
+            retry_at = self._connection.now + delay
+            is_last_attempt = deadline is not None and retry_at >= deadline
+            link.session.set_waiting(True)
+            try:
+                yield future, deadline if is_last_attempt else retry_at
+            except OperationTimeoutError:
+                if future.done() and future.exception() is None:
+                    return  # It completed between the timeout and this step.
+                if is_last_attempt or future is not self.future:
+                    raise
+                self._request(link)
+                delay *= 2
+            finally:
+                link.session.set_waiting(False)
+
+    def update(self, link: Link | None) -> None:
+        """Complete the drain if the link is gone, or has neither credit nor a partly received delivery."""
+        if self.future is None or self.future.done():
+            return
+        if link is not None:
+            if link.credit > 0:
+                return
+            if link.credit_heard != 0 and not self._connection.profile.has(DRAIN):
+                return  # The broker has not confirmed the withdrawal, so messages may still be in flight.
+            if _has_partial_delivery(link):
+                link.flow(1, drain=True)  # Artemis can respond mid-delivery, and sends the rest only for new credit.
+                return
+        self.used_all_credit = link is not None and link.credit_heard is None
+        complete(self.future)
+
+    def end(self) -> None:
+        """Allow credit again, whether or not the drain completed, and resume any other call that waits for it."""
+        future, self.future, self._link = self.future, None, None
+        complete(future)
+
+    def fail(self, error: JMSError) -> None:
+        fail(self.future, error)
+        self.end()
+
+
+def _has_partial_delivery(link: Link) -> bool:
+    """Return whether a delivery is partly received. A streamed delivery counts as received."""
+    return link.current is not None and link.current.stream is None

@@ -1,0 +1,82 @@
+"""Converts AMQP errors and outcomes into JMS exceptions.
+
+An exception's `description` is always the peer's own text. The host and other context go into its message.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
+from jmsish.codec.states import Accepted, AmqpError, Modified, Rejected, Released
+from jmsish.errors import JMSError, SendRejectedError, error_for
+
+E = TypeVar("E", bound=JMSError)
+
+
+def error_from_peer(
+    context: str, error: AmqpError | None, scope: str, default: type[JMSError] = JMSError, hint: str = ""
+) -> JMSError:
+    """Return the exception for a peer's error. Its condition selects the class, with `default` as the fallback."""
+    if error is None:
+        return typed_error(default, context, None, scope)
+    text = f"{context}: {error.description or error.condition}{hint}"
+    exception = error_for(error.condition, text, scope=scope, info=dict(error.info or {}), default=default)
+    exception.description = error.description
+    return exception
+
+
+def typed_error(error_class: type[E], context: str, error: AmqpError | None, scope: str) -> E:
+    """Return an exception of the given class for a peer's error."""
+    if error is None:
+        return error_class(f"{context}: no reason given", scope=scope)
+    return error_class(
+        f"{context}: {error.description or error.condition}",
+        scope=scope,
+        condition=error.condition,
+        description=error.description,
+        info=dict(error.info) if error.info else None,
+    )
+
+
+def wrap_error(error_class: type[E], text: str, cause: JMSError, scope: str | None) -> E:
+    """Return a new exception that is chained to `cause` and keeps the details from the peer."""
+    error = error_class(text, scope=scope, condition=cause.condition, description=cause.description, info=cause.info)
+    error.__cause__ = cause
+    return error
+
+
+def unknown_outcome(cause: JMSError) -> JMSError:
+    """Return a copy of `cause` for a send that the broker may or may not have stored."""
+    error = wrap_error(type(cause), str(cause), cause, cause.scope)
+    error.outcome_unknown = True  # type: ignore[attr-defined]  # Any error class can end a link.
+    return error
+
+
+def message_too_large(size: int, limit: int) -> SendRejectedError:
+    """Return the error for a message of `size` bytes on a link that accepts `limit` bytes."""
+    return SendRejectedError(
+        f"the message has {size} bytes, but the broker accepts at most {limit}",
+        scope="link",
+        condition=MESSAGE_SIZE_EXCEEDED,
+        info={"message-size": size, "max-message-size": limit},
+    )
+
+
+def rejection(outcome: object) -> JMSError | None:
+    """Return the error for the outcome of a send, or None if the broker accepted the message."""
+    if isinstance(outcome, Accepted):
+        return None
+    if isinstance(outcome, Rejected):
+        if outcome.error is not None and outcome.error.condition == "amqp:not-found":
+            return error_from_peer("the broker has no such destination", outcome.error, "delivery")
+        return typed_error(SendRejectedError, "the broker rejected the message", outcome.error, "delivery")
+    if isinstance(outcome, Released):
+        text = "the broker released the message without storing it: is a queue or consumer bound to its address?"
+    elif isinstance(outcome, Modified):
+        failed = ", delivery failed" if outcome.delivery_failed else ""
+        undeliverable = ", undeliverable here" if outcome.undeliverable_here else ""
+        text = f"the broker did not accept the message (outcome: modified{failed}{undeliverable})"
+    else:
+        text = f"the broker settled the message without an outcome ({outcome!r})"
+    return SendRejectedError(text, scope="delivery")

@@ -1,0 +1,71 @@
+"""The open handshake: sending our open frame and interpreting the broker's."""
+
+from __future__ import annotations
+
+from jmsish.client.rabbitmq import VHOST_PREFIX, offers_rabbitmq_mechanisms
+from jmsish.codec.conditions import PeerLimitError
+from jmsish.codec.performatives import Open
+from jmsish.destination import Prefixes
+from jmsish.engine.native.connection import Engine
+from jmsish.errors import ConnectionLostError, InvalidClientIDError
+from jmsish.options import ConnectionOptions
+from jmsish.profiles import PROFILES, Profile, recognise
+
+_RABBITMQ_PROFILES = ("rabbitmq", "rabbitmq-3")
+
+
+def send_open(engine: Engine, options: ConnectionOptions) -> None:
+    """Write the open frame.
+
+    Raises:
+        InvalidClientIDError: The client ID and host name do not fit into the first frame.
+    """
+    if options.profile is None:
+        expect_rabbitmq = offers_rabbitmq_mechanisms(engine.remote_sasl_mechanisms)
+    else:
+        expect_rabbitmq = options.profile in _RABBITMQ_PROFILES
+    if expect_rabbitmq and options.vhost and not options.vhost.startswith(VHOST_PREFIX):
+        engine.hostname = VHOST_PREFIX + options.vhost
+    try:
+        engine.open()
+    except PeerLimitError as error:
+        text = f"the client id is too long to fit into the open frame with the host or virtual host name: {error}"
+        raise InvalidClientIDError(text, scope="connection") from error
+
+
+def virtual_host_error(vhost: str | None, hostname: str | None, profile: Profile) -> ConnectionLostError | None:
+    """Return an error if `send_open` guessed the wrong broker, which may then be using its default virtual host."""
+    if not vhost or vhost == "/" or vhost.startswith(VHOST_PREFIX):
+        return None
+    was_prefixed = hostname == VHOST_PREFIX + vhost
+    if was_prefixed == (profile.name in _RABBITMQ_PROFILES):
+        return None
+    remedy = f"profile={profile.name!r}" if was_prefixed else f"vhost={VHOST_PREFIX + vhost!r}"
+    text = f"cannot select virtual host {vhost!r} on {profile.title}: connect with {remedy}"
+    return ConnectionLostError(text, scope="connection")
+
+
+def select_profile(options: ConnectionOptions, remote: Open, hostname: str | None) -> Profile:
+    """Return the configured profile, or else the one that matches the broker's open frame."""
+    if options.profile is not None:
+        return PROFILES[options.profile]
+    return recognise(remote.properties, remote.offered_capabilities, hostname)
+
+
+def select_prefixes(options: ConnectionOptions, remote: Open, profile: Profile) -> Prefixes:
+    """Return the address prefixes. Options take precedence over the open frame, and that over the profile."""
+    properties = remote.properties or {}
+    queue, topic = options.queue_prefix, options.topic_prefix
+    if queue is None:
+        queue = str(properties.get("queue-prefix") or profile.queue_prefix)
+    if topic is None:
+        topic = str(properties.get("topic-prefix") or profile.topic_prefix)
+    return (queue, topic, profile.encoded) if profile.encoded else (queue, topic)
+
+
+def timeout_error(peer: str, timeout: float | None, stage: str, cause: Exception) -> ConnectionLostError:
+    """Return the error for a broker that did not finish a handshake stage within `timeout` seconds."""
+    text = f"{peer} accepted the connection and did not answer within {timeout:g} s (stage: {stage})"
+    error = ConnectionLostError(text, scope="connection")
+    error.__cause__ = cause
+    return error

@@ -1,0 +1,43 @@
+"""The view of a connection that its components use."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from jmsish.client.operations import CallbackQueue, Procedure, ReconnectWaiter
+from jmsish.engine.native.connection import Engine
+from jmsish.errors import JMSError
+from jmsish.options import ConnectionOptions
+from jmsish.profiles import Profile
+
+
+class ConnectionContext(Protocol):
+    """Connection state and services, without access to sessions. `ClientConnection` documents the members.
+
+    The engine, options, profile and peer change on reconnect, so components must not cache them.
+    """
+
+    engine: Engine
+    options: ConnectionOptions
+    profile: Profile
+    peer: str
+    client_id: str | None
+    now: float
+    offline: bool
+    closed: bool
+    failure: JMSError | None
+    calls: CallbackQueue
+
+    def check(self) -> None: ...
+
+    def report(self, error: JMSError) -> None: ...
+
+    def unique_name(self, label: str) -> str: ...
+
+    def request_deadline(self) -> float | None: ...
+
+    def close_deadline(self) -> float | None: ...
+
+    def open(self) -> Procedure[None]: ...
+
+    def wait_online(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]: ...

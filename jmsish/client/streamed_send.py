@@ -1,0 +1,149 @@
+"""Sends a message in parts, so that its body need not fit into memory."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from jmsish.client.errors import rejection
+from jmsish.client.operations import Answer, Procedure
+from jmsish.client.producer import ClientProducer
+from jmsish.client.send_tracker import Completion, SendContext
+from jmsish.codec import encode, encode_described
+from jmsish.codec.conditions import EngineStateError
+from jmsish.codec.message import ReceivedMessage
+from jmsish.codec.states import ACCEPTED
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.errors import ConnectionLostError, IllegalStateError, SendRejectedError
+from jmsish.message.fields import DATA
+
+_BUFFERED_PART_SIZE = 1 << 20
+
+
+class StreamedSend:
+    """One streamed message. A failure before the last part aborts the delivery, so the broker keeps nothing.
+
+    ActiveMQ Classic keeps only one data section and stalls after an abort, and RabbitMQ queues aborted fragments. For
+    such brokers, the parts are collected in memory and sent as an ordinary message.
+    """
+
+    def __init__(self, producer: ClientProducer, context: SendContext) -> None:
+        self._producer = producer
+        self._session = producer.session
+        self._context = context
+        self._early_outcome: Future[Any] = Answer()
+        """Receives an outcome that precedes the last part. The send then raises instead of running its callback."""
+        self._size = 0
+        self._buffered_parts: list[bytes] = []
+        self.stream: OutgoingStream | None = None
+        """The open delivery, or None if the parts are buffered."""
+
+    @property
+    def room(self) -> int:
+        """The maximum size of a part, in bytes."""
+        return _BUFFERED_PART_SIZE if self.stream is None else self.stream.room
+
+    def check_size(self, size: int) -> None:
+        """Raise `SendRejectedError` if `size` bytes exceed the broker's limit."""
+        self._producer.check_size(size)
+
+    def begin(self, size: int | None = None) -> Procedure[bool]:
+        """Wait for a transaction and for credit. Return False if the message belongs to a lost transaction.
+
+        Raises:
+            OperationTimeoutError: No credit arrived within `send_timeout`.
+            SendRejectedError: `size`, the message size in bytes if known, exceeds the broker's limit.
+        """
+        producer, connection = self._producer, self._session.connection
+        deadline = connection.send_deadline()
+        while (yield from producer.wait_for_transaction(self._context, deadline)):
+            self._check()
+            self.check_size(size or 0)
+            link = producer.link
+            if link is not None and link.credit > 0 and link.remote_attached:
+                if connection.profile.accepts_streamed_sends:
+                    self._open_stream(link)
+                return True
+            yield from producer.wait_for_credit(deadline)
+        return False
+
+    def _open_stream(self, link: Link) -> None:
+        controller = self._session.controller
+        state, settled = None, False
+        if controller is not None:
+            controller.sent += 1
+            state, settled = controller.posting, controller.presettles
+        self.stream = OutgoingStream(link, state=state, settled=settled, context=self._early_outcome)
+
+    def put(self, part: bytes, last: bool) -> bool:
+        """Send a part. Return False if the caller must run `wait` next.
+
+        Raises:
+            SendRejectedError: The broker has already rejected the message, or the message has grown too large.
+        """
+        self._check()
+        if self._early_outcome.done():
+            error = rejection(self._early_outcome.result())
+            raise error or SendRejectedError("the broker settled the message before it was complete")
+        self._size += len(part)
+        self.check_size(self._size)
+        if self.stream is None:
+            self._buffered_parts.append(part)
+            return not last
+        if last:
+            self._track_outcome(self.stream)
+        return self.stream.put(part, last)
+
+    def _track_outcome(self, stream: OutgoingStream) -> None:
+        controller = self._session.controller
+        if controller is not None:
+            if controller.presettles:
+                self._session.sends.notify(self._context, ACCEPTED)
+                return
+            controller.unconfirmed.add(stream.delivery)
+        stream.delivery.context = self._context
+        if isinstance(self._context, Completion):
+            self._context.enqueue(self._producer.completions)
+
+    def wait(self) -> Procedure[None]:
+        """Wait, for up to `send_timeout`, until the most recent part has been written."""
+        stream = self.stream
+        if stream is None:
+            yield from self._producer.send(self._join_parts(), self._context)
+            return
+        deadline = self._session.connection.send_deadline()
+        while stream.waiting:
+            self._producer.send_waiter = Answer()
+            yield self._producer.send_waiter, deadline
+            self._check()
+
+    def _join_parts(self) -> bytes:
+        """Return the buffered message with its body in a single data section."""
+        message = ReceivedMessage(b"".join(self._buffered_parts))
+        self._buffered_parts.clear()
+        return message.payload[: message.body_offset()] + encode_described(DATA, encode(message.body()[1]))
+
+    def _check(self) -> None:
+        self._producer.check()
+        if self._session.closing:
+            raise IllegalStateError("the session was closed in the middle of a send")
+        if self.stream is not None and self.stream.delivery.link is not self._producer.link:
+            # The application's stream cannot be read twice, so the message cannot be resent.
+            text = "the connection was lost in the middle of the message, which was not sent"
+            raise ConnectionLostError(text, scope="connection")
+
+    def abort(self) -> None:
+        """Abort the delivery, unless its last part has already been written."""
+        stream, self.stream = self.stream, None
+        if stream is None:
+            return
+        if stream.waiting:
+            if isinstance(self._context, Completion) and self._context in self._producer.completions:
+                self._producer.completions.remove(self._context)
+            if self._session.controller is not None:
+                self._session.controller.unconfirmed.discard(stream.delivery)
+        if self._session.failure is None:
+            with suppress(EngineStateError):  # The link is gone, and the partial message with it.
+                stream.abort()
