@@ -126,6 +126,7 @@ def change(
         if not change.done.done():
             driver.call(lambda: change.fail(IllegalStateError("the change was abandoned")))
         raise
+    driver.sync()  # after a wait, another thread has made the change
     return result
 
 

@@ -14,6 +14,7 @@ from jmsish.broker.security.admission import Denials, VhostDenials
 from jmsish.broker.security.permissions import Grant
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import ServerConnection
+from jmsish.broker.store import StoreError
 from jmsish.sasl.oauth import read_bearer
 
 Permissions = Grant
@@ -35,6 +36,7 @@ __all__ = [
     "QueueSettings",
     "QueueView",
     "ServerConnection",
+    "StoreError",
     "SubscriptionView",
     "TransactionView",
     "User",

@@ -12,7 +12,20 @@ import traceback
 from collections.abc import Sequence
 from importlib.metadata import PackageNotFoundError, version
 
-from jmsish.cli.commands import bindings, broker, browse, cert, check, freeze, management, move, receive, send, user
+from jmsish.cli.commands import (
+    bindings,
+    broker,
+    browse,
+    cert,
+    check,
+    freeze,
+    management,
+    move,
+    receive,
+    send,
+    store,
+    user,
+)
 from jmsish.cli.demo import command as demo
 from jmsish.cli.doctor import command as doctor
 from jmsish.cli.errors import CommandError, UsageError
@@ -47,7 +60,8 @@ def build_parser() -> OneLineParser:
     add_diagnostic_arguments(parser)
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=OneLineParser)
     for module in (
-        demo, broker, send, receive, browse, move, management, bindings, freeze, topology, check, doctor, user, cert
+        demo, broker, send, receive, browse, move, management, bindings, freeze, topology, check, doctor, user, cert,
+        store,
     ):  # fmt: skip
         module.add_parser(commands)
     return parser

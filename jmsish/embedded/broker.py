@@ -9,10 +9,12 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields
+from functools import partial
 from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
+from weakref import WeakSet
 
 from jmsish._textio import read_text
 from jmsish.broker.config import BrokerConfig, ConfigurationError
@@ -22,6 +24,7 @@ from jmsish.broker.config.settings import ExchangeOptions, QueueOptions
 from jmsish.broker.emulation.broker import create_broker
 from jmsish.broker.management.views import ConnectionView, SubscriptionView, TransactionView
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
+from jmsish.broker.management.views import QueueView as BrokerQueueView
 from jmsish.broker.router.node import RouterNode
 from jmsish.broker.router.roles import NORMAL
 from jmsish.broker.server.broker import Broker
@@ -32,7 +35,16 @@ from jmsish.drivers.server.connector import Dialer
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import Listener, SocketReactor
 from jmsish.drivers.transports.tls import ServerCertificates
-from jmsish.embedded.listeners import check_authenticator, check_exposure, check_listen, create_tls, websocket_factory
+from jmsish.drivers.transports.websocket import ServerWebSocket
+from jmsish.embedded.listeners import (
+    Tls,
+    check_authenticator,
+    check_exposure,
+    check_listen,
+    create_tls,
+    websocket_factory,
+)
+from jmsish.embedded.memory import available_memory
 from jmsish.embedded.policy import Policy
 from jmsish.embedded.router import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
@@ -79,7 +91,8 @@ class EmbeddedBroker:
     Args:
         name: The name in its ``vm://`` URL. By default, a unique name is generated.
         config: The path of a TOML file, or a mapping of the same shape. Paths in a file are relative to that file.
-        store: Not supported; messages are kept in memory.
+        store: A directory in which to keep persistent messages and the topology across restarts. It is created if
+            necessary and locked until :meth:`stop`. None uses ``[store]`` from the configuration, or else only memory.
         clock: Returns seconds since the epoch, and drives expiry, delays and transaction timeouts. Tests can pass a
             :class:`~jmsish.testing.VirtualClock`.
         authenticator: Verifies OAUTHBEARER and XOAUTH2 logins, and PLAIN logins if no users are configured. It takes
@@ -94,7 +107,7 @@ class EmbeddedBroker:
         ValueError: The name, profile, engine, TOML syntax or users file is invalid.
         TypeError: An argument has the wrong type.
         OSError: The configuration file cannot be read.
-        UnsupportedFeatureError: ``store`` was given.
+        StoreError: The store is in use, corrupt, of a newer format, or inaccessible.
     """
 
     def __init__(
@@ -108,10 +121,8 @@ class EmbeddedBroker:
         profile: str | None = None,
         engine: str | None = None,
     ) -> None:
-        if store is not None:
-            raise UnsupportedFeatureError(
-                f"store={os.fspath(store)!r}: this version keeps messages in memory only; leave store out"
-            )
+        if store is not None and not os.fspath(store):
+            raise ValueError("store must be the path of a directory, not an empty string")
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be a callable that returns seconds since the epoch, not {clock!r}")
         if authenticator is not None:
@@ -123,7 +134,10 @@ class EmbeddedBroker:
         self._clock = time.time if clock is None else clock
         self._profile = profile
         self._engine = resolve_engine(engine)
-        self._listeners: list[Listener] = []
+        self._store = None if store is None else os.path.abspath(store)
+        self._views: WeakSet[QueueView | ExchangeView] = WeakSet()
+        self._listeners: dict[Listener, Callable[[], Listener]] = {}
+        """Each listener, with a function that opens it again on the same port."""
         self._running = False
         self._lifecycle_lock = threading.RLock()  # serialises start, stop and listen
         try:
@@ -134,27 +148,38 @@ class EmbeddedBroker:
             raise error.in_file(os.fspath(config)) from error
 
     def _prepare(self) -> None:
-        self._core = self._create_core(BrokerConfig.from_mapping(self._config))
-        self._driver = BrokerDriver(self._core, name=self._name, clock=self._clock)
+        self._core, self._driver = self._create_core(BrokerConfig.from_mapping(self._config))
         self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
         self._reactor: SocketReactor | None = None
         self._certificates: list[ServerCertificates] = []
         users_path = self._core.config.authentication.users_file
-        self._users_file = UsersFile(self._resolve_path(users_path) if users_path else "", self._set_file_users)
+        try:
+            self._users_file = UsersFile(self._resolve_path(users_path) if users_path else "", self._set_file_users)
+        except BaseException:
+            self._driver.stop()
+            raise
 
-    def _create_core(self, config: BrokerConfig) -> Broker | RouterNode:
-        if not config.router.is_router:
-            return create_broker(
-                self._name,
-                config,
-                clock=self._clock,
-                authenticator=self._authenticator,
-                engine=self._engine,
-                profile=self._profile,
-            )
-        if self._profile is not None:
-            raise ValueError(f"profile={self._profile!r} emulates a broker and cannot be used with a router")
-        return RouterNode(self._name, config, clock=self._clock, authenticator=self._authenticator, engine=self._engine)
+    def _create_core(self, config: BrokerConfig) -> tuple[Broker | RouterNode, BrokerDriver]:
+        options: dict[str, Any] = {"clock": self._clock, "authenticator": self._authenticator, "engine": self._engine}
+        if self._store is None and config.store is not None:
+            self._store = os.path.abspath(self._resolve_path(config.store))
+        core: Broker | RouterNode
+        if config.router.is_router:
+            if self._profile is not None:
+                raise ValueError(f"profile={self._profile!r} emulates a broker and cannot be used with a router")
+            if self._store is not None:
+                raise ValueError(f"store={self._store!r} cannot be used with a router, which holds no messages")
+            core = RouterNode(self._name, config, **options)
+        else:
+            options.update(profile=self._profile, available_memory=available_memory())
+            if self._store is not None:
+                from jmsish.embedded.store import open_broker  # only a store needs a Python built with sqlite3
+
+                return open_broker(
+                    self._store, lambda state: create_broker(self._name, config, stored=state, **options)
+                )
+            core = create_broker(self._name, config, **options)
+        return core, BrokerDriver(core, name=self._name, clock=self._clock)
 
     def _set_file_users(self, users: Mapping[str, User]) -> None:
         self._call(lambda: self._core.authentication.set_file_users(users))
@@ -177,6 +202,11 @@ class EmbeddedBroker:
         return self._engine
 
     @property
+    def store(self) -> str | None:
+        """The absolute path of the store directory, or None if messages are kept only in memory."""
+        return self._store
+
+    @property
     def is_running(self) -> bool:
         """Whether the broker has been started and not stopped."""
         return self._running
@@ -184,8 +214,8 @@ class EmbeddedBroker:
     def start(self) -> None:
         """Start accepting connections, and open the configured listeners and connectors.
 
-        This does nothing if the broker is running. A stopped broker restarts from its original configuration,
-        without its messages.
+        This does nothing if the broker is running. A stopped broker restarts from its original configuration
+        and its store, if it has one.
 
         Raises:
             ValueError: A listener's settings are invalid.
@@ -193,26 +223,50 @@ class EmbeddedBroker:
             ResourceAllocationError: A listener's address cannot be bound.
         """
         with self._lifecycle_lock:
-            if self._running:
-                return
-            if self._driver.stopped:
-                self._prepare()
+            if not self._running:
+                self._start([partial(self._open_listener, listener) for listener in self._core.config.listeners])
+
+    def _start(self, listeners: Sequence[Callable[[], object]]) -> None:
+        if self._driver.stopped:
+            self._prepare()
+        try:
             registry.register(self._driver)
             brokers.add(self)
             self._running = True
-            try:
-                for listener in self._core.config.listeners:
-                    self._open_listener(listener)
-                for connector in self._core.config.connectors:
-                    self.connector(connector.url, role=connector.role, name=connector.name)
-            except BaseException:
-                self.stop()
-                raise
+            for open_listener in listeners:
+                open_listener()
+            for connector in self._core.config.connectors:
+                self.connector(connector.url, role=connector.role, name=connector.name)
+        except BaseException:
+            self.stop()
+            raise
+
+    def restart(self) -> None:
+        """Stop the broker and start it again with the same store, URL and ports.
+
+        All connections are closed, and everything that is neither stored nor configured is lost. Queue and exchange
+        views remain valid; :attr:`listeners` has new objects.
+
+        Raises:
+            IllegalStateError: The broker is not running.
+            ResourceAllocationError: Another program has taken a port in the meantime.
+            StoreError: The store cannot be reopened.
+        """
+        with self._lifecycle_lock:
+            if not self._running:
+                raise IllegalStateError(f"the broker {self._name!r} is not running: call start() instead")
+            listeners = [self._listeners[listener] for listener in self.listeners]
+            self.stop()
+            self._start(listeners)
+            for view in list(self._views):
+                view._follow_restart(self._driver, self._broker)
 
     def stop(self) -> None:
         """Close all connections and listeners, if running. Queues can still be inspected afterwards."""
         with self._lifecycle_lock:
             if not self._running:
+                if self._store is not None:
+                    self._driver.stop()  # releases the store of a broker that was never started
                 return
             self._running = False
             registry.unregister(self._driver)
@@ -287,11 +341,16 @@ class EmbeddedBroker:
         with self._lifecycle_lock:
             if not self._running:
                 raise IllegalStateError(f"the broker {self._name!r} is not running: call start() before listen()")
-            listener = self._sockets().listen(host, port, tls, websocket, None if role == NORMAL else role)
-            self._listeners.append(listener)
-            if isinstance(tls, ServerCertificates):
-                self._certificates.append(tls)
-            return listener
+            return self._bind(host, port, tls, websocket, None if role == NORMAL else role)
+
+    def _bind(
+        self, host: str, port: int, tls: Tls, websocket: Callable[[], ServerWebSocket] | None, role: str | None
+    ) -> Listener:
+        listener = self._sockets().listen(host, port, tls, websocket, role)
+        self._listeners[listener] = partial(self._bind, host, listener.port, tls, websocket, role)
+        if isinstance(tls, ServerCertificates):
+            self._certificates.append(tls)
+        return listener
 
     def _sockets(self) -> SocketReactor:
         with self._lifecycle_lock:
@@ -339,7 +398,7 @@ class EmbeddedBroker:
     @property
     def listeners(self) -> tuple[Listener, ...]:
         """The open listeners, in creation order."""
-        return tuple(listener for listener in self._listeners if not listener.closed)
+        return tuple(listener for listener in list(self._listeners) if not listener.closed)
 
     # Routers.
 
@@ -410,11 +469,11 @@ class EmbeddedBroker:
             InvalidDestinationError: The queue does not exist.
         """
         node_name = name_of(name)
-        return QueueView(self._driver, self._call(lambda: self._broker.queue(node_name)))
+        return self._queue_view(self._call(lambda: self._broker.queue(node_name)))
 
     def queues(self) -> list[QueueView]:
         """Return live views of all queues, including temporary and subscription queues."""
-        return [QueueView(self._driver, view) for view in self._call(self._broker.queues)]
+        return [self._queue_view(view) for view in self._call(self._broker.queues)]
 
     def declare_queue(self, name: str, **settings: Unpack[QueueOptions]) -> QueueView:
         """Create a queue, or replace the settings of an existing one.
@@ -432,7 +491,7 @@ class EmbeddedBroker:
             TypeError: A setting has the wrong type.
             ResourceAllocationError: The broker already has ``max_queues`` queues.
         """
-        return QueueView(self._driver, self._call(lambda: self._broker.declare_queue(name, **settings)))
+        return self._queue_view(self._call(lambda: self._broker.declare_queue(name, **settings)))
 
     def delete_queue(self, name: Name) -> None:
         """Delete a queue and its messages, and detach its consumers.
@@ -559,7 +618,14 @@ class EmbeddedBroker:
         return Freeze(self._driver, self._broker.freezes, names, timeout, max_hold)
 
     def _view(self, view: BrokerExchangeView) -> ExchangeView:
-        return ExchangeView(self._driver, view, self._broker.freezes)
+        public = ExchangeView(self._driver, view, self._broker.freezes)
+        self._views.add(public)
+        return public
+
+    def _queue_view(self, view: BrokerQueueView) -> QueueView:
+        public = QueueView(self._driver, view)
+        self._views.add(public)
+        return public
 
     def subscriptions(self) -> list[SubscriptionView]:
         """Return a snapshot of each topic subscription."""

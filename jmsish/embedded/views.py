@@ -12,6 +12,8 @@ from jmsish.broker.exchanges.changeset import BindingSpec
 from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
 from jmsish.broker.management.views import QueueView as BrokerQueueView
+from jmsish.broker.queues.queue import Queue as BrokerQueue
+from jmsish.broker.server.broker import Broker
 from jmsish.codec.message import Reader
 from jmsish.destination import Queue
 from jmsish.drivers.server.driver import BrokerDriver
@@ -26,11 +28,19 @@ _POLL_SECONDS = 0.005
 class QueueView:
     """A live view of a queue: each attribute reads the current state. See :meth:`EmbeddedBroker.queue`."""
 
-    __slots__ = ("_driver", "_view")
+    __slots__ = ("__weakref__", "_driver", "_view")
 
     def __init__(self, driver: BrokerDriver, view: BrokerQueueView) -> None:
         self._driver = driver
         self._view = view
+
+    def _follow_restart(self, driver: BrokerDriver, broker: Broker) -> None:
+        """Switch to the restarted broker's queue, or to an empty deleted one if it did not survive."""
+        queue = broker.nodes.queues.get(self.name)
+        if queue is None:
+            queue = BrokerQueue(self.name, self._view.settings, broker)
+            queue.deleted = True
+        self._driver, self._view = driver, BrokerQueueView(queue)
 
     def _read(self, attribute: str) -> Any:
         return self._driver.call(lambda: getattr(self._view, attribute))
@@ -166,7 +176,7 @@ class QueueView:
         Returns:
             The messages in queue order. One that cannot be decoded appears as a BytesMessage of its raw encoding.
         """
-        payloads = self._driver.call(lambda: list(self._view.payloads(acquired)))
+        payloads = self._driver.call(lambda: self._view.payloads(acquired, self._driver.read_bodies))
         queue = Queue(self.name)
         return (_decode(payload, queue) for payload in payloads)
 
@@ -186,12 +196,19 @@ class ExchangeView:
     :class:`~jmsish.errors.FreezeReentryError`; call the freeze's methods instead.
     """
 
-    __slots__ = ("_driver", "_freezes", "_view")
+    __slots__ = ("__weakref__", "_driver", "_freezes", "_view")
 
     def __init__(self, driver: BrokerDriver, view: BrokerExchangeView, freezes: FreezeManager) -> None:
         self._driver = driver
         self._view = view
         self._freezes = freezes
+
+    def _follow_restart(self, driver: BrokerDriver, broker: Broker) -> None:
+        """Switch to the restarted broker's exchange, or become deleted if it did not survive."""
+        try:
+            self._driver, self._view, self._freezes = driver, broker.exchange(self.name), broker.freezes
+        except InvalidDestinationError:
+            self._view.exchange.deleted = True
 
     def _read(self, attribute: str) -> Any:
         return self._driver.call(lambda: getattr(self._view, attribute))

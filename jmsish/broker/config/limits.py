@@ -43,6 +43,8 @@ class LimitsConfig:
     """Bytes of partially received messages per connection, not counting the largest."""
     max_transactions: int = 1_000
     """Open transactions per connection."""
+    max_memory: int | None = None
+    """Bytes that messages may occupy in the whole broker. None means a third of what the process may use."""
     max_frame_size: int = 1 << 17
     """Largest incoming frame, in bytes. Other connections wait while a frame is processed."""
     max_sessions: int = 4096
@@ -61,7 +63,7 @@ def read_limits(config: ConfigTable) -> LimitsConfig:
     table = config.subtable("limits")
     timeouts = ("handshake_timeout", "opening_timeout", "frame_timeout", "idle_timeout", "stall_timeout")
     counts = ("max_opening", "max_opening_per_host", "max_links", "max_unsettled", "max_unfinished",
-              "max_transactions")  # fmt: skip
+              "max_transactions", "max_memory")  # fmt: skip
     table.check_keys((*timeouts, *counts, "max_frame_size", "max_sessions", "max_name_length"))
     defaults = LimitsConfig()
     values: dict[str, Any] = {name: table.seconds(name, getattr(defaults, name)) for name in timeouts}

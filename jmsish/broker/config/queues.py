@@ -7,9 +7,10 @@ from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.settings import QueueSettings
 
 
-def read_queues(config: ConfigTable) -> dict[str, QueueSettings]:
-    """Parse the ``[queues]`` section."""
+def read_queues(config: ConfigTable) -> tuple[dict[str, QueueSettings], frozenset[str]]:
+    """Parse the ``[queues]`` section. Also return the names of the queues that are explicitly not durable."""
     queues = {}
+    non_durable = set()
     for name, table in config.subtables("queues").items():
         with table.errors.collect():
             check_queue_name(name, table.location)
@@ -20,4 +21,6 @@ def read_queues(config: ConfigTable) -> dict[str, QueueSettings]:
                 valid[key] = value
         with table.errors.collect():
             queues[name] = QueueSettings.from_mapping(valid, table.location)
-    return queues
+        if table.get("durable") is False:
+            non_durable.add(name)
+    return queues, frozenset(non_durable)

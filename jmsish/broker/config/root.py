@@ -30,7 +30,7 @@ from jmsish.broker.config.vhosts import read_vhosts
 
 SECTIONS: Final = (
     "policy", "authentication", "users", "vhosts", "limits", "queues", "exchanges", "bindings", "listeners", "router",
-    "connectors", "link_routes", "addresses",
+    "connectors", "link_routes", "addresses", "store",
 )  # fmt: skip
 
 
@@ -60,6 +60,8 @@ class BrokerConfig:
         connectors: A router's outgoing connections.
         link_routes: Address prefixes that a router relays to a broker.
         multicast: Address prefixes for which a router copies each message to all receivers.
+        store: The directory of the message store, or None to keep messages only in memory.
+        non_durable_queues: The queues declared with ``durable = false``. With a store, all others are durable.
     """
 
     max_message_size: int = 0
@@ -83,6 +85,8 @@ class BrokerConfig:
     connectors: tuple[ConnectorConfig, ...] = ()
     link_routes: tuple[LinkRouteConfig, ...] = ()
     multicast: tuple[str, ...] = ()
+    store: str | None = None
+    non_durable_queues: frozenset[str] = frozenset()
 
     @property
     def limits(self) -> LimitsConfig:
@@ -109,7 +113,7 @@ class BrokerConfig:
         errors = ErrorCollector()
         root = ConfigTable(config, "the configuration", errors)
         root.check_keys(SECTIONS)
-        queues = read_queues(root)
+        queues, non_durable = read_queues(root)
         exchanges = read_exchanges(root)
         router = read_router(root)
         connectors = read_connectors(root, router)
@@ -119,6 +123,8 @@ class BrokerConfig:
             users=read_users(root),
             vhosts=read_vhosts(root),
             queues=queues,
+            non_durable_queues=non_durable,
+            store=_read_store(root, router),
             exchanges=exchanges,
             bindings=read_bindings(root, exchanges, queues),
             listeners=read_listeners(root, router),
@@ -136,3 +142,14 @@ class BrokerConfig:
             errors.add(f"[policy] max_queues is {parsed.max_queues}, but [queues] has {len(queues)}")
         errors.raise_if_any()
         return parsed
+
+
+def _read_store(root: ConfigTable, router: RouterConfig) -> str | None:
+    table = root.subtable("store")
+    table.check_keys(("directory",))
+    if "store" in root and not table.get("directory"):
+        root.errors.add('[store] needs a directory, such as directory = "data"')
+    if "store" in root and router.is_router:
+        root.errors.add("[store] cannot be used with [router]: a router holds no messages")
+    directory: str | None = table.string("directory")
+    return directory

@@ -112,7 +112,8 @@ class QueueSettings:
     """The settings of a queue.
 
     Attributes:
-        durable: Mark the queue as durable. Without a store, messages are still kept only in memory.
+        durable: Keep the queue and its persistent messages across restarts. This needs a store, and is the default
+            when declaring a queue on a broker that has one.
         max_delivery_attempts: Failed deliveries after which a message is dead-lettered; 0 for no limit.
         dead_letter: The queue for messages that are rejected or fail too often; ``""`` discards them.
         expiry_address: The queue for expired messages; ``""`` discards them.
@@ -218,7 +219,7 @@ class ExchangeSettings:
     """The settings of an exchange.
 
     Attributes:
-        durable: Mark the exchange as durable.
+        durable: Keep the exchange and its bindings across restarts, as for queues.
         auto_delete: Delete the exchange when its last binding and producer are gone.
         alternate: The exchange that receives messages that reach no queue.
         unroutable: The outcome of a message that reaches no queue: ``"discard"``, ``"reject"`` or ``"release"``. By

@@ -81,6 +81,7 @@ class Exchange:
         """Whether routing needs only a table lookup."""
         if not settings.initial_value:
             self.last = None
+        self.registry.on_change(self, None)
         if previous is not None and previous is not alternate:
             previous.release_alternate(self)
 

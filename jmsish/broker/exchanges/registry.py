@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -33,6 +33,8 @@ class ExchangeRegistry:
         self.frozen: dict[Exchange, None] = {}
         """Frozen exchanges, whose staged bindings are not in the index yet."""
         self.queues: Mapping[str, Queue] = {} if queues is None else queues
+        self.on_change: Callable[[Exchange, Iterable[str] | None], None] = lambda exchange, targets: None
+        """Called with the targets whose bindings have changed (also on deletion), or None for new settings."""
         self.nameless = NamelessExchange(NAMELESS, DIRECT, _DURABLE, self)
         for name, type in PREDECLARED.items():
             self.create(name, type, _DURABLE)
@@ -135,6 +137,7 @@ class ExchangeRegistry:
 
     def reindex(self, exchange: Exchange, targets: Iterable[str]) -> None:
         """Update the index for targets whose bindings in the exchange have changed."""
+        self.on_change(exchange, targets)
         for target in targets:
             if exchange.table.for_target(target):
                 self._by_target.setdefault(target, {})[exchange] = None

@@ -37,7 +37,7 @@ from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink, ResponseLink
 from jmsish.broker.nodes.dynamic import NodeOptions
-from jmsish.broker.nodes.filters import BindingSpec, Filters
+from jmsish.broker.nodes.filters import Filters, SubscriptionBinding
 from jmsish.broker.nodes.registry import KINDS, QUEUE, Topic, kind_of
 from jmsish.broker.nodes.subscriptions import LookupLink, Subscription, SubscriptionSpec
 from jmsish.broker.queues.groups import MessageFilter
@@ -217,7 +217,7 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
         raise Refusal(INVALID_FIELD, "the source has no address", {"field": "source"})
     if not isinstance(node, Topic) or SHARED in source.capabilities:
         filters = filters.without_no_local()
-    bindings: tuple[BindingSpec, ...] = ()
+    bindings: tuple[SubscriptionBinding, ...] = ()
     if isinstance(node, Topic):
         filters, bindings = filters.at_exchange(node.exchange.type, node.key)
         check_bindings(connection, node, bindings)
@@ -270,7 +270,7 @@ def _attach_responses(
 def _create_consumer(
     connection: LinkHost, link: Link, queue: Queue, *, copies: bool = False, selects: MessageFilter | None = None
 ) -> OutgoingLink:
-    return OutgoingLink(
+    return connection.outgoing_link_class(
         connection, link, queue, copies=copies, number=connection.broker.next_number(), selects=selects,
         priority=_priority_of(link),
     )  # fmt: skip
@@ -304,7 +304,10 @@ def _subscribe(
         raise Refusal(RESOURCE_LOCKED, f"only the connection that created {exchange.name!r} may subscribe to it")
     subscriptions = connection.broker.nodes.subscriptions
     check_replace = partial(check_superseded, connection)
-    return subscriptions.subscribe(connection, link, source, content, filters.selects, check_replace)
+    subscription = subscriptions.subscribe(connection, link, source, content, filters.selects, check_replace)
+    if subscription.durable:
+        connection.hold_output()
+    return subscription
 
 
 def _granted_source(connection: LinkHost, source: Source, filters: Filters, resolved: _ResolvedTerminus) -> Source:

@@ -30,7 +30,7 @@ from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target
 if TYPE_CHECKING:
     from jmsish.broker.links.interfaces import AddressSubject, PolicySubject
     from jmsish.broker.nodes.dynamic import NodeOptions
-    from jmsish.broker.nodes.filters import BindingSpec
+    from jmsish.broker.nodes.filters import SubscriptionBinding
     from jmsish.broker.nodes.registry import Topic
     from jmsish.broker.nodes.subscriptions import SubscriptionSpec
     from jmsish.broker.security.permissions import Grant
@@ -129,7 +129,7 @@ def check_source(connection: AddressSubject, source: Source) -> None:
             raise LinkDenied(f"it may not receive from {source.address!r}")
 
 
-def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[BindingSpec]) -> None:
+def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[SubscriptionBinding]) -> None:
     """Require permission for the bindings that a subscription's filters add to its address.
 
     Permission for a whole exchange covers any binding. Fanout and headers exchanges ignore keys, so an address with

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Final
 
@@ -42,7 +43,18 @@ def allows_rejected(source: object) -> bool:
 class ControlLink:
     """A link to the coordinator. Its transactions end when it does (AMQP 4.1)."""
 
-    __slots__ = ("_connection", "_held", "_link", "_owned", "_waiting", "capabilities", "credit", "over")
+    __slots__ = (
+        "_connection",
+        "_held",
+        "_link",
+        "_owned",
+        "_storing",
+        "_behind_store",
+        "_waiting",
+        "capabilities",
+        "credit",
+        "over",
+    )
 
     def __init__(self, connection: LinkHost, link: Link) -> None:
         self._connection = connection
@@ -52,6 +64,10 @@ class ControlLink:
         """Responses that wait until a transfer acquired in a rolled-back transaction has been aborted."""
         self._waiting: dict[Transaction, None] = {}
         """Transactions whose commit waits for messages parked at a frozen exchange."""
+        self._storing = 0
+        """Commits that wait for the store."""
+        self._behind_store: list[tuple[Delivery, DeliveryState]] = []
+        """Responses to declares that were pipelined behind those commits."""
         self.over = False
         """The link is detached, and transfers still in flight are dropped."""
         self.capabilities: tuple[str, ...] = CAPABILITIES
@@ -98,7 +114,10 @@ class ControlLink:
         txn_id = token_bytes(_ID_LENGTH)
         transaction = Transaction(txn_id, self._connection, self)
         self._owned[txn_id] = self._connection.transactions[txn_id] = transaction
-        self._answer(delivery, Declared(txn_id))
+        if self._storing:
+            self._behind_store.append((delivery, Declared(txn_id)))
+        else:
+            self._answer(delivery, Declared(txn_id))
 
     def _discharge(self, delivery: Delivery, command: Discharge) -> None:
         transaction = self._owned.pop(command.txn_id, None)
@@ -127,21 +146,40 @@ class ControlLink:
         self._connection.touched()
         settlement = self._connection.broker.settlement
         failure = None if command.fail else transaction.commit_error()
+        store = self._connection.broker.store
         if failure is not None:
             transaction.log_rollback(str(failure))
-        if command.fail or failure is not None:
             transaction.roll_back(settlement)
+            self._refuse(delivery, failure)
+        elif command.fail:
+            transaction.roll_back(settlement)
+            self._answer(delivery, ACCEPTED)
+        elif store is not None and (self._storing or store.is_affected_by(transaction)):
+            self._storing += 1
+            store.commit(transaction, partial(self._stored, delivery, transaction))
         else:
             transaction.commit(settlement)
-        if failure is not None:
-            return self._refuse(delivery, failure)
+            self._confirm_commit(delivery, transaction)
+
+    def _stored(self, delivery: Delivery, transaction: Transaction, error: str | None) -> None:
+        self._storing -= 1
+        if self.over:
+            return
+        if error is None:
+            self._confirm_commit(delivery, transaction)
+        else:
+            self._refuse(delivery, AmqpError(ROLLBACK, error))
+        responses, self._behind_store = self._behind_store, []
+        for response in () if self.over else responses:
+            self._answer(*response)
+
+    def _confirm_commit(self, delivery: Delivery, transaction: Transaction) -> None:
         self._answer(delivery, ACCEPTED)
-        if not command.fail:
-            # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because
-            # some clients take the next disposition for it regardless of its delivery id.
-            for posted, outcome in transaction.deliveries:
-                if not posted.remote_settled and not posted.link.mute:
-                    posted.link.session.disposition(posted, outcome, settled=False)
+        # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because
+        # some clients take the next disposition for it regardless of its delivery id.
+        for posted, outcome in transaction.deliveries:
+            if not posted.remote_settled and not posted.link.mute:
+                posted.link.session.disposition(posted, outcome, settled=False)
 
     def _answer(self, delivery: Delivery, outcome: DeliveryState) -> None:
         if self._held or self._connection.is_aborting():

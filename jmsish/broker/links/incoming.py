@@ -10,6 +10,8 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.common.errors import (
@@ -21,13 +23,14 @@ from jmsish.broker.common.errors import (
     Refusal,
     Unroutable,
 )
+from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.common.topic_trie import MAX_WORDS, has_too_many_words
 from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.exchanges.exchange import DISCARD, RELEASE, Exchange
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
 from jmsish.broker.links.authorization import may_send
 from jmsish.broker.links.coordinator import allows_rejected
-from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction
+from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction, enqueue, queues_of
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.queues.parser import address_of, subject_of
 from jmsish.broker.queues.queue import EMPTY, Arrival, Queue
@@ -68,6 +71,7 @@ class ParkedDelivery(Waiter):
         self._backlog: deque[ParkedDelivery] = link.parked.setdefault(entry, deque())
         self._backlog.append(self)
         link.parked_count += 1
+        link.memory.held += len(delivery.payload)
         if transaction is not None:
             transaction.parked[self] = None
 
@@ -99,6 +103,7 @@ class ParkedDelivery(Waiter):
             return
         link = self.link
         link.parked_count -= 1
+        link.memory.held -= len(self.delivery.payload)
         if not backlog:
             del link.parked[self.exchange]
         if self.transaction is not None:
@@ -135,8 +140,8 @@ class IncomingLink:
     """A link on which the broker receives messages."""
 
     __slots__ = (
-        "_blocked_on", "_connection", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second", "created_node",
-        "over", "parked", "parked_count", "queue", "sink", "topic", "unroutable",
+        "_blocked_on", "_connection", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second", "_store",
+        "_storing", "created_node", "memory", "over", "parked", "parked_count", "queue", "sink", "topic", "unroutable",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
@@ -145,6 +150,10 @@ class IncomingLink:
         self._parser = connection.create_parser()
         self._settles_second = link.rcv_settle_mode == 1
         self._needs_top_up = False
+        self.memory = connection.broker.memory
+        self._store = connection.broker.store
+        self._storing = 0
+        """Messages that wait for the store. Later ones follow the same path, to keep the link's order."""
         self._recent: tuple[Queue, ...] = ()
         """The queues that recent messages went to. They determine credit when the link has no fixed destination."""
         self._blocked_on: list[Queue] | None = None
@@ -199,7 +208,7 @@ class IncomingLink:
             credit = max(0, SMALL_CREDIT - self.parked_count)
         # Revoke credit that was granted before other senders filled the queue or before the destination was known (AMQP
         # 2.6.7 allows this).
-        if link.credit > credit or (credit and link.credit * 2 <= credit):
+        if link.credit > credit or (credit and link.credit * 2 <= credit and self._storing < CREDIT):
             self._grant(credit)
 
     def _grant(self, credit: int) -> None:
@@ -246,6 +255,10 @@ class IncomingLink:
                 target = queue
                 if queue.limited or queue.deleted:
                     self._check_capacity(queue, delivery, arrival)
+            memory = self.memory
+            memory.headroom -= len(delivery.payload) + MESSAGE_OVERHEAD
+            if memory.headroom < 0:
+                self._check_memory(target, delivery.payload)
         except ValueError as error:
             self._refuse(delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
             return
@@ -255,7 +268,9 @@ class IncomingLink:
         except GateClosed as closed:
             self._park(delivery, arrival, closed)
             return
-        if delivery.remote_state is None:
+        if delivery.remote_state is not None:
+            self._post_with_state(target, arrival, delivery)
+        elif self._store is None or not self._send_through_store(target, arrival, delivery):
             if isinstance(arrival, int):
                 target.append(delivery.payload, arrival)
             else:
@@ -263,11 +278,38 @@ class IncomingLink:
             if not delivery.remote_settled:
                 second = self._settles_second if delivery.rcv_settle_mode is None else delivery.rcv_settle_mode
                 link.session.disposition(delivery, ACCEPTED, not second)
-        else:
-            self._post_with_state(target, arrival, delivery)
         if not self._needs_top_up:
             self._needs_top_up = True
             self._connection.needs_credit.append(self)
+
+    def _send_through_store(self, target: Sink, arrival: int | Arrival, delivery: Delivery) -> bool:
+        """Hand a message to the store if it has to wait for a sync, and return whether it did."""
+        store = self._store
+        if store is None or not (self._storing or store.stores(target, delivery.payload)):
+            return False
+        self._storing += 1
+        store.send(self._connection, (target, arrival, delivery.payload), partial(self._stored, delivery))
+        return True
+
+    def _stored(self, delivery: Delivery, error: str | None) -> None:
+        self._storing -= 1
+        if self.over:
+            self._link.session.forget(delivery)
+        elif error is not None:
+            self._refuse(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, error))
+        else:
+            if not delivery.remote_settled:
+                self._answer(delivery, ACCEPTED)
+            if self._storing == CREDIT - 1:  # credit was withheld until now
+                self.top_up()
+
+    def _check_memory(self, target: Sink, payload: bytes) -> None:
+        """Enforce the memory budget. Management requests are exempt, so that a full broker can still be purged."""
+        queues = queues_of(target)
+        if queues:
+            store = self._store
+            stored = store is not None and store.stores(target, payload) and all(queue.is_stored for queue in queues)
+            self._connection.broker.check_memory(len(payload), stored=stored)
 
     def _find_target(self, delivery: Delivery, arrival: int | Arrival) -> Sink:
         """Return the destination of a message on a link that is not attached to a queue."""
@@ -353,6 +395,9 @@ class IncomingLink:
 
     def _enlist(self, transaction: Transaction, target: Sink, arrival: int | Arrival, delivery: Delivery) -> None:
         transaction.posts.append((target, arrival, delivery.payload))
+        size = len(delivery.payload) + MESSAGE_OVERHEAD
+        transaction.memory_size += size
+        self.memory.held += size
         if not isinstance(target, Queue):
             transaction.copies += max(0, len(target.present) - 1)
         transaction.record_activity()
@@ -429,6 +474,8 @@ class IncomingLink:
 
         The effect on a transaction is as in :meth:`_refuse`. An aborted delivery is not part of one.
         """
+        if self._link.max_message_size == self.memory.limit:
+            error = replace(error, description=f"{error.description}: limits.max_memory is {self.memory.limit} bytes")
         state = delivery.remote_state
         transaction = None
         if isinstance(state, TransactionalState) and not delivery.aborted:
@@ -446,6 +493,13 @@ class IncomingLink:
 
     def _park(self, delivery: Delivery, arrival: int | Arrival, closed: GateClosed) -> None:
         """Park a message at the frozen exchange on its route."""
+        self.memory.headroom -= len(delivery.payload) + MESSAGE_OVERHEAD
+        if self.memory.headroom < 0:
+            try:
+                self._connection.broker.check_memory(len(delivery.payload), stored=False)
+            except Refusal as rejection:
+                self._refuse(delivery, rejection.error)
+                return
         state = delivery.remote_state
         transaction = None
         if state is not None:
@@ -470,11 +524,8 @@ class IncomingLink:
         else:
             if transaction is not None:
                 self._enlist(transaction, target, arrival, delivery)
-            else:
-                if isinstance(arrival, int):
-                    target.append(delivery.payload, arrival)
-                else:
-                    target.add(arrival)
+            elif not self._send_through_store(target, arrival, delivery):
+                enqueue(target, arrival, delivery.payload)
                 if not delivery.remote_settled:
                     self._answer(delivery, ACCEPTED)
         parked.leave()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.scheduler import JobScheduler, TimerTarget
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.exchanges.freeze import FreezeManager
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from jmsish.broker.links.coordinator import ControlLink
     from jmsish.broker.links.incoming import IncomingLink
     from jmsish.broker.links.outgoing import OutgoingLink
-    from jmsish.broker.links.transactions import Sink, Transaction
+    from jmsish.broker.links.transactions import Post, Sink, Transaction
 
 _Connection = TypeVar("_Connection")
 _Connection_contra = TypeVar("_Connection_contra", contravariant=True)
@@ -77,15 +78,28 @@ class RequestNode(Protocol[_Connection_contra]):
         """Send responses addressed to the link's target into ``queue``."""
 
 
+class StoreWriter(Protocol):
+    """Makes sends and commits durable before they take effect. ``done`` gets None or the reason for a failure."""
+
+    def stores(self, target: Sink, payload: bytes) -> bool: ...
+    def is_affected_by(self, transaction: Transaction) -> bool: ...
+    def send(self, connection: LinkHost, post: Post, done: Callable[[str | None], None]) -> None: ...
+    def commit(self, transaction: Transaction, done: Callable[[str | None], None]) -> None: ...
+
+
 class BrokerContext(PolicyContext, Protocol):
     """The broker-wide services that links use."""
 
     freezes: FreezeManager
     jobs: JobScheduler
     nodes: NodeRegistry
+    memory: MemoryBudget
     settlement: Settlement
     log_limiter: LogRateLimiter
 
+    @property
+    def store(self) -> StoreWriter | None: ...
+    def check_memory(self, size: int, *, stored: bool) -> None: ...
     def now(self) -> float: ...
     def next_number(self) -> int: ...
     def remind(self, due: float, target: TimerTarget, /) -> None: ...
@@ -97,6 +111,8 @@ class LinkHost(PolicySubject, AddressSubject, Protocol):
 
     container_id: str
     control_link_class: type[ControlLink]
+    outgoing_link_class: type[OutgoingLink]
+    uses_store: bool
     ended: bool
     needs_credit: list[IncomingLink]
     half_sent: list[tuple[OutgoingLink, Delivery, Entry]]
@@ -115,6 +131,9 @@ class LinkHost(PolicySubject, AddressSubject, Protocol):
     def refuse(self, link: Link, error: AmqpError) -> None: ...
     def missed(self, session: EngineSession, where: str, state: Any) -> None: ...
     def grant_grace(self, link: OutgoingLink) -> None: ...
+    def hold_output(self) -> None: ...
+    def begin_waiting(self) -> None: ...
+    def end_waiting(self) -> None: ...
     def is_posting(self, txn_id: bytes) -> bool: ...
     def is_aborting(self) -> bool: ...
     def flush_dispositions(self, current: EngineSession) -> None: ...

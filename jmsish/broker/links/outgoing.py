@@ -257,12 +257,12 @@ class OutgoingLink(Consumer):
 
     def withdraw(self, delivery: Delivery | None) -> None:
         """End a delivery whose acquisition was rolled back, aborting it if it is not fully sent."""
-        if delivery is not None and not self.ended and self._is_partly_sent(delivery):
+        if delivery is not None and not self.ended and self.is_partly_sent(delivery):
             self.link.abort(delivery)
         else:
             self.confirm(delivery, RELEASED)
 
-    def _is_partly_sent(self, delivery: Delivery) -> bool:
+    def is_partly_sent(self, delivery: Delivery) -> bool:
         """Return whether frames still wait for the window. Dispatch stops while any do, so the scan is short."""
         return any(item.delivery is delivery for item in (*self.link.session.backlog, *self.link.held))
 

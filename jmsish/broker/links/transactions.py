@@ -53,6 +53,18 @@ Post = tuple[Sink, int | Arrival, bytes]
 """A message awaiting commit: its destination (routed on arrival), its priority or options, and its bytes."""
 
 
+def queues_of(target: Sink) -> tuple[Queue, ...]:
+    return (target,) if isinstance(target, Queue) else target.present
+
+
+def enqueue(target: Sink, arrival: int | Arrival, payload: bytes) -> None:
+    """Hand a message to its destination. Hot paths inline this."""
+    if isinstance(arrival, int):
+        target.append(payload, arrival)
+    else:
+        target.add(arrival)
+
+
 class Enlistment:
     """An outgoing delivery that was acquired or given an outcome in a transaction, or both."""
 
@@ -70,13 +82,49 @@ class Enlistment:
         self.acquired = False
         """Acquired under the transaction (4.4.3)."""
 
+    def commit(self, settlement: Settlement) -> None:
+        entry, consumer = self.entry, self.consumer
+        entry.enlistment = None
+        if entry.state != ACQUIRED:
+            return
+        if self.outcome is not None and settlement.apply(consumer, entry, self.outcome):
+            consumer.confirm(self.delivery, self.outcome)
+        elif self.acquired and consumer.presettled and self.outcome is None:
+            consumer.presettled_sent(self.delivery, entry)
+        elif self.settled:
+            consumer.apply_settled_without_state(settlement, entry)
+        # Otherwise the delivery has no terminal outcome yet and stays with the receiver.
+
+    def roll_back(self, settlement: Settlement) -> None:
+        entry, consumer = self.entry, self.consumer
+        entry.enlistment = None
+        if entry.state != ACQUIRED:
+            return
+        if self.acquired:
+            self._undo_acquisition(settlement)
+        elif self.settled:
+            settlement.apply_default(consumer, entry, consumer.default_outcome, seen=True)
+        # An unsettled delivery stays with the receiver, as if it had given no outcome (AMQP 4.4.4.2).
+
+    def _undo_acquisition(self, settlement: Settlement) -> None:
+        """Requeue a message acquired in the transaction. It counts as a failed delivery only if it had an outcome."""
+        entry, consumer = self.entry, self.consumer
+        default = consumer.default_outcome
+        if self.outcome is None:
+            consumer.queue.requeue(entry)
+        elif isinstance(default, Accepted):
+            settlement.apply_default(consumer, entry, None, seen=True)
+        else:
+            settlement.apply_default(consumer, entry, default, seen=True)
+        consumer.withdraw(self.delivery)
+
 
 class Transaction:
     """One declared, not yet discharged transaction."""
 
     __slots__ = (
         "acquirers", "began", "connection", "control", "copies", "deliveries", "failure", "id", "last_activity",
-        "parked", "posts", "resume", "timers", "work",
+        "memory_size", "parked", "posts", "resume", "timers", "work",
     )  # fmt: skip
 
     def __init__(self, txn_id: bytes, connection: LinkHost, control: ControlLink) -> None:
@@ -89,6 +137,8 @@ class Transaction:
         """Time of the latest work. Maintained only if a timeout is set."""
         self.timers: list[TimerTarget] = []
         self.posts: list[Post] = []
+        self.memory_size = 0
+        """Bytes of its posts that are charged to the memory budget."""
         self.copies = 0
         """Extra copies that the commit must enqueue for posts routed to several queues."""
         self.work: list[Enlistment] = []
@@ -121,6 +171,7 @@ class Transaction:
         if limit and self.size > limit:
             self.fail(ROLLBACK, f"it has more than {limit:,} posts and retirements (policy.max_transaction_size)")
             self.posts.clear()
+            self._release_memory()
             self.copies = 0
         if not self.began:
             self.began = broker.now()
@@ -174,7 +225,7 @@ class Transaction:
         # A queue can receive some posts directly and others through an exchange.
         by_queue: dict[Queue, list[int]] = {}
         for target, (messages, size) in by_target.items():
-            for queue in (target,) if isinstance(target, Queue) else target.present:
+            for queue in queues_of(target):
                 total = by_queue.setdefault(queue, [0, 0])
                 total[0] += messages
                 total[1] += size
@@ -182,9 +233,9 @@ class Transaction:
 
     def commit(self, settlement: Settlement) -> None:
         """Apply all work, which cannot fail at this point. Posts become visible last."""
-        work, posts = self._end()
+        work, posts = self.finish()
         for item in work:
-            _commit(item, settlement)
+            item.commit(settlement)
         for queue, arrival, payload in posts:
             if isinstance(arrival, int):
                 queue.append(payload, arrival)
@@ -204,9 +255,9 @@ class Transaction:
         self.resume = None
         for parked in list(self.parked):
             parked.forget()
-        work, _ = self._end()
+        work, _ = self.finish()
         for item in work:
-            _roll_back(item, settlement)
+            item.roll_back(settlement)
 
     def time_out(self, settlement: Settlement, description: str) -> None:
         """Roll back now. The id stays known, so that a later commit fails with the timeout."""
@@ -226,7 +277,13 @@ class Transaction:
                 self.id.hex(), self.connection.container_id, reason, len(self.posts), len(self.work), suffix,
             )  # fmt: skip
 
-    def _end(self) -> tuple[list[Enlistment], list[Post]]:
+    def _release_memory(self) -> None:
+        self.connection.broker.memory.held -= self.memory_size
+        self.memory_size = 0
+
+    def finish(self) -> tuple[list[Enlistment], list[Post]]:
+        """End the transaction and hand its work to the caller, which applies or undoes it."""
+        self._release_memory()
         # Discharge clears the txn-id of link endpoints but not their credit (AMQP 4.4.3).
         for link in self.acquirers:
             link.transaction = None
@@ -260,42 +317,3 @@ class _Timeout:
         state = "idle" if self._idle else "open"
         transaction.time_out(connection.broker.settlement, f"it was {state} longer than {self._seconds:g} s")
         connection.touched()
-
-
-def _commit(work: Enlistment, settlement: Settlement) -> None:
-    entry, consumer = work.entry, work.consumer
-    entry.enlistment = None
-    if entry.state != ACQUIRED:
-        return
-    if work.outcome is not None and settlement.apply(consumer, entry, work.outcome):
-        consumer.confirm(work.delivery, work.outcome)
-    elif work.acquired and consumer.presettled and work.outcome is None:
-        consumer.presettled_sent(work.delivery, entry)
-    elif work.settled:
-        consumer.apply_settled_without_state(settlement, entry)
-    # Otherwise the delivery has no terminal outcome yet and stays with the receiver.
-
-
-def _roll_back(work: Enlistment, settlement: Settlement) -> None:
-    entry, consumer = work.entry, work.consumer
-    entry.enlistment = None
-    if entry.state != ACQUIRED:
-        return
-    if work.acquired:
-        _undo_acquisition(work, settlement)
-    elif work.settled:
-        settlement.apply_default(consumer, entry, consumer.default_outcome, seen=True)
-    # An unsettled delivery stays with the receiver, as if it had given no outcome (AMQP 4.4.4.2).
-
-
-def _undo_acquisition(work: Enlistment, settlement: Settlement) -> None:
-    """Requeue a message acquired in the transaction. It counts as a failed delivery only if it had an outcome."""
-    entry, consumer = work.entry, work.consumer
-    default = consumer.default_outcome
-    if work.outcome is None:
-        consumer.queue.requeue(entry)
-    elif isinstance(default, Accepted):
-        settlement.apply_default(consumer, entry, None, seen=True)
-    else:
-        settlement.apply_default(consumer, entry, default, seen=True)
-    consumer.withdraw(work.delivery)

@@ -53,13 +53,20 @@ class ManagementNode:
 
     def handle(self, connection: ManagedConnection, payload: bytes) -> None:
         """Execute a request and send the response when it is ready."""
+        version = self._broker.store_version
         reply_to, response = self.answer(connection, payload)
         if reply_to is None:
             return
+
+        def respond(encoded: bytes) -> None:
+            if self._broker.store_version != version:
+                connection.hold_output()
+            self._send(connection, reply_to, encoded)
+
         if isinstance(response, bytes):
-            self._send(connection, reply_to, response)
+            respond(response)
         else:
-            response.add_done_callback(lambda done: self._send(connection, reply_to, done.result()))
+            response.add_done_callback(lambda done: respond(done.result()))
 
     def answer(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes | Future[bytes]]:
         """Execute a request; return the reply address and the encoded response or its future."""

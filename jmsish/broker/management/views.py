@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -12,6 +12,7 @@ from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
 from jmsish.broker.exchanges.changeset import BindingSpec
 from jmsish.broker.exchanges.exchange import Exchange
+from jmsish.broker.persistence.queue import StoredHistory
 from jmsish.broker.queues.queue import Queue
 
 if TYPE_CHECKING:
@@ -94,11 +95,27 @@ class QueueView:
     def dropped(self) -> int:
         return self._queue.dropped
 
-    def payloads(self, acquired: bool = False) -> Iterator[bytes]:
-        """Yield the encoded messages in queue order, optionally including acquired ones."""
+    def payloads(
+        self, acquired: bool = False, read_bodies: Callable[[list[int]], Mapping[int, bytes]] = lambda body_ids: {}
+    ) -> Iterator[bytes]:
+        """Take a snapshot of the encoded messages in queue order, optionally including acquired ones.
+
+        The iterator can be consumed outside the broker lock. It gets bodies that are only on disk from
+        ``read_bodies``, and skips those that have been consumed since.
+        """
         now = self._queue.host.now()
-        for payload, history in list(self._queue.messages(acquired)):
-            yield payload if history is None else for_delivery(payload, history.count, history.expires, now)
+        snapshot: list[tuple[bytes | int, int, float]] = []
+        for payload, history in self._queue.messages(acquired):
+            content = payload or history.body.data or history.body.id if isinstance(history, StoredHistory) else payload
+            snapshot.append((content, 0, 0.0) if history is None else (content, history.count, history.expires))
+
+        def resolve() -> Iterator[bytes]:
+            for content, count, expires in snapshot:
+                payload = read_bodies([content]).get(content) if isinstance(content, int) else content
+                if payload is not None:
+                    yield for_delivery(payload, count, expires, now) if count or expires else payload
+
+        return resolve()
 
     def purge(self) -> int:
         return self._queue.purge()

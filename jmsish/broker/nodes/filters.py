@@ -61,7 +61,7 @@ _SOURCE: Final = {Symbol("field"): Symbol("source")}
 
 
 @dataclass(frozen=True, slots=True)
-class BindingSpec:
+class SubscriptionBinding:
     """One binding of a subscription: a normalised key and, for a headers exchange, the criteria."""
 
     key: str
@@ -149,7 +149,7 @@ class Filters:
         size = self.size + len(str(binding_filter.value))
         return replace(self, selects=_both(_by_subject(binding_filter), self.selects), size=size, granted=granted)
 
-    def at_exchange(self, type: str, key: str | None) -> tuple[Filters, tuple[BindingSpec, ...]]:
+    def at_exchange(self, type: str, key: str | None) -> tuple[Filters, tuple[SubscriptionBinding, ...]]:
         """Return the filters in effect at an exchange and the resulting bindings.
 
         The ``key`` from the address and a filter give one binding each. With neither, the default for the exchange
@@ -165,7 +165,9 @@ class Filters:
             arguments = _EVERYTHING if binding_filter is None else binding_filter.value
             if binding_filter is None:
                 granted[_DEFAULT_HEADERS] = Described(_NAMES[HEADERS], dict(arguments))
-            return replace(self, granted=granted), (BindingSpec(key or "", Criteria.parse(arguments), arguments),)
+            return replace(self, granted=granted), (
+                SubscriptionBinding(key or "", Criteria.parse(arguments), arguments),
+            )
         keys = [] if key is None else [_key_of_address(type, key)]
         if binding_filter is not None:
             keys.append(normalised(binding_filter.value) if type == TOPIC else binding_filter.value)
@@ -173,7 +175,7 @@ class Filters:
             keys.append(DEFAULT_KEYS[type])
             if type != FANOUT:
                 granted[_DEFAULT_SUBJECT] = Described(_NAMES[type], DEFAULT_KEYS[type])
-        return replace(self, granted=granted), tuple(BindingSpec(item) for item in dict.fromkeys(keys))
+        return replace(self, granted=granted), tuple(SubscriptionBinding(item) for item in dict.fromkeys(keys))
 
     def _first(self, kinds: tuple[str, ...]) -> BindingFilter | None:
         return next((binding_filter for binding_filter in self.binding_filters if binding_filter.kind in kinds), None)

@@ -150,7 +150,7 @@ class NodeRegistry:
         return Queue(f"{TEMPORARY}{token_hex(16)}", DEFAULT_SETTINGS, self._host, owner)
 
     def create_reserved(self, name: str) -> Queue:
-        """Create the queue of a subscription. The caller has checked ``max_queues``."""
+        """Create a subscription's or a recovered queue, without checking its name or ``max_queues``."""
         return self._create(name, DEFAULT_SETTINGS)
 
     def delete(self, queue: Queue) -> None:
@@ -169,10 +169,7 @@ class NodeRegistry:
         waiting, queue.blocked_producers = queue.blocked_producers, None
         for producer in waiting or ():
             producer.top_up()  # a topic producer that this queue was blocking
-        levels, queue.levels = queue.levels, []
-        for level in levels:
-            level.clear()
-        queue.schedule = queue.groups = None
+        queue.clear()
 
     def delete_exchange(self, exchange: Exchange) -> None:
         """Delete an exchange and its subscriptions, and notify its producers."""
@@ -189,12 +186,12 @@ class NodeRegistry:
         return self.config.queues.get(name, DEFAULT_SETTINGS)
 
     def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
-        queue = self.queues[name] = Queue(name, settings, self._host, owner)
+        queue = self.queues[name] = self._host.create_queue(name, settings, owner)
         return queue
 
     # --- dead letters
 
-    def dead_letter(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
+    def dead_letter(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | str | None) -> None:
         """Move an acquired entry to the dead-letter queue. If it is already in that queue, drop it."""
         entry.state = ACQUIRED
         queue.archive(entry)
@@ -205,8 +202,8 @@ class NodeRegistry:
         """Move an expired, already removed message to the expiry address, if there is one."""
         self._move_to(queue, entry, queue.settings.expiry_address, EXPIRED, None)
 
-    def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | None) -> None:
-        if not name or name == queue.name or queue.deleted:
+    def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
+        if not name or name == queue.name or queue.deleted or not entry.payload:
             return
         target = self.queues.get(name) or self._create(name, self._default_settings(name))
         subscription = self.subscriptions.of(queue)

@@ -17,12 +17,15 @@ from urllib.parse import quote
 
 from jmsish.broker.common.errors import NOT_ALLOWED, PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS, Refusal
 from jmsish.broker.common.names import SUBSCRIPTION
+from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.config.exchanges import AMQ_TOPIC
+from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.gates import GateClosed
-from jmsish.broker.nodes.filters import DEFAULT_KEYS, BindingSpec
+from jmsish.broker.nodes.filters import DEFAULT_KEYS, SubscriptionBinding
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue, QueueHost
+from jmsish.codec.message.selectors import predicate
 from jmsish.codec.transactions import AmqpError, Source
 
 if TYPE_CHECKING:
@@ -45,6 +48,9 @@ class NodeHost(QueueHost, Protocol):
     def cancel_timers(self, target: TimerTarget) -> None:
         """Cancel all timers of a target."""
 
+    def create_queue(self, name: str, settings: QueueSettings, owner: object) -> Queue:
+        """Construct a queue, backed by the store if there is one."""
+
     def next_number(self) -> int:
         """Return a unique number."""
 
@@ -61,7 +67,7 @@ class SubscriptionSpec:
     """Which messages a subscription collects. In JMS, changing this replaces the subscription."""
 
     exchange: Exchange
-    bindings: tuple[BindingSpec, ...]
+    bindings: tuple[SubscriptionBinding, ...]
     """From the address, a filter, or the default for the exchange type."""
     selector: str | None = None
     no_local: bool = False
@@ -208,9 +214,21 @@ class Subscriptions:
             subscription = self._create(queue_name, name, client_id, content, selects)
             subscription.durable, subscription.shared = durable, shared
         subscription.source = source
+        subscription.queue.definition_changed()
         if not durable:
             self._bind_lifetime(subscription, connection, link, source)
         return subscription
+
+    def restore(
+        self, queue_name: str, name: str, client_id: str | None, spec: SubscriptionSpec, source: Source, shared: bool
+    ) -> Queue:
+        """Recreate a durable subscription at start-up and return its queue."""
+        selector = parse_selector(spec.selector)
+        subscription = self._create(
+            queue_name, name, client_id, spec, None if selector is None else predicate(selector)
+        )
+        subscription.durable, subscription.shared, subscription.source = True, shared, source
+        return subscription.queue
 
     def _check_can_create(
         self, connection: Subscriber, name: str, durable: bool, superseded: Subscription | None

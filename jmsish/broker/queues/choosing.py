@@ -53,8 +53,8 @@ def has_message_for(queue: Queue, consumer: Consumer) -> bool:
     )
 
 
-def first_after(queue: Queue, position: Position) -> tuple[Position, bytes, History | None] | None:
-    """Return the first available message at or after a position without acquiring it, for browsers."""
+def first_after(queue: Queue, position: Position) -> tuple[Position, bytes | None, History | None] | None:
+    """Return the first available message at or after a position for a browser. Its bytes are None while loading."""
     for level in queue.levels:
         if not level.available or -level.priority < position[0]:
             continue
@@ -62,7 +62,8 @@ def first_after(queue: Queue, position: Position) -> tuple[Position, bytes, Hist
         found = level.first_available(number, index)
         if found is not None:
             block, slot = found
-            return (-level.priority, block.number, slot), *_content(block, slot)
+            payload, history = _content(block, slot)
+            return (-level.priority, block.number, slot), payload or queue.peek(block, slot), history
     return None
 
 
@@ -159,6 +160,8 @@ class Search:
                     return None
                 if self._is_eligible(position, block, index):
                     return position, level, block, index
+                if self._consumer.searching:
+                    return None
             heappop(recheck)
             if (group := self._promoted.pop(position, None)) is not None and group.admits(self._consumer):
                 self.promote(group)
@@ -167,7 +170,8 @@ class Search:
     def _scan_forward(self, level: Level) -> Location | None:
         tail = level.tail
         number, index = self._cursors.get(level.priority, (0, 0))
-        if self._consumer.searching or (number == tail.number and index == len(tail.slots)):
+        suspended = self._consumer.searching
+        if suspended or (number == tail.number and index == len(tail.slots)):
             return None
         while (found := level.first_available(number, index)) is not None:
             block, slot = found
@@ -178,6 +182,8 @@ class Search:
             position = (-level.priority, number, slot)
             if self._is_eligible(position, block, slot):
                 return position, level, block, slot
+            if self._consumer.searching:
+                return None
             index = slot + 1
         self._cursors[level.priority] = (tail.number, len(tail.slots))
         return None
@@ -190,7 +196,14 @@ class Search:
         return False
 
     def _is_eligible(self, position: Position, block: Block, index: int) -> bool:
+        """Evaluate one message. If its body must be loaded first, set the consumer's ``searching`` flag."""
         payload, history = _content(block, index)
+        if not payload:
+            stored = self._queue.peek(block, index)
+            if not stored:
+                self._consumer.searching = stored is None
+                return False
+            payload = stored
         self._queue.scan_budget -= cost_of(self._consumer, payload)
         if history is not None and history.barred and self._consumer.id in history.barred:
             return False

@@ -45,7 +45,7 @@ def dead_letter(
     queue_name: str,
     entry: Entry,
     reason: str,
-    error: AmqpError | None,
+    error: AmqpError | str | None,
     now: float,
     kind: str,
     topic: tuple[str, str] | None,

@@ -328,13 +328,16 @@ def _show_next(queue: Queue, browser: Consumer, now: float) -> bool:
     if found is None:
         return False
     (minus_priority, number, index), payload, history = found
+    if payload is None:
+        browser.searching = True
+        return False
     if browser.selects is not None:
         if queue.scan_budget <= 0:
             browser.searching = True
             return False
         queue.scan_budget -= cost_of(browser, payload)
     browser.next_position = (minus_priority, number, index + 1)
-    if history is not None and history.expires and history.expires <= now:
+    if not payload or (history is not None and history.expires and history.expires <= now):
         return True
     if browser.selects is None or matches(browser.selects, payload, history):
         if not browser.deliver_copy(payload, *((0, 0.0) if history is None else (history.count, history.expires))):

@@ -10,8 +10,7 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from jmsish.broker.queues.entries import History
-from jmsish.broker.queues.queue import Arrival
+from jmsish.broker.queues.entries import Arrival, History
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import SUBJECT, TO, bare_offset, message_annotations_at, property_at, split_header
 from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern

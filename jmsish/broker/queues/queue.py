@@ -7,9 +7,10 @@ offered the second of two requeued messages before the first.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.queues.choosing import SCAN_BUDGET, Search
 from jmsish.broker.queues.entries import (
@@ -27,6 +28,7 @@ from jmsish.broker.queues.entries import (
     Position,
 )
 from jmsish.broker.queues.groups import Groups, group_reader
+from jmsish.broker.queues.parser import read
 from jmsish.broker.queues.schedule import DeliverySchedule
 
 if TYPE_CHECKING:
@@ -133,6 +135,44 @@ class Queue:
         """The queue that receives its messages: itself, or its peer during a redirect."""
         return self if self.peer is None else self.peer
 
+    def redirect_to(self, peer: Queue | None) -> None:
+        self.peer = peer
+        self.change(self.settings)  # makes blocked producers recheck their destination
+
+    # --- overridden by queues with a store, whose entries can have an empty payload
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether persistent messages in this queue survive a restart."""
+        return False
+
+    @property
+    def memory_size(self) -> int:
+        """Bytes charged to the memory budget."""
+        return self.size + self.depth * MESSAGE_OVERHEAD
+
+    def definition_changed(self) -> None:
+        """Note a change to the queue's settings, redirect or subscription."""
+
+    def peek(self, block: Block, index: int) -> bytes | None:
+        """Return the bytes for an empty payload in a slot. On None, the queue is woken once they are loaded."""
+        return b""
+
+    def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
+        """Run an action, now or later, with the entry's payload filled in. It stays empty for a damaged message."""
+        action()
+
+    def to_arrival(self, entry: Entry) -> Arrival:
+        """Prepare a removed message for another queue, keeping its delivery counts and expiry."""
+        previous = entry.history
+        parsed = read(entry.payload, self.host.now())
+        group = None if isinstance(parsed, int) else parsed.group
+        history = None
+        if previous is not None and (previous.count or previous.expires):
+            history = History(previous.count, previous.expires)
+            history.attempts = previous.attempts
+        return Arrival(entry.payload, entry.block.level.priority, history, 0.0, group)
+
     # --- enqueueing
 
     def append(self, payload: bytes, priority: int) -> None:
@@ -156,24 +196,25 @@ class Queue:
 
     def add(self, arrival: Arrival) -> None:
         """Enqueue a message now, or schedule it if it is delayed."""
-        if arrival.due > 0.0:
-            if arrival.due > self.host.now():
-                self.depth += 1
-                self.size += len(arrival.payload)
-                self.enqueued += 1
-                self._ensure_schedule().delay(arrival.due, arrival, arrival.history)
-                if self.drops_head:
-                    self._drop_overflow()
-                return
-        if self.peer is not None:
+        if arrival.due > 0.0 and arrival.due > self.host.now():
+            self._delay(arrival)
+        elif self.peer is not None:
             self.peer.enqueue(arrival)
-            return
-        self.enqueue(arrival)
+        else:
+            self.enqueue(arrival)
+
+    def _delay(self, arrival: Arrival) -> None:
+        self.depth += 1
+        self.size += len(arrival.payload)
+        self.enqueued += 1
+        self._ensure_schedule().delay(arrival.due, arrival, arrival.history)
+        if self.drops_head:
+            self._drop_overflow()
 
     def enqueue(self, arrival: Arrival) -> None:
         """Enqueue a message in this queue now, ignoring any redirect."""
         history = arrival.history
-        group = arrival.group if self.group_of is None else self.group_of(arrival.payload)
+        group = arrival.group if self.group_of is None or not arrival.payload else self.group_of(arrival.payload)
         if group is not None and self.settings.message_groups:
             history = self._join_group(group, history)
         elif history is None:
@@ -290,6 +331,7 @@ class Queue:
     def change(self, settings: QueueSettings) -> None:
         """Replace the settings."""
         self._apply_settings(settings)
+        self.definition_changed()
         self._unblock_producers()
         if self.rotation is not None:
             self.rotation.stale = True
@@ -377,9 +419,7 @@ class Queue:
         if history.expires and history.expires <= now:
             self._expire(entry)
         elif due > now:
-            self._ensure_schedule().delay(due, entry, history)
-            if group is not None and self.groups is not None:
-                self.groups.delayed(group)
+            self._delay_redelivery(entry, history, due)
         else:
             if history.barred:
                 # The barred consumer may own the group, so the message leaves the group to stay deliverable.
@@ -389,6 +429,11 @@ class Queue:
                 self._notify_searches(entry.position)
         if group is not None and self.groups is not None:
             self.groups.resolved(group)
+
+    def _delay_redelivery(self, entry: Entry, history: History, due: float) -> None:
+        self._ensure_schedule().delay(due, entry, history)
+        if history.group is not None and self.groups is not None:
+            self.groups.delayed(history.group)
 
     def _open(self, entry: Entry, history: History) -> None:
         """Make a message with a history available."""
@@ -482,6 +527,13 @@ class Queue:
             self._unblock_producers()
         return removed
 
+    def clear(self) -> None:
+        """Free the messages of a deleted queue."""
+        levels, self.levels = self.levels, []
+        for level in levels:
+            level.clear()
+        self.schedule = self.groups = None
+
     def messages(self, acquired: bool) -> Iterator[tuple[bytes, History | None]]:
         """Yield the available messages in order, and with ``acquired`` also the others that occupy a slot."""
         for level in self.levels:
@@ -506,6 +558,12 @@ class Queue:
         self.enqueued -= 1
         arrival.due = 0.0
         self.add(arrival)
+
+    def drop_delayed(self, arrival: Arrival) -> None:
+        """Discard a delayed message that was taken off the schedule."""
+        self.depth -= 1
+        self.size -= len(arrival.payload)
+        self.dequeued += 1
 
     def expire(self, entry: Entry) -> None:
         """Expire an acquired entry."""

@@ -13,8 +13,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
-from jmsish.broker.queues.entries import Arrival, Entry, History
-from jmsish.broker.queues.parser import read
+from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.errors import IllegalStateError, InvalidDestinationError
 
@@ -36,7 +35,7 @@ class Redirects:
 
         Raises:
             InvalidDestinationError: A queue does not exist.
-            ValueError: The queues are the same, or one is temporary or belongs to a subscription.
+            ValueError: The queues are the same or differ in durability, or one is not a named queue.
             IllegalStateError: A queue is already redirected.
         """
         first, second = self._find(source), self._find(target)
@@ -49,9 +48,15 @@ class Redirects:
                 )
             if queue.peer is not None:
                 raise IllegalStateError(f"the queue {queue.name!r} is already redirected to {queue.peer.name!r}")
-        for queue, peer in ((first, second), (second, first)):
-            self._marks[queue] = {level.priority: (level.tail.number, len(level.tail.slots)) for level in queue.levels}
-            _set_peer(queue, peer)
+        if first.is_stored != second.is_stored:
+            raise ValueError(f"cannot redirect between {source!r} and {target!r}: only one of them is durable")
+        self.divert(first, second)
+        self.divert(second, first)
+
+    def divert(self, queue: Queue, peer: Queue) -> None:
+        """Set up one direction of a redirect."""
+        self._marks[queue] = {level.priority: (level.tail.number, len(level.tail.slots)) for level in queue.levels}
+        queue.redirect_to(peer)
 
     def end(self, name: str) -> int:
         """End the redirect of either queue of a pair, and return how many messages moved back.
@@ -82,16 +87,11 @@ class Redirects:
             (second, _take_since(self._marks.pop(first), first)),
         ]
         for queue in (first, second):
-            _set_peer(queue, None)
+            queue.redirect_to(None)
         for destination, entries in diverted:
             for entry in entries:
-                destination.enqueue(_as_arrival(entry, destination.host.now()))
+                destination.enqueue(destination.to_arrival(entry))
         return sum(len(entries) for _, entries in diverted)
-
-
-def _set_peer(queue: Queue, peer: Queue | None) -> None:
-    queue.peer = peer
-    queue.change(queue.settings)  # makes blocked producers recheck their destination
 
 
 def _take_since(mark: Mark, queue: Queue) -> list[Entry]:
@@ -106,15 +106,3 @@ def _take_since(mark: Mark, queue: Queue) -> list[Entry]:
             taken.append(entry)
             found = level.first_available(block.number, index + 1)
     return taken
-
-
-def _as_arrival(entry: Entry, now: float) -> Arrival:
-    """Prepare a message for its original queue, keeping its delivery counts and expiry."""
-    previous = entry.history
-    parsed = read(entry.payload, now)
-    group = None if isinstance(parsed, int) else parsed.group
-    history = None
-    if previous is not None and (previous.count or previous.expires):
-        history = History(previous.count, previous.expires)
-        history.attempts = previous.attempts
-    return Arrival(entry.payload, entry.block.level.priority, history, 0.0, group)

@@ -44,6 +44,10 @@ class DeliverySchedule:
         heappush(self._delayed, (due, next(_SEQUENCE), item))
         self._set_timer(due)
 
+    def arrivals(self) -> list[Arrival]:
+        """Return the delayed messages that have no slot yet."""
+        return [item for _, _, item in self._delayed if not isinstance(item, Entry)]
+
     def note_expiry(self, due: float, position: Position) -> None:
         """Schedule the expiry of the message at a position."""
         self.expiring += 1
@@ -94,9 +98,7 @@ class DeliverySchedule:
         while delayed:
             item = heappop(delayed)[2]
             if not isinstance(item, Entry):
-                queue.depth -= 1
-                queue.size -= len(item.payload)
-                queue.dequeued += 1
+                queue.drop_delayed(item)
                 return True
             if item.state == RETURNED:
                 self._reacquire(item)

@@ -6,6 +6,7 @@ Messages to dead-letter are likewise collected and moved in queue order, regardl
 
 from __future__ import annotations
 
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING
@@ -35,7 +36,7 @@ class Settlement:
     __slots__ = ("_dead", "_numbers")
 
     def __init__(self) -> None:
-        self._dead: dict[Queue, list[tuple[Position, int, Entry, str, AmqpError | None]]] = {}
+        self._dead: dict[Queue, list[tuple[Position, int, Entry, str, AmqpError | str | None]]] = {}
         """A heap per queue, in queue order."""
         self._numbers = count()
 
@@ -54,7 +55,7 @@ class Settlement:
             history = entry.ensure_history()
             history.count += 1
             history.attempts += 1
-            self._mark_dead(queue, entry, REJECTED, outcome.error)
+            self.mark_dead(queue, entry, REJECTED, outcome.error)
         else:
             return False
         return True
@@ -79,12 +80,12 @@ class Settlement:
 
     @property
     def has_dead(self) -> bool:
-        """Whether messages are waiting to be dead-lettered."""
-        return bool(self._dead)
+        """Whether messages are ready to be dead-lettered."""
+        return bool(self._dead) and not all(queue.pauses for queue in self._dead)
 
-    def take_dead(self, limit: int) -> list[tuple[Queue, Entry, str, AmqpError | None]]:
+    def take_dead(self, limit: int) -> list[tuple[Queue, Entry, str, AmqpError | str | None]]:
         """Take up to ``limit`` messages to dead-letter, in queue order. Paused queues wait, as more may follow."""
-        taken: list[tuple[Queue, Entry, str, AmqpError | None]] = []
+        taken: list[tuple[Queue, Entry, str, AmqpError | str | None]] = []
         if not self._dead:
             return taken
         for queue in sorted(self._dead, key=lambda candidate: candidate.name):
@@ -96,13 +97,25 @@ class Settlement:
                 del self._dead[queue]
         return taken
 
-    def _mark_dead(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | None) -> None:
+    def mark_dead(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | str | None) -> None:
         """Mark an entry for dead-lettering, so that later frames can neither requeue nor duplicate it."""
         entry.state = DEAD
         heappush(self._dead.setdefault(queue, []), (entry.position, next(self._numbers), entry, reason, error))
 
     def _modify(self, consumer: Consumer, entry: Entry, outcome: Modified, *, attempt: bool) -> None:
         queue = consumer.queue
+        if outcome.message_annotations or outcome.undeliverable_here:
+            queue.with_payload(entry, partial(self._modify_loaded, consumer, entry, outcome, attempt=attempt))
+        elif outcome.delivery_failed:
+            self._fail(queue, entry, attempt=attempt)
+        else:
+            queue.requeue(entry)
+
+    def _modify_loaded(self, consumer: Consumer, entry: Entry, outcome: Modified, *, attempt: bool) -> None:
+        queue = consumer.queue
+        if not entry.payload:  # damaged in the store
+            queue.archive(entry)
+            return
         if outcome.message_annotations:
             payload = annotated(entry.payload, outcome.message_annotations)
             if bare_offset(payload) <= MAX_ANNOTATION_BYTES or len(payload) <= len(entry.payload):
@@ -111,7 +124,7 @@ class Settlement:
             # No other consumer could read it either. Without a dead-letter queue to move to, it is kept.
             if queue.settings.dead_letter not in ("", queue.name) and is_truncated(entry.payload):
                 entry.ensure_history().count += 1
-                self._mark_dead(queue, entry, TRUNCATED, None)
+                self.mark_dead(queue, entry, TRUNCATED, None)
                 return
             entry.bar(consumer.id, queue.consumers)
         if outcome.delivery_failed:
@@ -130,7 +143,7 @@ class Settlement:
             # message with this same outcome, and it must count as expired.
             exhausted = settings.max_delivery_attempts and history.attempts >= settings.max_delivery_attempts
             if exhausted and not (history.expires and history.expires <= queue.host.now()):
-                self._mark_dead(queue, entry, TOO_MANY_ATTEMPTS, None)
+                self.mark_dead(queue, entry, TOO_MANY_ATTEMPTS, None)
                 return
         if settings.redelivery_delay:
             history.due = queue.host.now() + settings.delay_after(history.attempts)

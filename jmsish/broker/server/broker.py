@@ -10,22 +10,30 @@ and calls :meth:`Broker.tick` to run timers::
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import count, islice
 from sys import maxsize
 from typing import Any
 
 from jmsish._version import VERSION
-from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Refusal
+from jmsish.broker.common.log_limiter import WINDOW_SECONDS, LogRateLimiter
+from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.scheduler import Job, JobScheduler, Timers, TimerTarget
 from jmsish.broker.config import BrokerConfig
+from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.registry import NAMELESS
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.management.query import QueryRunner
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
 from jmsish.broker.nodes.registry import NodeRegistry
+from jmsish.broker.persistence.catalog import Catalog
+from jmsish.broker.persistence.operations import OperationWriter
+from jmsish.broker.persistence.recovery import Recovery
 from jmsish.broker.queues.choosing import SCAN_BUDGET
 from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry
@@ -37,6 +45,7 @@ from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, product_properties
 from jmsish.broker.server.memory import estimate_blocks
+from jmsish.broker.store import MAX_STORED_MESSAGE, StoredState
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
@@ -53,10 +62,15 @@ SCANS_PER_STEP = 4
 DEAD_LETTERS_PER_STEP = 200
 """About two milliseconds of work. The rest of a rejected range follows in later steps."""
 
+_log = logging.getLogger("jmsish.broker")
+
 
 class Broker:
-    """A complete broker. ``clock`` returns seconds since the epoch and drives expiry, delays and transaction
-    timeouts.
+    """A complete broker.
+
+    ``clock`` returns seconds since the epoch and drives expiry, delays and transaction timeouts. ``available_memory``
+    (bytes, 0 for unlimited) determines the default memory budget. With ``stored``, the driver must call
+    :meth:`recover` first and then execute the batches of ``journal``.
     """
 
     high_water = HIGH_WATER
@@ -70,6 +84,8 @@ class Broker:
         clock: Callable[[], float],
         authenticator: AskToken | None = None,
         engine: str | None = None,
+        available_memory: int = 0,
+        stored: StoredState | None = None,
     ) -> None:
         self.name = name
         self.config = BrokerConfig.from_mapping(config)
@@ -95,6 +111,11 @@ class Broker:
         self.jobs = JobScheduler()
         self.queries = QueryRunner(self.jobs)
         self._engine_limits = replace(self.config.caps.engine_limits(), most_disposed=DISPOSITION_BATCH)
+        self.memory = MemoryBudget(self.config.limits.max_memory, available_memory)
+        self._memory_logged_at = -WINDOW_SECONDS
+        self._catalog = None if stored is None else Catalog(self.config, self.memory, stored.definitions)
+        self.journal = None if self._catalog is None else self._catalog.journal
+        self.store = None if self._catalog is None else OperationWriter(self._catalog)
         self.nodes = self._create_nodes()
         self.freezes = self.nodes.freezes
         self._redirects = Redirects(self.nodes.queues)
@@ -104,6 +125,12 @@ class Broker:
         return NodeRegistry(self.config, self)
 
     # --- called by the driver
+
+    def recover(self, stored: StoredState) -> None:
+        """Load the stored topology and messages."""
+        assert self._catalog is not None
+        self._catalog.attach(self.nodes)
+        Recovery(stored, self._catalog, self._redirects, self.settlement).run()
 
     def accept(
         self,
@@ -209,7 +236,7 @@ class Broker:
         """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
         dead = self.settlement.take_dead(limit)
         for queue, entry, reason, error in dead:
-            self.nodes.dead_letter(queue, entry, reason, error)
+            queue.with_payload(entry, partial(self.nodes.dead_letter, queue, entry, reason, error))
         return limit - len(dead)
 
     def tick(self, now: float) -> float | None:
@@ -240,7 +267,8 @@ class Broker:
 
     def declare_queue(self, name: str, **settings: Any) -> QueueView:
         """Create a queue, or replace the settings of an existing one."""
-        return QueueView(self.nodes.declare(name, settings))
+        declare = self.nodes.declare if self._catalog is None else self._catalog.declare_queue
+        return QueueView(declare(name, settings))
 
     def delete_queue(self, name: str) -> None:
         """Delete a queue and its messages, and detach its links."""
@@ -268,6 +296,8 @@ class Broker:
 
     def declare_exchange(self, name: str, type: str, **settings: Any) -> ExchangeView:
         """Create an exchange, or replace the settings of an existing one."""
+        if self.store is not None and isinstance(name, str) and self.nodes.exchanges.get(name) is None:
+            settings.setdefault("durable", True)
         return ExchangeView(self.nodes.exchanges.declare(name, type, settings))
 
     def delete_exchange(self, name: str) -> None:
@@ -307,6 +337,39 @@ class Broker:
         return estimate_blocks(self._connections, self.nodes.queues.values())
 
     # --- called by queues, nodes, links and connections
+
+    def create_queue(self, name: str, settings: QueueSettings, owner: object) -> Queue:
+        create = Queue if self._catalog is None else self._catalog.create_queue
+        return create(name, settings, self, owner)
+
+    @property
+    def store_version(self) -> int:
+        """A number that rises with every administrative change to the store."""
+        return 0 if self.journal is None else self.journal.version
+
+    @property
+    def max_message_size(self) -> int:
+        """The largest message that the memory budget and the store can take, or 0 for no limit."""
+        limit = self.memory.limit if self.store is None else min(self.memory.limit, MAX_STORED_MESSAGE)
+        return 0 if limit == maxsize else limit
+
+    def check_memory(self, size: int, *, stored: bool) -> None:
+        """Measure the memory in use and reject a message that does not fit."""
+        memory = self.memory
+        queued = sum(queue.memory_size for queue in self.nodes.queues.values())
+        store_overhead = 0 if self.store is None else self.store.memory_size
+        fits = memory.admit(size, queued, store_overhead, stored=stored)
+        if self.journal is not None:
+            self.journal.trim_cache()
+        if not fits:
+            reason = (
+                f"the broker's memory is full: messages use {queued + memory.held + store_overhead} bytes "
+                f"and limits.max_memory is {memory.limit}; consume messages or raise the limit"
+            )
+            if not 0 <= self.now() - self._memory_logged_at < WINDOW_SECONDS:
+                self._memory_logged_at = self.now()
+                _log.warning("rejecting sends because %s", reason)
+            raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
 
     def wake(self, queue: Queue) -> None:
         self._dirty.append(queue)

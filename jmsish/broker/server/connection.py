@@ -25,6 +25,7 @@ from jmsish.broker.management.leases import Leases
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.subscriptions import LookupLink
 from jmsish.broker.nodes.temporary import TemporaryNodes
+from jmsish.broker.persistence.outgoing import StoredOutgoingLink
 from jmsish.broker.queues.dispatch import request_messages
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.parser import MessageParser
@@ -177,6 +178,11 @@ class ServerConnection(BaseConnection):
         self._sessions: list[EngineSession] = []
         self.disposition_job: _DispositionJob | None = None
         self._pending_jobs = 0
+        self.outgoing_link_class = OutgoingLink if broker.store is None else StoredOutgoingLink
+        self.uses_store = False
+        """It has sent or received stored messages."""
+        self._output_holds = 0
+        self._store_failed = False
 
     def __repr__(self) -> str:
         return f"<ServerConnection {self.number} {self.container_id!r} {self.peer}>"
@@ -202,10 +208,32 @@ class ServerConnection(BaseConnection):
         """Return the broker's set of connections with output. Consumers update it directly, to save a call."""
         return self.broker.touched
 
+    @property
+    def closed(self) -> bool:
+        return self.engine.closed and not self._output_holds
+
+    def hold_output(self) -> None:
+        """Send nothing until the store has synced all changes so far, because the next output confirms one."""
+        if self.broker.journal is not None:
+            self._output_holds += 1
+            self.broker.journal.after_sync(self._release_output)
+
+    def _release_output(self, error: str | None) -> None:
+        self._output_holds -= 1
+        if error is not None and not self._store_failed:
+            # The confirmation is already encoded. Discard it and close, which leaves the request in doubt.
+            self._store_failed = True
+            while self.engine.take_output():
+                pass
+            self.close(AmqpError("amqp:internal-error", error))
+        self.touched()
+
     def take_output(self) -> bytes:
         """Return the pending output. This frees space, so the next step may produce more."""
         if self.engine.has_events:
             self.process_events()
+        if self._output_holds:
+            return b""
         data = self.engine.take_output()
         self.output_space = OUTPUT_LIMIT
         if self.stalled or self.half_sent or self.held_control_links:
@@ -252,7 +280,8 @@ class ServerConnection(BaseConnection):
     def _opened(self) -> None:
         self._answer_open()
         # Fixed from here on: configuration changes apply only to new connections.
-        self.engine.limit_message_size(self.grant.max_message_size, self._batch)
+        limits = filter(None, (self.grant.max_message_size, self.broker.max_message_size))
+        self.engine.limit_message_size(min(limits, default=0), self._batch)
 
     def _answer_open(self) -> None:
         """Accept or refuse the connection, checking the admission policy first and the container id second."""
@@ -293,6 +322,8 @@ class ServerConnection(BaseConnection):
 
     def _closed(self, error: AmqpError | None) -> None:
         self.end("the connection was closed")
+        if self.uses_store:
+            self.hold_output()  # after a clean close, a crash must not bring acknowledged messages back
         self.engine.close()
 
     def _begun(self, session: EngineSession) -> None:
@@ -334,7 +365,10 @@ class ServerConnection(BaseConnection):
         self._cleanup.detached(link)
         if handler in link.session.context:
             link.session.context.remove(handler)
+        version = self.broker.store_version
         handler.detached(closed)
+        if self.broker.store_version != version:  # it unsubscribed
+            self.hold_output()
 
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
         handler = link.context
@@ -385,6 +419,8 @@ class ServerConnection(BaseConnection):
         # A sender's dispositions change nothing: its deliveries were decided on arrival.
         if not sender_role:
             apply_disposition(self, session, deliveries, state, settled)
+            if self.uses_store and not settled and not isinstance(state, TransactionalState):
+                self.hold_output()  # the receiver waits for the broker to confirm the outcome by settling
 
     def _defer_remainder(self, deliveries: list[Delivery], requeues: bool) -> None:
         """Schedule the rest of a disposition that is too large for one batch."""

@@ -8,10 +8,11 @@ from typing import Any
 
 import jmsish
 from jmsish._textio import read_text
+from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
-from jmsish.cli.output import print_error
+from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, add_command, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_descriptor_limit
@@ -26,6 +27,7 @@ EPILOG = """\
 examples:
   jmsish broker                                  listen on 127.0.0.1:5672
   jmsish broker --port 0                         pick a free port and print it
+  jmsish broker --store data                     keep persistent messages in the directory "data"
   jmsish broker --config broker.toml --host 0.0.0.0 --cert server.pem --key server.key
   jmsish broker --config broker.toml --check     validate the configuration and list all errors
   jmsish broker --check broker.toml --as alice --host 10.0.0.7
@@ -72,6 +74,7 @@ def add_parser(commands: Any) -> None:
     parser.add_argument("--port", metavar="PORT", type=port, help="port; 0 picks a free one (default: 5672)")
     parser.add_argument("--ws-port", metavar="PORT", type=port, help="additional port for AMQP over WebSocket")
     parser.add_argument("--config", metavar="FILE", help="TOML configuration file")
+    parser.add_argument("--store", metavar="DIRECTORY", help="keep persistent messages here (default: memory only)")
     parser.add_argument("--name", metavar="NAME", help="name of the broker")
     add_tls_arguments(parser)
     parser.optional_values = ("--check",)
@@ -88,7 +91,7 @@ def run(arguments: argparse.Namespace) -> int:
         if bool(arguments.check) == bool(arguments.config):
             raise UsageError("name one file to check: use either --check FILE or --config FILE --check")
         path = arguments.check or arguments.config
-        return check(path, read_config(path), arguments.user, arguments.host, arguments.vhost)
+        return check(path, read_config(path), arguments.user, arguments.host, arguments.vhost, arguments.store)
     if arguments.user is not None or arguments.vhost is not None:
         raise UsageError("--as and --vhost require --check")
     raise_descriptor_limit()
@@ -96,7 +99,11 @@ def run(arguments: argparse.Namespace) -> int:
     has_listeners = bool(config.get("listeners"))
     tls = tls_settings(arguments)
     broker = jmsish.EmbeddedBroker(
-        arguments.name, config=arguments.config, profile=arguments.profile, engine=arguments.engine
+        arguments.name,
+        config=arguments.config,
+        store=arguments.store,
+        profile=arguments.profile,
+        engine=arguments.engine,
     )
     with handle_signals(lambda: reload(broker)) as signals, broker:
         if not has_listeners or arguments.host is not None or arguments.port is not None:
@@ -107,6 +114,10 @@ def run(arguments: argparse.Namespace) -> int:
         for listener in broker.listeners:
             role = "" if listener.role == "normal" else f" for {listener.role}"
             print(f"listening on {listener.url}{role}", flush=True)
+        if broker.store is not None:
+            print(f"persistent messages are stored in {printable(broker.store)}", flush=True)
+        elif not BrokerConfig.from_mapping(config).router.is_router:
+            print("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them", flush=True)
         with GCTuner(broker._explained) as tuner:
             while not signals.wait(CHECK_SECONDS):
                 tuner.check()

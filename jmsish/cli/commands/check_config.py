@@ -25,7 +25,9 @@ OPEN = "open to all"
 _RIGHTS = tuple(right for right in PERMISSION_KEYS if right != "may_manage")  # may_manage has its own rows
 
 
-def check(path: str, config: Mapping[str, Any], user: str | None, host: str | None, vhost: str | None) -> int:
+def check(
+    path: str, config: Mapping[str, Any], user: str | None, host: str | None, vhost: str | None, store: str | None
+) -> int:
     """Print the errors or warnings, then the permissions of ``user``, if given. Return the exit status."""
     try:
         remote_host = normalise_host(host or IN_PROCESS_HOST)
@@ -44,6 +46,7 @@ def check(path: str, config: Mapping[str, Any], user: str | None, host: str | No
         *_general_warnings(broker),
         *_member_warnings(broker, users),
         *file_warnings,
+        *(() if store or broker.config.store else _durability_warnings(broker)),
         *_mechanism_warnings(broker),
         *_listener_warnings(broker, directory),
     )
@@ -59,6 +62,14 @@ def check(path: str, config: Mapping[str, Any], user: str | None, host: str | No
     for line in _describe_access(broker, user, remote_host, vhost):
         print_line(line)
     return 0
+
+
+def _durability_warnings(broker: Broker) -> Iterable[str]:
+    config = broker.config
+    sections = [f"queues.{name}" for name, queue in config.queues.items() if queue.durable]
+    sections += [f"exchanges.{name}" for name, exchange in config.exchanges.items() if exchange.settings.get("durable")]
+    for section in sections:
+        yield f"[{section}] durable = true has no effect without a store: add [store] or pass --store"
 
 
 def _load_users(broker: Broker, directory: Path) -> tuple[set[str], list[str]]:

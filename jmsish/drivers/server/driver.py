@@ -212,6 +212,13 @@ class BrokerDriver:
                 wake_all(to_wake)
         return True
 
+    def sync(self) -> None:
+        """Wait until all changes so far are stored. Overridden for a broker with a store."""
+
+    def read_bodies(self, body_ids: Sequence[int]) -> dict[int, bytes]:
+        """Read messages that are only on disk. Overridden for a broker with a store."""
+        return {}
+
     def call(self, function: Callable[[], _T]) -> _T:
         """Run ``function`` under the broker lock, then process its effects.
 

@@ -19,7 +19,6 @@ from jmsish.errors import (
     IllegalStateError,
     InvalidDestinationError,
     ResourceAllocationError,
-    UnsupportedFeatureError,
 )
 from jmsish.message import MapMessage, TextMessage
 from jmsish.sync import Connection, connect
@@ -159,11 +158,6 @@ def test_what_is_no_name(name: object, error: type[Exception]) -> None:
 
 
 # What it is told.
-
-
-def test_a_store_is_not_there_yet(tmp_path: Path) -> None:
-    with pytest.raises(UnsupportedFeatureError, match=r"messages\.db.*in memory only"):
-        EmbeddedBroker(store=tmp_path / "messages.db")
 
 
 def test_a_clock_is_a_callable() -> None:

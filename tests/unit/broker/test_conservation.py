@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import count
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from hypothesis import HealthCheck, settings
@@ -20,9 +21,11 @@ from jmsish.codec.transactions import (
     MODIFIED_FAILED_UNDELIVERABLE,
     RELEASED,
     DeliveryState,
+    Discharge,
     Modified,
     Rejected,
 )
+from tests.support.broker.stored import StoredWorld
 from tests.support.broker.world import Controller, Peer, Receiver, Sender, World, body_of, count_of, in_transaction
 from tests.support.effort import examples
 
@@ -79,7 +82,7 @@ class LifeOfAQueue(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.world = World({"queues": {"q": {"max_delivery_attempts": MAXIMUM}}}, portion=self.portion)
+        self.world = self._create_world({"queues": {"q": {"max_delivery_attempts": MAXIMUM}}})
         self.letters: list[Letter] = []
         self.lines: list[Line] = []
         self.clients: list[Client] = []
@@ -90,6 +93,9 @@ class LifeOfAQueue(RuleBasedStateMachine):
             self._connect()
             self.attach(who, DEFAULTS[3 - who], True)
             self.send(who, 4, 4)
+
+    def _create_world(self, config):
+        return World(config, portion=self.portion)
 
     def _connect(self) -> None:
         peer = self.world.connect()
@@ -172,7 +178,7 @@ class LifeOfAQueue(RuleBasedStateMachine):
             letter = Letter(f"m{len(self.letters)}", priority, QUEUE)
             self.letters.append(letter)
             self._show(letter)
-            assert self.clients[who].sender.send(letter.body, priority=priority) == [[ACCEPTED]]
+            assert self.clients[who].sender.send(letter.body, priority=priority, durable=True) == [[ACCEPTED]]
 
     @rule(who=clients_drawn, priority=st.sampled_from((4, 9)), settled=st.booleans())
     def post(self, who: int, priority: int, settled: bool) -> None:
@@ -182,7 +188,9 @@ class LifeOfAQueue(RuleBasedStateMachine):
         letter = Letter(f"m{len(self.letters)}", priority, POSTED)
         self.letters.append(letter)
         client.posts.append(letter)
-        client.sender.send(letter.body, priority=priority, state=in_transaction(client.txn), settled=settled)
+        client.sender.send(
+            letter.body, priority=priority, durable=True, state=in_transaction(client.txn), settled=settled
+        )
 
     @precondition(lambda self: len(self.lines) < 3)
     @rule(who=clients_drawn, default=st.sampled_from(DEFAULTS), own_session=st.booleans())
@@ -338,3 +346,66 @@ class LifeInPortions(LifeOfAQueue):
 
 LifeInPortions.TestCase.settings = settings(LifeOfAQueue.TestCase.settings, max_examples=examples(40))
 TestLifeInPortions = LifeInPortions.TestCase
+
+
+class LifeWithAStore(LifeOfAQueue):
+    """The same with a store and no cache, plus restarts, crashes and failing writes."""
+
+    def _create_world(self, config):
+        self.directory = TemporaryDirectory()
+        return StoredWorld(self.directory.name, config, paged=True)
+
+    def teardown(self):
+        self.world.store.close()
+        self.directory.cleanup()
+
+    def _reconnect(self):
+        self.clients, self.lines = [], []
+        self._connect()
+        self._connect()
+
+    @rule()
+    def restart(self):
+        for who in range(2):
+            self.roll_back(who)
+        self._lose(list(self.lines))
+        self.world.restart()
+        self._reconnect()
+
+    @rule()
+    def crash_before_commits_are_synced(self):
+        self.world.sync_held = True
+        for client in self.clients:
+            if client.posts or client.work:
+                assert client.controller.command(Discharge(client.txn, False)) == []
+        self.world.crash()
+        counts = {body_of(payload): count_of(payload) for payload in self.world.payloads()}
+        for letter in self.letters:
+            if letter.where in (HELD, QUEUE):
+                assert counts[letter.body] - letter.count in ((1,) if letter.where == HELD else (0, 1))
+                letter.where, letter.count = QUEUE, counts[letter.body]
+        self._reconnect()
+
+    @rule(who=LifeOfAQueue.clients_drawn)
+    def disk_fails(self, who):
+        client = self.clients[who]
+        self.world.write_error = lambda changes: "disk failed"
+        ((answer,),) = client.sender.send("refused", durable=True)
+        assert isinstance(answer, Rejected)
+        if client.posts:
+            assert client.controller.commit(client.txn) == "amqp:transaction:rollback"
+            self._roll_back(client)
+        self.world.write_error = lambda changes: None
+        self.world.run()
+
+    @invariant()
+    def store_matches_memory(self):
+        depth = sum(queue.depth for queue in self.world.broker.queues())
+        assert self.world.rows("messages") == self.world.rows("bodies") == depth
+        assert self.world.queue().octets == sum(
+            history.body.size for _, history in self.world.broker.nodes.queues["q"].messages(True)
+        )
+
+
+LifeWithAStore.TestCase.settings = settings(LifeOfAQueue.TestCase.settings, max_examples=examples(30))
+TestLifeWithAStore = LifeWithAStore.TestCase

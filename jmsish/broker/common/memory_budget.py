@@ -1,0 +1,42 @@
+"""Bound the memory that messages occupy.
+
+Measuring the queues for every message would be slow. Each arrival is charged against ``headroom`` instead, and the
+queues are measured only when that runs out.
+"""
+
+from __future__ import annotations
+
+from sys import maxsize
+from typing import Final
+
+MESSAGE_OVERHEAD: Final = 200
+"""Bytes charged per message besides its size. The real cost is 50 for a plain one, and 400 with an expiry or group."""
+DEFAULT_SHARE: Final = 3
+"""By default messages get a third of the available memory. Receiving a message briefly needs twice its size."""
+_MEASUREMENTS: Final = 16
+"""Measure at least this often while the budget fills, so that the store's cache shrinks in time."""
+
+
+class MemoryBudget:
+    """The limit and current usage, in bytes. A ``configured`` or ``available`` value of 0 means unlimited."""
+
+    __slots__ = ("headroom", "held", "limit", "process_limit", "queued")
+
+    def __init__(self, configured: int | None, available: int) -> None:
+        default = available // DEFAULT_SHARE or maxsize
+        self.limit = default if configured is None else configured or maxsize
+        self.process_limit = max(self.limit, default)
+        """Bounds the index of stored messages, which may outgrow a small configured limit."""
+        self.queued = 0
+        """Messages that exist only in memory, at the last measurement."""
+        self.held = 0
+        """Messages in open transactions or waiting at frozen exchanges."""
+        self.headroom = 0
+
+    def admit(self, size: int, queued: int, store_overhead: int, *, stored: bool) -> bool:
+        """Record a measurement and return whether a message fits. A ``stored`` one can be dropped from memory later."""
+        self.queued = queued
+        used = queued + self.held + size + MESSAGE_OVERHEAD
+        free_in_process = self.process_limit - used - store_overhead
+        self.headroom = min(self.limit - used, free_in_process, self.limit // _MEASUREMENTS)
+        return (free_in_process if stored else self.headroom) >= 0

@@ -1,0 +1,238 @@
+"""Collects the reads and writes that the broker needs from its store, and caches message bodies.
+
+There are two kinds of write:
+
+* An *operation* is a send or commit. It takes effect only after it is synced, so a failed write can reject it.
+* Everything else, such as an acknowledgement or a move to the dead-letter queue, takes effect at once. Its write is
+  retried until it succeeds.
+
+Batches are cut only between broker calls, so the changes of one call are atomic on disk. One batch is in flight at a
+time, and everything that arrives meanwhile shares the next sync.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from jmsish.broker.common.memory_budget import MemoryBudget
+from jmsish.broker.store import Changes, DefinitionKey
+
+INDEX_BYTES: Final = 430
+"""Memory that a stored message occupies without its body."""
+MAX_READ_BYTES: Final = 8 << 20
+"""Bodies read per batch. A single larger body is read alone."""
+_CACHE_OVERHEAD: Final = 150
+"""Bytes per cached body besides its size."""
+
+Completion = Callable[[str | None], None]
+"""Called with None on success, or with the reason for a failure."""
+
+_log = logging.getLogger("jmsish.broker")
+
+
+class Body:
+    """The encoded bytes of a stored message, shared by all queues that it was routed to."""
+
+    __slots__ = ("data", "id", "records", "size")
+
+    def __init__(self, body_id: int, size: int, data: bytes | None = None) -> None:
+        self.id = body_id
+        self.size = size
+        self.data = data
+        """None if the body is only on disk, and empty if it turned out to be damaged."""
+        self.records = 0
+
+
+@dataclass(slots=True)
+class Operation:
+    """A send or commit that waits for the store."""
+
+    changes: Changes = field(default_factory=Changes)
+    bodies: dict[int, Body] = field(default_factory=dict)
+    """By the identity of the payload, so that a message routed to many queues is stored once."""
+    completions: list[Completion] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Batch:
+    """One round of work for the driver: write ``changes``, then read ``body_ids``. The rest is private."""
+
+    changes: Changes
+    body_ids: list[int]
+    applied: Changes
+    operations: list[Operation]
+    waiters: list[tuple[Completion, bool]]
+    loads: list[tuple[Body, bytes | None, Callable[[bytes], None]]]
+
+
+class Journal:
+    """The broker's queue of store work. All methods are called under the broker lock."""
+
+    def __init__(self, memory: MemoryBudget, describe: Callable[[DefinitionKey], Any]) -> None:
+        self.on_work: Callable[[], None] = lambda: None
+        """Wakes the driver, which then takes batches until there are none."""
+        self.operation: Operation | None = None
+        """The operation being assembled. While it is set, queues hold new messages back."""
+        self.version = 0
+        """Counts administrative changes. A request that raises it must not be answered before the next sync."""
+        self.message_count = 0
+        self.last_body_id = 0
+        self._memory = memory
+        self._describe = describe
+        self._idle = True
+        self._applied = Changes()
+        self._operations: list[Operation] = []
+        self._waiters: list[tuple[Completion, bool]] = []
+        self._loads: deque[tuple[Body, Callable[[bytes], None]]] = deque()
+        self._unwritten: dict[int, Body] = {}
+        self._cache: OrderedDict[Body, None] = OrderedDict()
+        self._cache_bytes = 0
+
+    # --- called by the broker
+
+    def changes(self) -> Changes:
+        """Return the set in which to record a change: the current operation's, if there is one."""
+        if self.operation is not None:
+            return self.operation.changes
+        self._wake()
+        return self._applied
+
+    def add_body(self, payload: bytes) -> Body:
+        """Schedule a body for writing. It stays in memory at least until then."""
+        shared = {} if self.operation is None else self.operation.bodies
+        body = shared.get(id(payload))
+        if body is None:
+            self.last_body_id += 1
+            body = shared[id(payload)] = Body(self.last_body_id, len(payload), payload)
+            self._unwritten[body.id] = body
+            self.changes().bodies[body.id] = payload
+        return body
+
+    def release_body(self, body: Body) -> None:
+        """Note that a record no longer refers to a body."""
+        body.records -= 1
+        if not body.records and body in self._cache:
+            self._evict(body)
+
+    def define(self, kind: str, name: str, *, administrative: bool = True) -> None:
+        """Note that a definition was created, changed or deleted. Its value is looked up when the batch is cut."""
+        self._applied.definitions[kind, name] = None
+        self.version += administrative
+        self._wake()
+
+    def submit(self, operation: Operation) -> None:
+        operation.changes.has_sends = bool(operation.bodies)
+        self._operations.append(operation)
+        self._wake()
+
+    def after_sync(self, completion: Completion, *, retry: bool = False) -> None:
+        """Call back once everything recorded so far is synced. With ``retry``, keep waiting after a failure."""
+        self._waiters.append((completion, retry))
+        self._wake()
+
+    def load(self, body: Body, callback: Callable[[bytes], None]) -> None:
+        """Call back with a body's bytes, which are empty if it is damaged. Callbacks run in request order."""
+        self._loads.append((body, callback))
+        self._wake()
+
+    def trim_cache(self) -> None:
+        """Drop the oldest cached bodies until the broker is within its memory budget."""
+        memory = self._memory
+        allowed = memory.limit - memory.queued - memory.held - self.message_count * INDEX_BYTES
+        while self._cache and self._cache_bytes > allowed:
+            self._evict(next(iter(self._cache)))
+
+    def _wake(self) -> None:
+        if self._idle:
+            self.on_work()
+            self._idle = False
+
+    def _evict(self, body: Body) -> None:
+        del self._cache[body]
+        self._cache_bytes -= body.size + _CACHE_OVERHEAD
+        body.data = None
+
+    def _add_to_cache(self, body: Body, data: bytes | None) -> None:
+        body.data = data if body.records else None
+        if body.data and body not in self._cache:
+            self._cache[body] = None
+            self._cache_bytes += body.size + _CACHE_OVERHEAD
+
+    # --- called by the driver
+
+    def take_batch(self) -> Batch | None:
+        """Return the pending work, or None. :meth:`complete` must be called before the next batch is taken."""
+        self._idle = not (self._applied or self._operations or self._waiters or self._loads)
+        if self._idle:
+            return None
+        applied = self._applied
+        applied.definitions = {key: self._describe(key) for key in applied.definitions}
+        batch = Batch(Changes(), [], applied, self._operations, self._waiters, [])
+        self._applied, self._operations, self._waiters = Changes(), [], []
+        batch.changes.update(applied)
+        for operation in batch.operations:
+            batch.changes.update(operation.changes)
+        size = 0
+        while self._loads and size < MAX_READ_BYTES:
+            body, callback = self._loads.popleft()
+            batch.loads.append((body, body.data, callback))
+            size += body.size + INDEX_BYTES
+            if body.data is None:
+                batch.body_ids.append(body.id)
+        return batch
+
+    def complete(self, batch: Batch, error: str | None, bodies: Mapping[int, bytes] | None) -> None:
+        """Apply the result of a batch: why its write failed, if it did, and what was read (None if reading failed)."""
+        if error is None:
+            for body_id, data in batch.changes.bodies.items():
+                self._add_to_cache(self._unwritten.pop(body_id), data)
+            for operation in batch.operations:
+                _finish(operation, None)
+            for completion, _ in batch.waiters:
+                _call(completion, None)
+        else:
+            self._write_failed(batch, error)
+        self.trim_cache()  # before the loads, so that scans see those bodies however small the budget is
+        if bodies is None:
+            self._loads.extendleft((body, callback) for body, _, callback in reversed(batch.loads))
+            return
+        for body, cached, callback in batch.loads:
+            data = bodies.get(body.id, b"") if cached is None else cached
+            if body.data is None:
+                if body.records and not data:
+                    _log.error("skipping stored message %d, which is damaged; run `jmsish store check`", body.id)
+                self._add_to_cache(body, data)
+            _call(callback, data)
+
+    def _write_failed(self, batch: Batch, error: str) -> None:
+        """Reject the sends and retry the rest, which may fit on a nearly full disk. If there are none, fail all."""
+        batch.applied.update(self._applied)
+        self._applied = batch.applied
+        retry_rest = batch.changes.has_sends
+        self._operations[:0] = [item for item in batch.operations if retry_rest and not item.bodies]
+        self._waiters[:0] = [(completion, retry) for completion, retry in batch.waiters if retry_rest or retry]
+        for operation in batch.operations:
+            if operation.bodies or not retry_rest:
+                for body_id in operation.changes.bodies:
+                    del self._unwritten[body_id]
+                _finish(operation, error if operation.changes else None)
+        for completion, retry in batch.waiters:
+            if not (retry_rest or retry):
+                _call(completion, error)
+
+
+def _finish(operation: Operation, error: str | None) -> None:
+    for completion in operation.completions:
+        _call(completion, error)
+
+
+def _call(callback: Callable[[Any], None], result: object) -> None:
+    """Run a callback so that an error in it cannot strand the rest of the batch."""
+    try:
+        callback(result)
+    except Exception:
+        _log.exception("internal error after a store operation")

@@ -1,0 +1,140 @@
+"""Sends and commits that take effect, and are confirmed, only after the store has synced them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from jmsish.broker.links.interfaces import LinkHost
+from jmsish.broker.links.transactions import Enlistment, Post, Sink, Transaction, enqueue, queues_of
+from jmsish.broker.persistence.catalog import Catalog
+from jmsish.broker.persistence.journal import INDEX_BYTES, Completion, Operation
+from jmsish.broker.persistence.queue import StoredHistory, StoredQueue, is_persistent
+from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
+from jmsish.broker.queues.entries import ACQUIRED, DEAD
+from jmsish.broker.queues.queue import Queue
+from jmsish.broker.store import REJECTED
+from jmsish.codec.transactions import Accepted, Modified, Rejected
+
+MAX_UNSYNCED_BYTES: Final = 8 << 20
+"""Beyond this, the broker stops reading from a sender until the disk has caught up with it."""
+
+
+class OperationWriter:
+    """Turns sends and commits into journal operations."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self._journal = catalog.journal
+        self._unsynced_bytes = 0
+
+    @property
+    def memory_size(self) -> int:
+        """Bytes that the store needs in memory and cannot free on demand."""
+        return self._unsynced_bytes + self._journal.message_count * INDEX_BYTES
+
+    def stores(self, target: Sink, payload: bytes) -> bool:
+        """Return whether a message would be stored."""
+        return is_persistent(payload) and any(queue.is_stored for queue in queues_of(target))
+
+    def is_affected_by(self, transaction: Transaction) -> bool:
+        """Return whether a commit would change the store."""
+        return any(isinstance(work.entry.history, StoredHistory) for work in transaction.work) or any(
+            self.stores(target, payload) for target, _, payload in transaction.posts
+        )
+
+    def send(self, connection: LinkHost, post: Post, done: Completion) -> None:
+        """Store a message, enqueue it and call ``done``."""
+        self._submit(connection, Operation(), (post,), done)
+
+    def commit(self, transaction: Transaction, done: Completion) -> None:
+        """Store a transaction atomically, apply it (or roll it back if that failed) and call ``done``."""
+        connection = transaction.connection
+        enlistments, posts = transaction.finish()
+        operation = Operation()
+        decided = [
+            work for work in enlistments if work.entry.state == ACQUIRED and (work.settled or work.outcome is not None)
+        ]
+        removed = [(work.consumer.queue, work.entry.history) for work in decided if _record_outcome(work, operation)]
+
+        def apply(error: str | None) -> None:
+            for work in decided:
+                work.entry.state = ACQUIRED
+                if work.consumer.ended:
+                    work.delivery = None
+                work.settled = work.settled or work.delivery is None or work.delivery.remote_settled
+            settlement = connection.broker.settlement
+            if error is not None:
+                for work in enlistments:
+                    work.roll_back(settlement)
+                return
+            for queue, history in removed:
+                assert isinstance(queue, StoredQueue) and isinstance(history, StoredHistory)
+                queue.forget_record(history)
+            for work in enlistments:
+                work.commit(settlement)
+            if any(isinstance(work.outcome, Modified) for work in decided):
+                connection.hold_output()  # the new delivery counts and annotations were only just recorded
+
+        operation.completions.append(apply)
+        self._submit(connection, operation, posts, done)
+        for work in decided:
+            work.entry.state = DEAD  # from here on, neither a disposition nor a lost link can change the outcome
+
+    def _submit(self, connection: LinkHost, operation: Operation, posts: Sequence[Post], done: Completion) -> None:
+        requests: list[Post] = []
+        size = 0
+        self._journal.operation = operation
+        try:
+            for post in posts:
+                size += len(post[2]) + INDEX_BYTES
+                if queues_of(post[0]):
+                    enqueue(*post)
+                else:
+                    requests.append(post)  # a management request cannot be undone, so it runs after the sync
+        finally:
+            self._journal.operation = None
+        if not all(isinstance(post[0], Queue) for post in posts):
+            self._catalog.save_sequences()
+        connection.uses_store = True
+        self._unsynced_bytes += size
+        throttled = self._unsynced_bytes > MAX_UNSYNCED_BYTES
+        if throttled:
+            connection.begin_waiting()
+
+        def finish(error: str | None) -> None:
+            self._unsynced_bytes -= size
+            if throttled:
+                connection.end_waiting()
+            for request in requests if error is None else ():
+                enqueue(*request)
+            done(error)
+            connection.touched()
+
+        operation.completions.append(finish)
+        self._journal.submit(operation)
+
+
+def _record_outcome(work: Enlistment, operation: Operation) -> bool:
+    """Add a retirement to an operation, and return whether it deletes the message's record."""
+    history, outcome, consumer = work.entry.history, work.outcome, work.consumer
+    if not isinstance(history, StoredHistory) or not history.queue_id:
+        return False
+    if isinstance(outcome, Rejected):
+        # The move to the dead-letter queue follows in a later batch, or at start-up after a crash.
+        error = None if outcome.error is None else str(outcome.error)[:MAX_ERROR_CHARS]
+        record = history.to_record(work.entry.block.level.priority, 0.0)
+        record = record._replace(state=REJECTED, delivery_count=history.count + 1, error=error)
+        operation.changes.messages[history.key] = record
+        return False
+    if outcome is None:
+        default = consumer.default_outcome
+        if work.delivery is not None and consumer.is_partly_sent(work.delivery):
+            return False  # it is requeued if the rest is never sent
+        if not (isinstance(default, Accepted) or (default is None and consumer.presettled)):
+            return False
+        work.outcome = Accepted()
+    elif not isinstance(outcome, Accepted):
+        return False
+    operation.changes.messages[history.key] = None
+    return True

@@ -1,0 +1,135 @@
+"""An outgoing link that waits for the store before it sends a stored message.
+
+The body must be in memory, and the store must know enough to recover from a crash right after the send. For a
+pre-settled delivery that means the record is deleted; for any other, the queue's delivery mark covers it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from jmsish.broker.links.outgoing import OutgoingLink
+from jmsish.broker.persistence.queue import READ_AHEAD_BYTES, StoredHistory, StoredQueue
+from jmsish.broker.queues.dispatch import request_messages
+from jmsish.broker.queues.entries import ACQUIRED, Entry
+from jmsish.codec.transactions import Accepted
+
+_MAX_PENDING: Final = 500
+"""Pending messages are sent together, regardless of output space, so their number bounds the length of a step."""
+
+
+@dataclass(slots=True)
+class _PendingDelivery:
+    entry: Entry
+    size: int
+    consumed_on_send: bool
+    waits: int = 0
+    """Outstanding store callbacks."""
+
+
+class StoredOutgoingLink(OutgoingLink):
+    """Keeps acquired messages in line until each is ready. Other links of the connection are not held up."""
+
+    __slots__ = ("_pending", "_pending_size")
+    queue: StoredQueue
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._pending: deque[_PendingDelivery] = deque()
+        self._pending_size = 0
+
+    @property
+    def _consumes_on_send(self) -> bool:
+        default = self.default_outcome
+        return self.presettled and self.transaction is None and (default is None or isinstance(default, Accepted))
+
+    def can_take(self) -> bool:
+        if self._pending:
+            limit = min(_MAX_PENDING, self.link.credit, self._max_unsettled - len(self.link.session.outgoing))
+            if len(self._pending) >= limit or self._pending_size >= READ_AHEAD_BYTES:
+                return False
+        return super().can_take()
+
+    def deliver(self, entry: Entry) -> None:
+        history = entry.history
+        if not isinstance(history, StoredHistory):
+            if self._pending:
+                self._hold(_PendingDelivery(entry, len(entry.payload), self._consumes_on_send))
+            else:
+                super().deliver(entry)
+            return
+        self.connection.uses_store = True
+        queue, body = self.queue, history.body
+        pending = _PendingDelivery(entry, body.size, self._consumes_on_send)
+        if not (pending.consumed_on_send or queue.mark_delivered(history, self.link.credit - len(self._pending))):
+            self._await_sync(pending)
+        if body.data is None:
+            pending.waits += 1
+            queue.journal.load(body, partial(self._loaded, pending, history))
+        else:
+            self._set_payload(pending, history, body.data)
+        if pending.waits or self._pending:
+            self._hold(pending)
+        else:
+            self._send(entry)
+
+    def _hold(self, pending: _PendingDelivery) -> None:
+        self._pending.append(pending)
+        self._pending_size += pending.size
+
+    def _await_sync(self, pending: _PendingDelivery) -> None:
+        pending.waits += 1
+        self.queue.journal.after_sync(lambda error: self._advance(pending), retry=True)
+
+    def _loaded(self, pending: _PendingDelivery, history: StoredHistory, data: bytes) -> None:
+        if pending.entry.state == ACQUIRED:
+            self._set_payload(pending, history, data)
+            self._advance(pending)
+
+    def _set_payload(self, pending: _PendingDelivery, history: StoredHistory, data: bytes) -> None:
+        pending.entry.payload = data
+        if data and pending.consumed_on_send:
+            self.queue.delete_record(history)
+            self._await_sync(pending)
+
+    def _advance(self, finished: _PendingDelivery) -> None:
+        """Count a store callback, and send the messages at the front that no longer wait for any."""
+        finished.waits -= 1
+        line = self._pending
+        while line and not line[0].waits:
+            if self.link.credit <= 0 or line[0].consumed_on_send != self._consumes_on_send:
+                self._requeue_pending()  # a flow or discharge has changed the terms meanwhile
+            else:
+                pending = line.popleft()
+                self._pending_size -= pending.size
+                self._send(pending.entry)
+            request_messages(self, drain=self.link.drain)
+
+    def _send(self, entry: Entry) -> None:
+        history = entry.history
+        if not isinstance(history, StoredHistory):
+            super().deliver(entry)
+        elif not entry.payload:
+            self.queue.forget_record(history)  # a damaged message stays on disk for inspection
+            self.queue.archive(entry)
+        else:
+            super().deliver(entry)
+            if history.queue_id:
+                entry.payload = b""  # unsettled deliveries must not pin their bodies in memory
+
+    def _requeue_pending(self) -> None:
+        while self._pending:
+            self.queue.requeue(self._pending.popleft().entry)
+        self._pending_size = 0
+
+    def drained(self) -> None:
+        if not self._pending:  # otherwise _advance repeats the request
+            super().drained()
+
+    def leave_queue(self) -> None:
+        super().leave_queue()
+        self._requeue_pending()
+        self.queue.reset_mark_if_idle()

@@ -1,0 +1,373 @@
+"""A queue that mirrors its persistent messages in the store.
+
+A stored message occupies a slot like any other, but its entry has an empty payload. The bytes are in a shared ``Body``,
+which the journal can drop from memory, and are copied into the entry only while they are needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
+from jmsish.broker.config.settings import QueueSettings
+from jmsish.broker.persistence.journal import Body, Journal
+from jmsish.broker.queues.entries import ACQUIRED, DEAD, Arrival, Block, Entry, History
+from jmsish.broker.queues.pause import DispatchPause
+from jmsish.broker.queues.queue import Queue, QueueHost
+from jmsish.broker.store import READY, REJECTED, SCHEDULED, MessageKey, MessageRecord
+from jmsish.codec.message import split_header
+
+# Kinds of definition. They are part of the file format.
+QUEUE: Final = "queue"
+DELIVERED: Final = "delivered"
+
+READ_AHEAD_BYTES: Final = 2 << 20
+"""Bodies loaded at a time for one consumer or scan."""
+_MAX_MARK_LEAD: Final = 1000
+
+
+def is_persistent(payload: bytes) -> bool:
+    header = split_header(payload)[0]
+    return header is not None and header.durable
+
+
+class StoredHistory(History):
+    """The state of a stored message, including where its record is."""
+
+    __slots__ = ("body", "group_id", "position", "queue_id", "scheduled")
+
+    def __init__(self, body: Body, count: int, attempts: int, expires: float, group: tuple[str, bool] | None) -> None:
+        super().__init__(count, expires)
+        self.attempts = attempts
+        self.body = body
+        self.group_id = None if group is None else group[0]
+        self.closes_group = group is not None and group[1]
+        self.queue_id = 0
+        """0 while the message has no record."""
+        self.position = 0
+        self.scheduled = False
+
+    @property
+    def key(self) -> MessageKey:
+        return self.body.id, self.queue_id, self.position
+
+    def to_record(self, priority: int, due: float) -> MessageRecord:
+        return MessageRecord(
+            self.body.id, self.queue_id, self.position, self.body.size, priority, self.count, self.attempts,
+            self.expires, due, SCHEDULED if self.scheduled else READY, self.group_id, self.closes_group, None,
+        )  # fmt: skip
+
+    def to_arrival(self, priority: int, due: float = 0.0) -> Arrival:
+        return Arrival(b"", priority, self, due, None if self.group_id is None else (self.group_id, self.closes_group))
+
+
+class StoredQueue(Queue):
+    """Any queue of a broker with a store. A non-durable one stores nothing, but can take part in an operation."""
+
+    __slots__ = (
+        "_loading", "_mark_resets", "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id", "journal",
+        "last_position", "redirect_position",
+    )  # fmt: skip
+
+    def __init__(
+        self, name: str, settings: QueueSettings, host: QueueHost, owner: object, journal: Journal, queue_id: int
+    ) -> None:
+        super().__init__(name, settings, host, owner)
+        self.journal = journal
+        self.id = queue_id
+        """Identifies the queue in message records. 0 if it is not durable."""
+        self.last_position = 0
+        self.redirect_position = 0
+        """``last_position`` when the current redirect began."""
+        self.delivery_mark = 0
+        """Messages up to this position may have been delivered, and are flagged as redelivered after a crash."""
+        self._synced_mark = self._mark_resets = 0
+        self._stored_count = self._stored_size = 0
+        self._loading = 0
+
+    @property
+    def is_stored(self) -> bool:
+        return bool(self.id)
+
+    @property
+    def memory_size(self) -> int:
+        return self.size - self._stored_size + (self.depth - self._stored_count) * MESSAGE_OVERHEAD
+
+    def definition_changed(self) -> None:
+        if self.id:
+            self.journal.define(QUEUE, self.name)
+
+    def redirect_to(self, peer: Queue | None) -> None:
+        self.redirect_position = self.last_position
+        super().redirect_to(peer)
+
+    # --- records
+
+    def _store(self, arrival: Arrival, *, scheduled: bool) -> Arrival:
+        """Give a persistent message a record at the tail of this queue, unless it has a suitable one."""
+        history = arrival.history
+        if isinstance(history, StoredHistory):
+            if history.queue_id == self.id and history.scheduled == scheduled:
+                return arrival
+            self.delete_record(history)
+        elif self.id and is_persistent(arrival.payload):
+            previous = history or History()
+            group = arrival.group if self.group_of is None else self.group_of(arrival.payload)
+            body = self.journal.add_body(arrival.payload)
+            history = StoredHistory(body, previous.count, previous.attempts, previous.expires, group)
+        else:
+            return arrival
+        self.last_position += 1
+        history.position, history.scheduled = self.last_position, scheduled
+        due = arrival.due if scheduled else 0.0
+        self._write_record(history, arrival.priority, due)
+        return history.to_arrival(arrival.priority, due)
+
+    def _write_record(self, history: StoredHistory, priority: int, due: float) -> None:
+        if not history.queue_id:
+            history.queue_id = self.id
+            history.body.records += 1
+        self.journal.changes().messages[history.key] = history.to_record(priority, due)
+
+    def delete_record(self, history: StoredHistory) -> None:
+        """Delete a message from the store. If it may still be requeued, its entry must keep the payload."""
+        if history.queue_id:
+            self.journal.changes().messages[history.key] = None
+            self.forget_record(history)
+
+    def forget_record(self, history: StoredHistory) -> None:
+        """Detach a message from its record without writing anything."""
+        if history.queue_id:
+            history.queue_id = 0
+            self.journal.release_body(history.body)
+
+    def _account(self, history: History | None, change: int) -> None:
+        """Count a stored message in (+1) or out (-1). The base class sees only its empty payload."""
+        if isinstance(history, StoredHistory):
+            size = change * history.body.size
+            self.size += size
+            self._stored_size += size
+            self._stored_count += change
+            self.journal.message_count += change
+
+    def restore(self, record: MessageRecord, body: Body, *, maybe_delivered: bool) -> Entry | None:
+        """Append a message at start-up. If a committed transaction rejected it, return it acquired."""
+        group = None if record.group_id is None else (record.group_id, bool(record.closes_group))
+        history = StoredHistory(body, record.delivery_count, record.attempts, record.expires or 0.0, group)
+        history.queue_id, history.scheduled = self.id, record.state == SCHEDULED
+        history.position = self.last_position = record.position
+        body.records += 1
+        if maybe_delivered and record.state == READY:
+            history.count += 1
+            self._write_record(history, record.priority, record.due)
+        if history.scheduled:
+            self._delay(history.to_arrival(record.priority, record.due))
+            return None
+        self.enqueue(history.to_arrival(record.priority))
+        if record.state == READY and not record.due:
+            return None
+        level = next(level for level in self.levels if level.priority == record.priority)
+        block, index = level.tail, len(level.tail.slots) - 1
+        if record.state == REJECTED:
+            return self.take_at(level, block, index)
+        entry = block.slots[index]
+        assert isinstance(entry, Entry)
+        self._close(level, block, index)
+        self._delay_redelivery(entry, history, record.due)
+        return None
+
+    # --- enqueueing
+
+    def append(self, payload: bytes, priority: int) -> None:
+        if self.journal.operation is None and not (self.id and is_persistent(payload)):
+            super().append(payload, priority)
+        else:
+            self.add(Arrival(payload, priority))
+
+    def add(self, arrival: Arrival) -> None:
+        """Enqueue a message. During an operation, only write its record and reserve its space."""
+        operation = self.journal.operation
+        if operation is None:
+            super().add(arrival)
+            return
+        scheduled = arrival.due > 0.0 and arrival.due > self.host.now()
+        destination = self if scheduled else self.destination
+        assert isinstance(destination, StoredQueue)
+        arrival = destination._store(arrival, scheduled=scheduled)
+        destination._reserve(arrival, 1)
+        operation.completions.append(partial(self._publish, destination, arrival))
+
+    def _reserve(self, arrival: Arrival, change: int) -> None:
+        self.depth += change
+        self.size += change * len(arrival.payload)
+        self._account(arrival.history, change)
+
+    def _publish(self, destination: StoredQueue, arrival: Arrival, error: str | None) -> None:
+        destination._reserve(arrival, -1)
+        if error is None and not self.deleted:
+            self.add(arrival)  # moves the record if a redirect has begun or ended meanwhile
+            return
+        if isinstance(arrival.history, StoredHistory):
+            if error is None:
+                self.delete_record(arrival.history)
+            else:
+                self.forget_record(arrival.history)
+        destination._unblock_producers()
+
+    def enqueue(self, arrival: Arrival) -> None:
+        arrival = self._store(arrival, scheduled=False)
+        self._account(arrival.history, 1)
+        super().enqueue(arrival)
+
+    def _delay(self, arrival: Arrival) -> None:
+        arrival = self._store(arrival, scheduled=True)
+        self._account(arrival.history, 1)
+        super()._delay(arrival)
+
+    def release_delayed(self, arrival: Arrival) -> None:
+        self._account(arrival.history, -1)
+        super().release_delayed(arrival)
+
+    def to_arrival(self, entry: Entry) -> Arrival:
+        history = entry.history
+        if not isinstance(history, StoredHistory):
+            return super().to_arrival(entry)
+        history.barred = None
+        return history.to_arrival(entry.block.level.priority)
+
+    # --- reading bodies
+
+    def peek(self, block: Block, index: int) -> bytes | None:
+        body = _body_at(block, index)
+        assert body is not None
+        if body.data is None and not self._loading:
+            size = 0
+            for following in range(index, len(block.slots)):
+                ahead = _body_at(block, following)
+                if ahead is not None and block.flags[following] and size < READ_AHEAD_BYTES:
+                    size += ahead.size
+                    self._load(ahead, lambda data: None)
+        return body.data
+
+    def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
+        history = entry.history
+        if entry.payload or not isinstance(history, StoredHistory):
+            action()
+            return
+        state = entry.state
+
+        def loaded(data: bytes) -> None:
+            entry.state, entry.payload = state, data
+            if not data:
+                self.forget_record(history)  # a damaged message stays on disk for inspection
+            action()
+
+        if history.body.data is not None and not self._loading:
+            loaded(history.body.data)
+        else:
+            entry.state = DEAD  # ignore dispositions meanwhile
+            self._load(history.body, loaded)
+
+    def _load(self, body: Body, callback: Callable[[bytes], None]) -> None:
+        """Load a body. Dispatch is paused meanwhile, so that later messages do not overtake it."""
+        pause = DispatchPause((self,))
+        self._loading += 1
+
+        def loaded(data: bytes) -> None:
+            self._loading -= 1
+            pause.lift()
+            if not self.deleted:
+                self.wake()
+                callback(data)
+
+        self.journal.load(body, loaded)
+
+    # --- the delivery mark
+
+    def mark_delivered(self, history: StoredHistory, credit: int) -> bool:
+        """Extend the mark over a message and return whether the store already has a mark that covers it.
+
+        The mark runs ahead by the consumer's credit, so most deliveries need not wait for a sync.
+        """
+        mark = history.position + min(credit, _MAX_MARK_LEAD) - 1
+        if mark > self.delivery_mark:
+            self.delivery_mark = mark
+            self.journal.define(DELIVERED, self.name, administrative=False)
+            self.journal.after_sync(partial(self._mark_synced, mark, self._mark_resets), retry=True)
+        return history.position <= self._synced_mark
+
+    def _mark_synced(self, mark: int, resets: int, error: str | None) -> None:
+        if resets == self._mark_resets:
+            self._synced_mark = mark
+
+    def reset_mark_if_idle(self) -> None:
+        """Clear the mark once nothing is out for delivery. The records then have exact delivery counts."""
+        if self.delivery_mark and (self.deleted or not (self.consumers or self.acquired)):
+            self.delivery_mark = self._synced_mark = 0
+            self._mark_resets += 1
+            self.journal.define(DELIVERED, self.name, administrative=False)
+
+    # --- requeueing and removing
+
+    def requeue(self, entry: Entry) -> None:
+        history = entry.history
+        if isinstance(history, StoredHistory) and entry.state == ACQUIRED and not self.deleted:
+            if not history.queue_id:  # deleted for a pre-settled delivery that did not happen
+                self.replace_payload(entry, entry.payload)
+            elif history.count:
+                self._write_record(history, entry.block.level.priority, history.due)
+            entry.payload = b""
+        super().requeue(entry)
+        self.reset_mark_if_idle()
+
+    def replace_payload(self, entry: Entry, payload: bytes) -> None:
+        history = entry.history
+        if not isinstance(history, StoredHistory) or self.deleted:
+            super().replace_payload(entry, payload)
+            return
+        self._discard(history)
+        entry.payload, history.body = payload, self.journal.add_body(payload)
+        self._account(history, 1)
+        self._write_record(history, entry.block.level.priority, history.due)
+
+    def _discard(self, history: History | None) -> None:
+        if isinstance(history, StoredHistory):
+            self._account(history, -1)
+            self.delete_record(history)
+
+    def _remove(self, entry: Entry) -> None:
+        if isinstance(entry.history, StoredHistory) and not self.deleted:
+            self._discard(entry.history)
+            self.size += len(entry.payload)  # the base class subtracts it again
+        super()._remove(entry)
+        self.reset_mark_if_idle()
+
+    def _expire(self, entry: Entry) -> None:
+        if self.settings.expiry_address:
+            self.with_payload(entry, partial(super()._expire, entry))
+        else:
+            super()._expire(entry)
+
+    def drop_delayed(self, arrival: Arrival) -> None:
+        self._discard(arrival.history)
+        super().drop_delayed(arrival)
+
+    def purge(self) -> int:
+        self.definition_changed()  # makes the response wait for the sync
+        return super().purge()
+
+    def clear(self) -> None:
+        for _, history in self.messages(acquired=True):
+            self._discard(history)
+        for arrival in () if self.schedule is None else self.schedule.arrivals():
+            self._discard(arrival.history)
+        self.definition_changed()
+        self.reset_mark_if_idle()
+        super().clear()
+
+
+def _body_at(block: Block, index: int) -> Body | None:
+    entry = block.slots[index]
+    return entry.history.body if isinstance(entry, Entry) and isinstance(entry.history, StoredHistory) else None

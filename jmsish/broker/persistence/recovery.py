@@ -1,0 +1,179 @@
+"""Rebuild a broker from its store at start-up, on top of what the configuration declares.
+
+The configuration decides the settings of the queues and exchanges that it names. Of its bindings, only the changes
+since the last start are applied, so that a restart does not undo half of a rebind made at run time.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable
+from itertools import groupby
+from operator import attrgetter
+from typing import Any
+
+from jmsish.broker.common.header_match import Criteria
+from jmsish.broker.common.names import TEMPORARY
+from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
+from jmsish.broker.exchanges.exchange import Exchange
+from jmsish.broker.nodes.filters import SubscriptionBinding
+from jmsish.broker.nodes.subscriptions import SubscriptionSpec
+from jmsish.broker.persistence.catalog import BINDINGS, BROKER, CONFIGURED_BINDINGS, EXCHANGE, Catalog
+from jmsish.broker.persistence.journal import Body
+from jmsish.broker.persistence.queue import DELIVERED, QUEUE, StoredQueue
+from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.redirects import Redirects
+from jmsish.broker.queues.settlement import REJECTED, Settlement
+from jmsish.broker.store import MessageRecord, StoredState, StoreError
+from jmsish.codec.decoder import decode
+from jmsish.codec.termini import terminus_of
+from jmsish.codec.transactions import Source
+
+_log = logging.getLogger("jmsish.broker")
+
+
+class Recovery:
+    """Loads one stored state into a new broker."""
+
+    def __init__(self, state: StoredState, catalog: Catalog, redirects: Redirects, settlement: Settlement) -> None:
+        self._definitions, self._messages = state
+        self._catalog = catalog
+        self._journal = catalog.journal
+        self._nodes = catalog.nodes
+        self._redirects = redirects
+        self._settlement = settlement
+        self._bodies: dict[int, Body] = {}
+
+    def run(self) -> None:
+        self._restore_exchanges()
+        for name, value in self._of_kind(QUEUE).items():
+            self._restore_queue(name, value)
+        self._restore_bindings()
+        self._restore_messages()
+        for name in self._nodes.config.non_durable_queues:
+            queue = self._nodes.queues[name]
+            if queue.depth or queue.peer is not None:
+                _log.warning("the queue %r stays durable, because it has stored messages or a redirect", name)
+            else:
+                self._catalog.set_durable(queue, False)
+        for kind, name in self._definitions:  # clears the delivery marks and whatever was not restored
+            self._journal.define(kind, name)
+
+    def _of_kind(self, wanted: str) -> dict[str, Any]:
+        return {name: value for (kind, name), value in self._definitions.items() if kind == wanted}
+
+    def _exchange(self, name: str, exchange_type: str) -> Exchange:
+        exchanges = self._nodes.exchanges
+        exchange = exchanges.get(name) or exchanges.create(name, exchange_type)
+        if exchange.type != exchange_type:
+            raise StoreError(
+                f"the exchange {name!r} is stored as {exchange_type!r} but configured as {exchange.type!r}: "
+                "start with the old type and delete the exchange first"
+            )
+        return exchange
+
+    def _restore_exchanges(self) -> None:
+        exchanges, stored = self._nodes.exchanges, self._of_kind(EXCHANGE)
+        for name, value in stored.items():
+            self._exchange(name, value["type"]).sequence = value["sequence"]
+        for name, value in stored.items():  # now that all alternates exist
+            if name not in self._nodes.config.exchanges:
+                settings = dict(value["settings"])
+                if settings.get("alternate") and exchanges.get(settings["alternate"]) is None:
+                    settings["alternate"] = None
+                exchanges.require(name).apply_settings(
+                    ExchangeSettings.from_mapping(settings, f"the exchange {name!r}")
+                )
+
+    def _restore_queue(self, name: str, value: dict[str, Any]) -> None:
+        if value["id"] < 1:
+            raise ValueError(f"the queue {name!r} has the id {value['id']}")
+        if name in self._nodes.queues:
+            return
+        stored = value.get("subscription")
+        if stored is None:
+            queue = self._nodes.create_reserved(name)
+        elif stored["exchange"].startswith(TEMPORARY):
+            return
+        else:
+            bindings = []
+            for key, encoded in stored["bindings"]:
+                arguments = _from_hex(encoded)
+                criteria = None if arguments is None else Criteria.parse(arguments)
+                bindings.append(SubscriptionBinding(key, criteria, arguments))
+            exchange = self._exchange(stored["exchange"], stored["exchange_type"])
+            spec = SubscriptionSpec(exchange, tuple(bindings), stored["selector"], stored["no_local"])
+            source = terminus_of(_from_hex(stored["source"]))
+            assert isinstance(source, Source)
+            subscriptions = self._nodes.subscriptions
+            queue = subscriptions.restore(name, stored["name"], stored["client_id"], spec, source, stored["shared"])
+        queue.change(QueueSettings.from_mapping(value["settings"], f"the queue {name!r}"))
+
+    def _restore_bindings(self) -> None:
+        before = set(map(tuple, self._definitions.get((BROKER, CONFIGURED_BINDINGS), ())))
+        now = set(map(tuple, self._catalog.configured_bindings))
+        edited = {binding[:3] for binding in before ^ now}
+        changes = {exchange.name: exchange.changes() for exchange in self._nodes.exchanges}
+        for exchange_name, target, key, _ in before & now:
+            kind, _, name = target.partition(":")
+            node = self._node(target)
+            if (
+                node is not None
+                and (EXCHANGE, exchange_name) in self._definitions
+                and (kind, name) in self._definitions
+            ):
+                changes[exchange_name].unbind(node, key)  # bound again below, unless it was removed at run time
+        for name, bindings in self._of_kind(BINDINGS).items():
+            exchange_name, target = json.loads(name)
+            node = self._node(target)
+            if node is not None and (EXCHANGE, exchange_name) in self._definitions:
+                for key, arguments in bindings:
+                    if (exchange_name, target, key) not in edited:
+                        changes[exchange_name].bind(node, key, None, _from_hex(arguments), replace=True)
+        for change_set in changes.values():
+            change_set.commit()
+
+    def _node(self, target: str) -> Queue | Exchange | None:
+        kind, _, name = target.partition(":")
+        return self._nodes.queues.get(name) if kind == QUEUE else self._nodes.exchanges.get(name)
+
+    def _restore_messages(self) -> None:
+        queues = {
+            queue.id: queue for queue in self._nodes.queues.values() if isinstance(queue, StoredQueue) and queue.id
+        }
+        for queue_id, records in groupby(self._messages, attrgetter("queue")):
+            if queue_id in queues:
+                self._fill(queues.pop(queue_id), records)
+                continue
+            for record in records:  # the queue was deleted while these were being written
+                self._body(record)
+                self._journal.changes().messages[record[:3]] = None
+        for queue in queues.values():
+            self._fill(queue, ())
+        self._journal.last_body_id = max(self._bodies, default=0)
+
+    def _fill(self, queue: StoredQueue, records: Iterable[MessageRecord]) -> None:
+        mark = self._definitions.get((DELIVERED, queue.name), 0)
+        redirect = self._definitions.get((QUEUE, queue.name), {}).get("redirect")
+        drops_head = queue.drops_head
+        for record in records:
+            if redirect and queue.peer is None and record.position > redirect["position"]:
+                self._redirects.divert(queue, self._nodes.queues[redirect["peer"]])
+            queue.drops_head = False  # loading never discards, even if the limit has been lowered
+            rejected = queue.restore(record, self._body(record), maybe_delivered=record.position <= mark)
+            if rejected is not None:
+                self._settlement.mark_dead(queue, rejected, REJECTED, record.error)
+        queue.drops_head = drops_head
+        if redirect and queue.peer is None:
+            self._redirects.divert(queue, self._nodes.queues[redirect["peer"]])
+
+    def _body(self, record: MessageRecord) -> Body:
+        body = self._bodies.get(record.body)
+        if body is None:
+            body = self._bodies[record.body] = Body(record.body, record.size)
+        return body
+
+
+def _from_hex(encoded: str | None) -> Any:
+    return None if encoded is None else decode(bytes.fromhex(encoded))[0]

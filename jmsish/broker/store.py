@@ -1,0 +1,73 @@
+"""The records that the broker exchanges with its store. See ``docs/reference/store-format.md``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from jmsish.errors import JMSError
+
+MAX_STORED_MESSAGE: Final = 900_000_000
+"""Largest message in bytes. SQLite limits a row to 10**9, and dead-lettering adds annotations."""
+
+# Values of MessageRecord.state. They are part of the file format.
+READY: Final = 0
+SCHEDULED: Final = 1
+REJECTED: Final = 2
+
+MessageKey = tuple[int, int, int]
+"""Body id, queue id and position."""
+DefinitionKey = tuple[str, str]
+"""Kind and name."""
+
+
+class StoreError(JMSError):
+    """The broker's store is in use, damaged, of a newer format, or cannot be read or written."""
+
+
+class MessageRecord(NamedTuple):
+    """One message in one queue."""
+
+    body: int
+    queue: int
+    position: int
+    size: int
+    priority: int
+    delivery_count: int
+    attempts: int
+    expires: float
+    due: float
+    state: int
+    group_id: str | None
+    closes_group: int
+    error: str | None
+
+
+@dataclass(slots=True)
+class Changes:
+    """Changes to write atomically. A value of None deletes its key."""
+
+    bodies: dict[int, bytes] = field(default_factory=dict)
+    messages: dict[MessageKey, MessageRecord | None] = field(default_factory=dict)
+    definitions: dict[DefinitionKey, Any] = field(default_factory=dict)
+    """Values that can be encoded as JSON."""
+    has_sends: bool = False
+    """The changes include new messages from senders, which a store that is short of space should refuse."""
+
+    def __bool__(self) -> bool:
+        return bool(self.bodies or self.messages or self.definitions)
+
+    def update(self, later: Changes) -> None:
+        self.bodies.update(later.bodies)
+        self.messages.update(later.messages)
+        self.definitions.update(later.definitions)
+        self.has_sends |= later.has_sends
+
+
+class StoredState(NamedTuple):
+    """The contents of a store at start-up, without message bodies."""
+
+    definitions: dict[DefinitionKey, Any]
+    messages: Iterator[MessageRecord]
+    """Ordered by queue and position."""

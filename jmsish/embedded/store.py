@@ -1,0 +1,152 @@
+"""Run a broker on a store: recover it at start-up, and do its disk I/O on a separate thread."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+from typing import Final, TypeVar
+
+from jmsish.broker.persistence.journal import Batch
+from jmsish.broker.server.broker import Broker
+from jmsish.broker.store import StoredState, StoreError
+from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.errors import IllegalStateError, InvalidSelectorError
+from jmsish.stores.maintenance import snapshot
+from jmsish.stores.sqlite import SqliteStore, damaged, read_bodies
+
+RETRY_SECONDS: Final = 0.1
+_LOG_INTERVAL_SECONDS: Final = 60.0
+
+_T = TypeVar("_T")
+_log = logging.getLogger("jmsish.broker")
+
+
+def open_broker(directory: str, create: Callable[[StoredState], Broker]) -> tuple[Broker, StoreDriver]:
+    """Lock and load a store, and return the broker that ``create`` builds from it together with its driver."""
+    store = SqliteStore(directory)
+    try:
+        state = store.load()
+        broker = create(state)
+        try:
+            broker.recover(state)
+        except (LookupError, TypeError, ValueError, InvalidSelectorError) as error:
+            raise damaged(store.directory, f"invalid record: {error!r}") from error
+        store.start_writing()
+        return broker, StoreDriver(broker, store)
+    except BaseException:
+        store.close()
+        raise
+
+
+class StoreDriver(BrokerDriver):
+    """A driver with a thread that executes the journal's batches. The broker lock is never held during disk I/O."""
+
+    def __init__(self, broker: Broker, store: SqliteStore) -> None:
+        super().__init__(broker, name=broker.name, clock=broker.now)
+        assert broker.journal is not None
+        self._journal = broker.journal
+        self._store = store
+        self._has_work = threading.Event()
+        self._closing = threading.Event()
+        self._failure_logged_at: float | None = None
+        self._journal.on_work = self._has_work.set
+        self._store_thread = threading.Thread(target=self._run_store, name=f"jmsish-store-{broker.name}", daemon=True)
+        self._store_thread.start()
+
+    def call(self, function: Callable[[], _T]) -> _T:
+        """Run a function under the broker lock. If it makes an administrative change, wait until that is synced."""
+
+        def run() -> tuple[_T, bool]:
+            version = self._journal.version
+            return function(), self._journal.version != version
+
+        result, changed = super().call(run)
+        if changed and not self._is_shutting_down:
+            self.sync()
+        return result
+
+    @property
+    def _is_shutting_down(self) -> bool:
+        return self.stopped and not self._closing.is_set()
+
+    def sync(self) -> None:
+        """Wait until all changes so far are on disk."""
+        synced: Future[str | None] = Future()
+
+        def register() -> None:
+            if self._closing.is_set():
+                raise IllegalStateError(f"the broker {self.name!r} is stopped, so the change was not stored")
+            self._journal.after_sync(synced.set_result)
+
+        super().call(register)
+        error = synced.result()
+        if error is not None:
+            raise StoreError(f"{error}; the change is in effect and will be stored when the disk recovers")
+
+    def read_bodies(self, body_ids: Sequence[int]) -> dict[int, bytes]:
+        """Read bodies on the calling thread, which also works after the broker has stopped."""
+        with snapshot(self._store.directory, "read") as database:
+            return read_bodies(database, body_ids)
+
+    def stop(self, *, farewell: bool = True) -> None:
+        """Answer the operations in flight, close the connections, write what remains and release the store."""
+        if self.stopped:
+            return
+        with suppress(StoreError):
+            self.sync()
+        super().stop(farewell=farewell)
+        super().call(self._closing.set)
+        self._has_work.set()
+        self._store_thread.join()
+
+    def disown(self) -> None:
+        super().disown()
+        self._store.lock.release()
+
+    def _run_store(self) -> None:
+        try:
+            while True:
+                self._has_work.clear()
+                closing = self._closing.is_set()
+                batch = super().call(self._journal.take_batch)
+                if batch is None:
+                    if closing:
+                        return
+                    self._has_work.wait()
+                elif not self._execute(batch):
+                    if closing:
+                        _log.error("the last changes could not be stored; acknowledged messages may be redelivered")
+                        return
+                    self._closing.wait(RETRY_SECONDS)
+        finally:
+            self._store.close()
+
+    def _execute(self, batch: Batch) -> bool:
+        """Execute a batch and report the result to the journal. Return False if the next one should wait a while."""
+        failure = bodies = None
+        try:
+            if batch.changes:
+                self._store.write(batch.changes)
+        except Exception as error:
+            failure = str(error) if isinstance(error, StoreError) else f"cannot write to the broker's store: {error!r}"
+            self._log_failure(failure)
+        else:
+            if batch.changes.has_sends and self._failure_logged_at is not None:
+                self._failure_logged_at = None
+                _log.info("the store %r accepts messages again", str(self._store.directory))
+        try:
+            bodies = self._store.read(batch.body_ids) if batch.body_ids else {}
+        except Exception as error:
+            self._log_failure(str(error))
+        super().call(partial(self._journal.complete, batch, failure, bodies))
+        return bodies is not None and (failure is None or batch.changes.has_sends)
+
+    def _log_failure(self, reason: str) -> None:
+        if self._failure_logged_at is None or monotonic() - self._failure_logged_at > _LOG_INTERVAL_SECONDS:
+            self._failure_logged_at = monotonic()
+            _log.error("%s (directory %r)", reason, str(self._store.directory))

@@ -1,0 +1,1 @@
+"""The broker with a real store, threads and processes."""
