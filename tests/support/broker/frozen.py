@@ -1,4 +1,4 @@
-"""A broker in memory whose exchanges are frozen, step by step."""
+"""Helpers for freezing the exchanges of an in-memory broker."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ALL = {"x-match": "all"}
 
 
 class Play(World):
-    """Exchanges and queues, and who freezes them. Owners are strings."""
+    """A World with shortcuts for exchanges, bindings and freezes. Freeze owners are strings."""
 
     def __init__(self, config: dict[str, Any] | None = None) -> None:
         super().__init__(config)
@@ -67,7 +67,7 @@ class Play(World):
         return sorted((binding.queue, binding.key) for binding in self.broker.exchange(name).bindings())
 
     def write(self, action: Any, *, exchange: str = "x", owner: object = "other", timeout: float | None = None) -> Any:
-        """A change of bindings by somebody; its future."""
+        """Submit a binding change on behalf of ``owner`` and return its future."""
         named = self.broker.nodes.exchanges.require(exchange)
         return self.freezes.write(named, action, owner, timeout=timeout).done
 
@@ -79,7 +79,7 @@ class Play(World):
         return (peer or self.connect()).sender(target=Target(address=address), **options)
 
     def let_time_pass(self, seconds: float) -> None:
-        """By the clock of the broker alone: connections are not idle."""
+        """Advance only the broker's clock, so that connections do not time out."""
         self.clock.now += seconds
         self.broker.tick(self.clock.now)
         self.run()
@@ -88,12 +88,12 @@ class Play(World):
         return not any(exchange.gate.closed for exchange in self.broker.nodes.exchanges)
 
 
-def partly(peer: Peer, octets: int) -> bytes:
-    """Feed only the first octets of what a peer has to say; the rest, for later."""
+def partly(peer: Peer, size: int) -> bytes:
+    """Feed the first ``size`` bytes of the peer's output to the broker and return the rest."""
     data = peer.engine.take_output()
-    assert 0 < octets < len(data)
-    peer.connection.receive(data[:octets])
-    return data[octets:]
+    assert 0 < size < len(data)
+    peer.connection.receive(data[:size])
+    return data[size:]
 
 
 def numbers(bodies: list[str]) -> list[int]:
@@ -101,12 +101,12 @@ def numbers(bodies: list[str]) -> list[int]:
 
 
 def of(publisher: str, bodies: list[str]) -> list[int]:
-    """The numbers of one publisher's messages, in their order."""
+    """Return the sequence numbers of one publisher's messages, in order."""
     return numbers([body for body in bodies if body.startswith(f"{publisher}:")])
 
 
 def addressed(body: str, to: str) -> bytes:
-    """A message for an anonymous link."""
+    """Encode a message with a ``to`` address, for an anonymous link."""
     return message(body, properties=properties(b"\x40", b"\x40", encode_string(to)))
 
 

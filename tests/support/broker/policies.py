@@ -1,4 +1,4 @@
-"""Configurations of policy, and peers that meet them."""
+"""Policy configurations and the errors that policy violations produce."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OPEN = {
 
 
 def group(**settings: Any) -> dict[str, Any]:
-    """A group of everybody that may do all but what is said."""
+    """Return a group that matches all users and allows everything unless ``settings`` restrict it."""
     found = {"users": ["*"], **OPEN, **settings}
     for listed, pattern in (("sources", "source_pattern"), ("targets", "target_pattern")):
         if pattern in settings:
@@ -31,7 +31,7 @@ def group(**settings: Any) -> dict[str, Any]:
 
 
 def config(vhost: dict[str, Any] | None = None, **settings: Any) -> dict[str, Any]:
-    """One virtual host, with one group of everybody."""
+    """Return a configuration with one virtual host and one group for all users."""
     return {"vhosts": {"$default": {"groups": {"all": group(**settings)}, **(vhost or {})}}}
 
 
@@ -40,17 +40,17 @@ def world(vhost: dict[str, Any] | None = None, **settings: Any) -> World:
 
 
 def as_user(world: World, name: str = "joe", **options: Any) -> Peer:
-    """A peer that is connected by this name."""
+    """Connect as the given user."""
     return world.connect(sasl=SaslClient(username=name, password="x"), **options)
 
 
 def told(error: Any) -> tuple[str, str | None]:
-    """What an error says."""
+    """Return the condition and description of an error."""
     return error.condition, error.description
 
 
 def is_let_in(peer: Peer) -> bool:
-    """The connection is open; else it was refused as policy refuses."""
+    """Return whether the connection is open. If it is not, assert that policy rejected it."""
     if not peer.closed:
         return True
     (error,) = peer.closed

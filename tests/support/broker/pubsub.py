@@ -1,4 +1,4 @@
-"""Publishers and subscribers as JMS clients attach them (M45, M53 to M58)."""
+"""Attach publishers and subscribers the way JMS clients do (AMQP JMS mapping)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def no_local(value: Any = "NoLocalFilter{}", descriptor: Any = NO_LOCAL_CODE) ->
 
 
 class Named(Receiver):
-    """A receiver whose link has the name that the test says."""
+    """A receiver with an explicit link name."""
 
     def __init__(self, peer: Peer, session: Any, name: str, options: dict[str, Any]) -> None:
         self._name = name
@@ -34,7 +34,7 @@ class Named(Receiver):
 def attach(
     peer: Peer, name: str | None = None, *, session: Any = None, credit: int = 100, link: Any = None, **source: Any
 ) -> Receiver:
-    """A receiver with this source; other options of the link are in ``link``."""
+    """Attach a receiver with the given source fields. ``link`` holds the other link options."""
     source.setdefault("outcomes", ALL_OUTCOMES)
     options = {"source": Source(**source), **(link or {})}
     if name is None:
@@ -48,14 +48,14 @@ def attach(
 
 
 def subscriber(peer: Peer, topic: str = "news", **options: Any) -> Receiver:
-    """An unshared non-durable subscription."""
+    """Attach to an unshared non-durable subscription."""
     options.setdefault("expiry_policy", "link-detach")
     options.setdefault("capabilities", ("topic",))
     return attach(peer, address=topic, **options)
 
 
 def durable(peer: Peer, name: str = "sub", topic: str = "news", **options: Any) -> Receiver:
-    """An unshared durable subscription (M55, M62)."""
+    """Attach to an unshared durable subscription."""
     options.setdefault("capabilities", ("topic",))
     options.setdefault("distribution_mode", "copy")
     return attach(peer, name, address=topic, durable=2, expiry_policy="never", **options)
@@ -64,22 +64,22 @@ def durable(peer: Peer, name: str = "sub", topic: str = "news", **options: Any) 
 def shared(
     peer: Peer, name: str = "sub|volatile1", topic: str = "news", *, to_all: bool = False, **options: Any
 ) -> Receiver:
-    """A shared non-durable subscription (M56, M62); ``to_all``: of a client without a client id."""
-    return subscriber(peer, topic, name=name, capabilities=_shared_by(to_all), **options)
+    """Attach to a shared non-durable subscription. Clients without a client id use global ones."""
+    return subscriber(peer, topic, name=name, capabilities=_shared_capabilities(to_all), **options)
 
 
 def shared_durable(
     peer: Peer, name: str = "sub", topic: str = "news", *, to_all: bool = False, **options: Any
 ) -> Receiver:
-    return durable(peer, name, topic, capabilities=_shared_by(to_all), **options)
+    return durable(peer, name, topic, capabilities=_shared_capabilities(to_all), **options)
 
 
-def _shared_by(to_all: bool) -> tuple[str, ...]:
+def _shared_capabilities(to_all: bool) -> tuple[str, ...]:
     return ("topic", "shared", "global") if to_all else ("topic", "shared")
 
 
-class Question(Receiver):
-    """A link that asks for a subscription by its name: there is no source, and the answer is the broker's (M68)."""
+class LookupLink(Receiver):
+    """A link with a null source, which looks up a subscription by link name."""
 
     def __init__(self, peer: Peer, session: Any, name: str, desired: tuple[str, ...]) -> None:
         End.__init__(self, peer)
@@ -87,10 +87,10 @@ class Question(Receiver):
         self.link = session.receiver(name, source=None, target=Target(), context=self, desired_capabilities=desired)
 
 
-def look_up(peer: Peer, name: str = "sub", *, to_all: bool = False, session: Any = None) -> Question:
-    question = Question(peer, session or peer.session, name, ("shared", "global") if to_all else ())
+def look_up(peer: Peer, name: str = "sub", *, to_all: bool = False, session: Any = None) -> LookupLink:
+    lookup = LookupLink(peer, session or peer.session, name, ("shared", "global") if to_all else ())
     peer.world.run()
-    return question
+    return lookup
 
 
 def publisher(peer: Peer, topic: str = "news", **options: Any) -> Sender:
@@ -98,11 +98,11 @@ def publisher(peer: Peer, topic: str = "news", **options: Any) -> Sender:
 
 
 def only(world: World) -> SubscriptionView:
-    """The one subscription there is."""
+    """Return the broker's only subscription."""
     (view,) = world.broker.subscriptions()
     return view
 
 
 def condition(end: Any) -> str | None:
-    """What the peer was refused with."""
+    """Return the error condition that the link was detached with, if any."""
     return end.error.condition if end.detached and end.error is not None else None

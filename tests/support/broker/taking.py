@@ -1,4 +1,4 @@
-"""A queue and its consumers by themselves, without a wire: who takes what is seen at once."""
+"""A standalone queue with fake consumers, for testing dispatch without connections."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jmsish.codec.transactions import MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVER
 
 
 class Home:
-    """What a queue asks of its broker, and no more."""
+    """The minimal broker interface that a queue needs."""
 
     def __init__(self) -> None:
         self.time = 1_000_000.0
@@ -46,7 +46,7 @@ class Home:
         self.gone.append(entry.payload)
 
     def step(self) -> None:
-        """Serve what was woken, as the broker does, once."""
+        """Dispatch the woken queues, like one broker step."""
         self.steps += 1
         unfinished, self.unfinished = self.unfinished, []
         for queue in unfinished:
@@ -57,7 +57,7 @@ class Home:
                 serve(queue, self.time)
 
     def run(self) -> None:
-        """Until nothing is left to do."""
+        """Step until no work remains."""
         self.step()
         while self.unfinished:
             self.step()
@@ -69,7 +69,7 @@ class Home:
 
 
 class Taker(Consumer):
-    """A consumer that keeps what it is given."""
+    """A consumer that records its deliveries."""
 
     def __init__(self, queue: Queue, credit: int = 0, *, session: object = None, **options: Any) -> None:
         super().__init__(id(self), queue, **options)
@@ -105,7 +105,7 @@ class Taker(Consumer):
         self.answers += 1
         self.credit = 0
 
-    # --- what a test says
+    # --- Test controls
 
     def flow(self, credit: int, *, drain: bool = False) -> None:
         self.credit = credit
@@ -115,7 +115,7 @@ class Taker(Consumer):
         remove_consumer(self)
 
     def bodies(self) -> str:
-        """What it holds."""
+        """Return the bodies of the unsettled messages, separated by spaces."""
         return " ".join(entry.payload.decode() for entry in self.held)
 
     def _pop(self, body: str) -> Entry:
@@ -144,7 +144,7 @@ class Taker(Consumer):
 
 
 class OneQueue:
-    """A queue in its home."""
+    """A queue and its fake host."""
 
     def __init__(self, **settings: Any) -> None:
         self.home = Home()

@@ -1,4 +1,4 @@
-"""Exchanges and queues without a broker around them: what is declared, bound and routed by a test."""
+"""Standalone exchanges and queues, for testing routing without a broker."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jmsish.codec import encode, encode_described, encode_map, encode_string
 
 
 class Home:
-    """A broker that only has a clock."""
+    """A queue host that provides only a fixed clock."""
 
     def now(self) -> float:
         return 1000.0
@@ -60,7 +60,7 @@ class Wiring:
 
 
 def names(exchange: Exchange, key: str = "", payload: bytes = b"", count: int = 0, origin: object = None) -> list[str]:
-    """The queues that a message goes to; each once."""
+    """Return the names of the queues that a message is routed to, asserting that none repeats."""
     found = [queue.name for queue in exchange.route(key, payload, count, origin).queues]
     assert len(found) == len(set(found))
     return sorted(found)
@@ -79,21 +79,21 @@ def octets(body: str, properties: Iterable[tuple[str, Any]] = ()) -> bytes:
 
 
 def bearing(properties: Any = (), **more: Any) -> bytes:
-    """A message with application properties; one that is bytes is a value encoded already."""
+    """Encode an application-properties section. Raw values are inserted unchanged."""
     items = {**dict(properties), **more}
     if not items:
         return b""
     parts = []
     for name, value in items.items():
-        parts += [encode_string(name), value.octets if isinstance(value, Raw) else encode(value)]
+        parts += [encode_string(name), value.encoded if isinstance(value, Raw) else encode(value)]
     return encode_described(0x74, encode_map(parts))
 
 
 class Raw:
-    """A value in octets, of a width that a test chooses."""
+    """A pre-encoded value, so that a test can choose the AMQP encoding."""
 
-    def __init__(self, octets: bytes) -> None:
-        self.octets = octets
+    def __init__(self, encoded: bytes) -> None:
+        self.encoded = encoded
 
     def __repr__(self) -> str:
-        return self.octets.hex()
+        return self.encoded.hex()

@@ -1,4 +1,4 @@
-"""Bindings: what is one, how they change in one step, exchanges bound to exchanges; and all of it against a model."""
+"""Binding identity, atomic rebinding and exchange-to-exchange bindings, also checked against a model."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ def wiring() -> Wiring:
     return Wiring()
 
 
-# --- what a binding is
+# --- Bind and unbind
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_bound_twice_nothing_has_changed(wiring: Wiring, type: str) -> None:
+def test_bind_is_idempotent(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     arguments = arguments_for(type)
     assert wiring.bind(exchange, "q0", "k", arguments)
@@ -43,8 +43,7 @@ def test_bound_twice_nothing_has_changed(wiring: Wiring, type: str) -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_unbound_twice_there_was_none(wiring: Wiring, type: str) -> None:
-    """One broker reported success where nothing was bound (5.6)."""
+def test_unbind_reports_missing_binding(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     wiring.bind(exchange, "q0", "k", arguments_for(type))
     assert not wiring.unbind(exchange, "q0", "other") and not wiring.unbind(exchange, "q1", "k")
@@ -53,7 +52,7 @@ def test_unbound_twice_there_was_none(wiring: Wiring, type: str) -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_other_arguments_only_by_replacing(wiring: Wiring, type: str) -> None:
+def test_changing_arguments_requires_replace(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     plain = arguments_for(type)
     chosen = {**(plain or {}), "x-filter-jms-selector": "n = 1"}
@@ -66,7 +65,7 @@ def test_other_arguments_only_by_replacing(wiring: Wiring, type: str) -> None:
     assert names(exchange, "k") == [] and names(exchange, "k", bearing(n=1)) == ["q0"]
 
 
-def test_a_binding_is_a_value() -> None:
+def test_binding_is_immutable_value() -> None:
     binding = Binding("x", "q", "k", {"x-match": "all"})
     assert binding == Binding("x", "q", "k", {"x-match": "all"}) and hash(binding) == hash(Binding("x", "q", "k"))
     assert binding.kind == "queue" and Binding("x", "q", kind="exchange") != Binding("x", "q")
@@ -74,7 +73,7 @@ def test_a_binding_is_a_value() -> None:
         binding.key = "other"  # type: ignore[misc]
 
 
-def test_what_the_caller_does_to_the_arguments_later_changes_nothing(wiring: Wiring) -> None:
+def test_bind_copies_arguments(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "headers")
     arguments = {"x-match": "all", "a": 1}
     wiring.bind(exchange, "q0", "k", arguments)
@@ -86,7 +85,7 @@ def test_what_the_caller_does_to_the_arguments_later_changes_nothing(wiring: Wir
 
 @pytest.mark.parametrize("type", TYPES)
 @pytest.mark.parametrize("key", [None, 5, b"k", ["k"]])
-def test_a_key_is_text(wiring: Wiring, type: str, key: Any) -> None:
+def test_key_must_be_string(wiring: Wiring, type: str, key: Any) -> None:
     exchange = wiring.declare("x", type)
     with pytest.raises(TypeError, match="the key of a binding must be a str"):
         wiring.bind(exchange, "q0", key, arguments_for(type))
@@ -95,7 +94,7 @@ def test_a_key_is_text(wiring: Wiring, type: str, key: Any) -> None:
     assert exchange.table.size == 0
 
 
-def test_what_is_gone_is_bound_no_more(wiring: Wiring) -> None:
+def test_deleted_node_cannot_be_bound(wiring: Wiring) -> None:
     exchange, queue = wiring.declare("x", "fanout"), wiring.queues["q0"]
     wiring.delete_queue("q0")
     with pytest.raises(InvalidDestinationError, match="the queue 'q0' was deleted"):
@@ -105,7 +104,7 @@ def test_what_is_gone_is_bound_no_more(wiring: Wiring) -> None:
         wiring.bind(exchange, "q1")
 
 
-# --- many at once
+# --- Rebind
 
 
 def table_of(exchange: Exchange) -> set[tuple[str, str]]:
@@ -113,7 +112,7 @@ def table_of(exchange: Exchange) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout"])
-def test_rebind_takes_away_and_adds_in_one_step(wiring: Wiring, type: str) -> None:
+def test_rebind_is_atomic(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     exchange.rebind(add=[("q0", "a"), ("q1", "b")])
     before = exchange.table
@@ -126,14 +125,14 @@ def test_rebind_takes_away_and_adds_in_one_step(wiring: Wiring, type: str) -> No
     assert sum(1 for _ in exchange.table) == exchange.table.size == 4
 
 
-def test_what_is_taken_away_may_come_back_otherwise(wiring: Wiring) -> None:
+def test_rebind_can_replace_arguments(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "direct")
     wiring.bind(exchange, "q0", "a")
     exchange.rebind(add=[("q0", "a", {"x-filter-jms-selector": "n = 1"})], remove=[("q0", "a")])
     assert names(exchange, "a") == [] and names(exchange, "a", bearing(n=1)) == ["q0"]
 
 
-def test_nothing_to_change_is_no_change(wiring: Wiring) -> None:
+def test_empty_rebind_keeps_table(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "direct")
     wiring.bind(exchange, "q0", "a")
     table = exchange.table
@@ -162,7 +161,7 @@ WRONG: list[tuple[str, Any, Any, str]] = [
 
 
 @pytest.mark.parametrize(("item", "error", "words"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
-def test_one_wrong_item_and_nothing_has_changed(wiring: Wiring, item: Any, error: Any, words: str) -> None:
+def test_invalid_item_aborts_rebind(wiring: Wiring, item: Any, error: Any, words: str) -> None:
     exchange = wiring.declare("x", "topic")
     exchange.rebind(add=[("q0", "a"), ("q0", "b")])
     table, where = exchange.table, dict(wiring.exchanges._by_target)
@@ -173,7 +172,7 @@ def test_one_wrong_item_and_nothing_has_changed(wiring: Wiring, item: Any, error
 
 
 @pytest.mark.parametrize("item", [("q0", "c"), ("q1", "a"), Binding("x", "q0", "a", None, "exchange"), ("q0x", "a")])
-def test_to_remove_what_is_not_there(wiring: Wiring, item: Any) -> None:
+def test_removing_missing_binding_aborts_rebind(wiring: Wiring, item: Any) -> None:
     wiring.declare("q0", "fanout")
     exchange = wiring.declare("x", "topic")
     wiring.bind(exchange, "q0", "a")
@@ -185,7 +184,7 @@ def test_to_remove_what_is_not_there(wiring: Wiring, item: Any) -> None:
     assert exchange.table is table
 
 
-def test_a_collection_that_is_dropped_leaves_no_trace(wiring: Wiring) -> None:
+def test_uncommitted_changes_have_no_effect(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "direct")
     wiring.bind(exchange, "q0", "a")
     changes = exchange.changes()
@@ -195,7 +194,7 @@ def test_a_collection_that_is_dropped_leaves_no_trace(wiring: Wiring) -> None:
     assert names(exchange, "a") == ["q0"]
 
 
-def test_a_collection_of_others_meanwhile_is_noticed(wiring: Wiring) -> None:
+def test_commit_detects_concurrent_change(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "direct")
     changes = exchange.changes()
     changes.add(("q1", "a"))
@@ -205,13 +204,11 @@ def test_a_collection_of_others_meanwhile_is_noticed(wiring: Wiring) -> None:
     assert names(exchange, "a") == ["q0"]
 
 
-# --- queues that go
+# --- Cleanup
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_rabbitmq_12926_a_queue_goes_with_its_bindings_in_one_step_each(
-    wiring: Wiring, type: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_queue_deletion_replaces_each_table_once(wiring: Wiring, type: str, monkeypatch: pytest.MonkeyPatch) -> None:
     exchanges = [wiring.declare(name, type) for name in ("x", "y")]
     for exchange in exchanges:
         for number in range(300):
@@ -226,20 +223,20 @@ def test_rabbitmq_12926_a_queue_goes_with_its_bindings_in_one_step_each(
     assert [table.size for table in tables] == [301, 301]
 
 
-def test_lavinmq_1567_a_queue_bound_by_two_keys(wiring: Wiring) -> None:
+def test_unbinding_one_key_keeps_the_other(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "topic")
     wiring.bind(exchange, "q0", "a.#")
     wiring.bind(exchange, "q0", "#.a")
     wiring.unbind(exchange, "q0", "a.#")
     assert names(exchange, "a") == ["q0"] and names(exchange, "a.b") == []
-    # It is still known where the queue is bound.
+    # The reverse index must still list the queue.
     wiring.delete_queue("q0")
     assert exchange.table.size == 0 and wiring.exchanges._by_target == {}
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_artemis_211_nothing_is_left_of_what_was_bound(wiring: Wiring, type: str) -> None:
-    """Nodes, caches and where-bound entries go (also QPID-3403, QPID-7679)."""
+def test_unbind_frees_all_state(wiring: Wiring, type: str) -> None:
+    """Trie nodes, caches and the reverse index are freed (compare QPID-3403 and QPID-7679)."""
     exchange = wiring.declare("x", type)
     for number in range(100):
         wiring.bind(exchange, f"q{number % 10}", f"k.{number}.*", arguments_for(type))
@@ -251,7 +248,7 @@ def test_artemis_211_nothing_is_left_of_what_was_bound(wiring: Wiring, type: str
     assert getattr(table, "is_empty", True) and wiring.exchanges._by_target == {}
 
 
-def test_seventeen_patterns_are_bound_and_unbound_until_the_tree_is_empty(wiring: Wiring) -> None:
+def test_unbinding_overlapping_patterns_empties_trie(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "topic")
     for number, pattern in enumerate(FORKS):
         wiring.queue(f"p{number}")
@@ -266,8 +263,7 @@ def test_seventeen_patterns_are_bound_and_unbound_until_the_tree_is_empty(wiring
     assert exchange.table.is_empty  # type: ignore[attr-defined]
 
 
-def test_rabbitmq_1872_what_is_remembered_belongs_to_its_table(wiring: Wiring) -> None:
-    """Route tables never are out of step with the bindings: one is derived from the other, in the same step."""
+def test_commit_invalidates_route_cache(wiring: Wiring) -> None:
     for type in TYPES:
         exchange = wiring.declare(f"x{type}", type)
         wiring.bind(exchange, "q0", "k", arguments_for(type))
@@ -280,7 +276,7 @@ def test_rabbitmq_1872_what_is_remembered_belongs_to_its_table(wiring: Wiring) -
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_what_is_remembered_is_bounded(wiring: Wiring, type: str) -> None:
+def test_route_cache_is_bounded(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     wiring.bind(exchange, "q0", "k", {"x-match": "any", "n": None} if type == "headers" else None)
     for number in range(MAX_CACHED_MATCHES + 100):
@@ -291,7 +287,7 @@ def test_what_is_remembered_is_bounded(wiring: Wiring, type: str) -> None:
 # --- exchanges bound to exchanges
 
 
-def test_lavinmq_117_all_of_them_are_followed(wiring: Wiring) -> None:
+def test_all_bound_exchanges_are_followed(wiring: Wiring) -> None:
     outer = wiring.declare("outer", "fanout")
     for number in range(5):
         inner = wiring.declare(f"inner{number}", "fanout")
@@ -302,7 +298,7 @@ def test_lavinmq_117_all_of_them_are_followed(wiring: Wiring) -> None:
     assert not outer.bind(wiring.exchanges.require("inner3"))
 
 
-def test_types_may_differ_on_the_way(wiring: Wiring) -> None:
+def test_chain_can_mix_exchange_types(wiring: Wiring) -> None:
     topic, direct, headers = (wiring.declare(name, name) for name in ("topic", "direct", "headers"))
     topic.bind(direct, "a.#")
     direct.bind(headers, "a.b")
@@ -311,7 +307,7 @@ def test_types_may_differ_on_the_way(wiring: Wiring) -> None:
     assert names(topic, "a.b", bearing(n=2)) == names(topic, "a.c", bearing(n=1)) == names(topic, "b") == []
 
 
-def test_one_copy_by_however_many_ways(wiring: Wiring) -> None:
+def test_multiple_paths_deliver_one_copy(wiring: Wiring) -> None:
     outer = wiring.declare("outer", "fanout")
     for number in range(3):
         inner = wiring.declare(f"inner{number}", "topic")
@@ -324,17 +320,17 @@ def test_one_copy_by_however_many_ways(wiring: Wiring) -> None:
 
 
 @pytest.mark.parametrize("length", [1, 2, 3, 10])
-def test_loops_end(wiring: Wiring, length: int) -> None:
-    ring = [wiring.declare(f"x{number}", "fanout") for number in range(length)]
-    for number, exchange in enumerate(ring):
-        assert exchange.bind(ring[(number + 1) % length])
+def test_cycles_terminate(wiring: Wiring, length: int) -> None:
+    cycle = [wiring.declare(f"x{number}", "fanout") for number in range(length)]
+    for number, exchange in enumerate(cycle):
+        assert exchange.bind(cycle[(number + 1) % length])
         wiring.bind(exchange, f"q{number}")
-    for exchange in ring:
+    for exchange in cycle:
         assert names(exchange) == [f"q{number}" for number in range(length)]
-    assert all(exchange.received == length for exchange in ring)
+    assert all(exchange.received == length for exchange in cycle)
 
 
-def test_a_chain_longer_than_a_stack_of_calls(wiring: Wiring) -> None:
+def test_chain_can_exceed_recursion_limit(wiring: Wiring) -> None:
     chain = [wiring.declare(f"x{number}", "fanout") for number in range(3000)]
     for exchange, following in zip(chain, chain[1:], strict=False):
         exchange.bind(following)
@@ -342,7 +338,7 @@ def test_a_chain_longer_than_a_stack_of_calls(wiring: Wiring) -> None:
     assert names(chain[0]) == ["q0"] and chain[0].reachable_queues("") == (wiring.queues["q0"],)
 
 
-def test_a_selector_on_the_way(wiring: Wiring) -> None:
+def test_selector_on_exchange_binding(wiring: Wiring) -> None:
     outer, inner = wiring.declare("outer", "fanout"), wiring.declare("inner", "fanout")
     outer.bind(inner, "", None, {"x-filter-jms-selector": "n > 1"})
     wiring.bind(inner, "q0")
@@ -351,7 +347,7 @@ def test_a_selector_on_the_way(wiring: Wiring) -> None:
     assert outer.require_binding(target_id(inner), "").matched == 1
 
 
-def test_counters_on_the_way(wiring: Wiring) -> None:
+def test_counters_along_chain(wiring: Wiring) -> None:
     outer, inner, idle = (wiring.declare(name, "direct") for name in ("outer", "inner", "idle"))
     outer.bind(inner, "k")
     outer.bind(idle, "k")
@@ -363,7 +359,7 @@ def test_counters_on_the_way(wiring: Wiring) -> None:
     assert inner.received_bytes == 5
 
 
-def test_each_exchange_on_the_way_has_its_own_alternate(wiring: Wiring) -> None:
+def test_inner_exchange_uses_its_own_alternate(wiring: Wiring) -> None:
     rest = wiring.declare("rest", "fanout")
     wiring.bind(rest, "q9")
     outer, inner = wiring.declare("outer", "fanout"), wiring.declare("inner", "direct", alternate="rest")
@@ -373,7 +369,7 @@ def test_each_exchange_on_the_way_has_its_own_alternate(wiring: Wiring) -> None:
     assert names(outer, "k") == ["q0", "q1"] and names(outer, "other") == ["q0", "q9"]
 
 
-def test_an_exchange_that_goes_is_bound_nowhere(world: World) -> None:
+def test_deleted_exchange_is_unbound_everywhere(world: World) -> None:
     broker = world.broker
     broker.declare_queue("q")
     broker.declare_exchange("inner", "fanout").bind("q")
@@ -385,7 +381,7 @@ def test_an_exchange_that_goes_is_bound_nowhere(world: World) -> None:
     assert outer.bindings() == [] and world.bodies() == ["m1"]
 
 
-def test_unbound_it_is_followed_no_more(world: World) -> None:
+def test_unbound_exchange_is_not_followed(world: World) -> None:
     broker = world.broker
     broker.declare_queue("q")
     broker.declare_exchange("inner", "fanout").bind("q")
@@ -400,7 +396,7 @@ def test_unbound_it_is_followed_no_more(world: World) -> None:
     assert world.bodies() == ["m1"]
 
 
-def test_bind_by_name_of_what_is_not_there(world: World) -> None:
+def test_binding_unknown_node_fails(world: World) -> None:
     view = world.broker.exchange("amq.direct")
     for call, words in (
         (lambda: view.bind("none"), "no queue 'none'"), (lambda: view.unbind("none"), "no queue 'none'"),
@@ -412,7 +408,7 @@ def test_bind_by_name_of_what_is_not_there(world: World) -> None:
     assert [queue.name for queue in world.broker.queues()] == []
 
 
-def test_credit_follows_the_queues_behind_other_exchanges(world: World) -> None:
+def test_credit_follows_indirectly_bound_queues(world: World) -> None:
     broker = world.broker
     broker.declare_queue("narrow", max_messages=1, overflow="block")
     broker.declare_exchange("inner", "fanout").bind("narrow")
@@ -426,7 +422,7 @@ def test_credit_follows_the_queues_behind_other_exchanges(world: World) -> None:
     assert sender.link.credit == 1
 
 
-# --- a model
+# --- Model-based tests
 
 KEYS = ["", "a", "b", "a.b", "a.b.a", "*", "#"]
 PATTERNS = [*KEYS, "a.*", "a.#", "#.b", "*.#", "#.*"]
@@ -437,11 +433,11 @@ CRITERIA: list[dict[str, Any]] = [
     {"x-match": "all", "n": 2, "c": "x"}, {"x-match": "all", "n": True, **SELECTED},
 ]  # fmt: skip
 Identity = tuple[str, str, str, str]
-"""Of a binding: exchange, kind of target, its name, key in normal form."""
+"""Identifies a binding: exchange, target type, target name and normalised key."""
 
 
 class Model:
-    """What exchanges mean, written as plainly as can be."""
+    """A naive reference implementation of routing."""
 
     def __init__(self, types: dict[str, str], alternates: dict[str, str]) -> None:
         self.types = types
@@ -458,11 +454,11 @@ class Model:
         def follow(exchange: str) -> bool:
             if exchange in reached:
                 return reached[exchange]
-            wanting = [each for each in self.bound if each[0] == exchange and self.wants(each, key, properties)]
-            found = {target for _, kind, target, _ in wanting if kind == "queue"}
+            matching = [each for each in self.bound if each[0] == exchange and self.accepts(each, key, properties)]
+            found = {target for _, kind, target, _ in matching if kind == "queue"}
             queues.update(found)
             reached[exchange] = bool(found)
-            for onward in sorted(target for _, kind, target, _ in wanting if kind == "exchange"):
+            for onward in sorted(target for _, kind, target, _ in matching if kind == "exchange"):
                 reached[exchange] = follow(onward) or reached[exchange]
             if not reached[exchange] and exchange in self.alternates:
                 reached[exchange] = follow(self.alternates[exchange])
@@ -471,7 +467,7 @@ class Model:
         follow(start)
         return sorted(queues)
 
-    def wants(self, binding: Identity, key: str, properties: dict[str, Any]) -> bool:
+    def accepts(self, binding: Identity, key: str, properties: dict[str, Any]) -> bool:
         exchange, _, _, bound_key = binding
         arguments = dict(self.bound[binding] or {})
         selector = arguments.pop("x-filter-jms-selector", None)
@@ -504,8 +500,8 @@ steps = st.one_of(
 )
 
 
-class Both:
-    """The exchanges and the model, which hear the same."""
+class ModelChecker:
+    """Applies each operation to both the real exchanges and the model."""
 
     def __init__(self, types: list[str], alternates: dict[str, str]) -> None:
         self.wiring = Wiring(3)
@@ -514,7 +510,7 @@ class Both:
         for name, alternate in alternates.items():
             self.wiring.declare(name, self.model.types[name], alternate=alternate)
 
-    def said(self, exchange: str, item: Any) -> Binding:
+    def to_binding(self, exchange: str, item: Any) -> Binding:
         (kind, target), key, plain, criteria = item
         arguments = criteria if self.model.types[exchange] == "headers" else plain
         return Binding(exchange, target, key, arguments, kind)
@@ -524,30 +520,30 @@ class Both:
 
     def bind(self, exchange: str, item: Any, replace: bool) -> None:
         changes = self.exchanges[exchange].changes()
-        said = self.said(exchange, item)
+        binding = self.to_binding(exchange, item)
         try:
-            changes.add(said, replace=replace)
+            changes.add(binding, replace=replace)
         except (ValueError, InvalidDestinationError):
-            assert not self.may_add(said, {} if replace else self.model.bound)
+            assert not self.may_add(binding, {} if replace else self.model.bound)
             return
         changes.commit()
-        assert self.may_add(said, {} if replace else self.model.bound)
-        self.model.bound[self.identity(said)] = said.arguments and dict(said.arguments)
+        assert self.may_add(binding, {} if replace else self.model.bound)
+        self.model.bound[self.identity(binding)] = binding.arguments and dict(binding.arguments)
 
     def unbind(self, exchange: str, item: Any) -> None:
         self.rebind(exchange, [], [item])
 
     def rebind(self, exchange: str, add: list[Any], remove: list[Any]) -> None:
         after, legal = dict(self.model.bound), True
-        for said in (self.said(exchange, item) for item in remove):
-            legal = legal and after.pop(self.identity(said), 0) != 0
-        for said in (self.said(exchange, item) for item in add):
-            legal = legal and self.may_add(said, after)
-            after[self.identity(said)] = said.arguments and dict(said.arguments)
+        for binding in (self.to_binding(exchange, item) for item in remove):
+            legal = legal and after.pop(self.identity(binding), 0) != 0
+        for binding in (self.to_binding(exchange, item) for item in add):
+            legal = legal and self.may_add(binding, after)
+            after[self.identity(binding)] = binding.arguments and dict(binding.arguments)
         table = self.exchanges[exchange].table
         try:
-            self.exchanges[exchange].rebind([self.said(exchange, each) for each in add],
-                                            [self.said(exchange, each) for each in remove])  # fmt: skip
+            self.exchanges[exchange].rebind([self.to_binding(exchange, each) for each in add],
+                                            [self.to_binding(exchange, each) for each in remove])  # fmt: skip
         except (ValueError, InvalidDestinationError):
             assert not legal and self.exchanges[exchange].table is table
             return
@@ -557,20 +553,20 @@ class Both:
     def delete(self, queue: str) -> None:
         self.wiring.delete_queue(queue)
         self.wiring.queue(queue)
-        self.model.bound = {each: asked for each, asked in self.model.bound.items() if each[1:3] != ("queue", queue)}
+        self.model.bound = {each: args for each, args in self.model.bound.items() if each[1:3] != ("queue", queue)}
 
-    def identity(self, said: Binding) -> Identity:
-        return self.model.identity(said.exchange, said.kind, said.queue, said.key)
+    def identity(self, binding: Binding) -> Identity:
+        return self.model.identity(binding.exchange, binding.kind, binding.queue, binding.key)
 
-    def may_add(self, said: Binding, bound: dict[Identity, dict[str, Any] | None]) -> bool:
-        return said.queue != "?" and bound.get(self.identity(said), said.arguments) == said.arguments
+    def may_add(self, binding: Binding, bound: dict[Identity, dict[str, Any] | None]) -> bool:
+        return binding.queue != "?" and bound.get(self.identity(binding), binding.arguments) == binding.arguments
 
     def check(self) -> None:
         for name, exchange in self.exchanges.items():
             for key in KEYS:
                 for properties in PROPERTIES:
                     expected = self.model.route(name, key, properties)
-                    for _ in range(2):  # found, and remembered
+                    for _ in range(2):  # uncached, then cached
                         assert names(exchange, key, bearing(properties)) == expected
             assert exchange.table.size == len(list(exchange.table))
         found = {
@@ -588,52 +584,50 @@ class Both:
     ),
     st.lists(steps, max_size=12),
 )
-def test_any_sequence_of_changes_routes_as_the_model_says(
-    types: list[str], alternates: dict[str, str], sequence: list[Any]
-) -> None:
-    both = Both(types, alternates)
+def test_routing_matches_model(types: list[str], alternates: dict[str, str], sequence: list[Any]) -> None:
+    checker = ModelChecker(types, alternates)
     for step in sequence:
-        both.do(step)
-        both.check()
-    for exchange in both.exchanges.values():
+        checker.do(step)
+        checker.check()
+    for exchange in checker.exchanges.values():
         changes = exchange.changes()
         for bound in exchange.table:
             changes.remove(bound.binding)
         changes.commit()
         assert exchange.table.size == 0 and getattr(exchange.table, "is_empty", True)
-    assert both.wiring.exchanges._by_target == {}
+    assert checker.wiring.exchanges._by_target == {}
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a_long_random_history_of_one_exchange(type: str) -> None:
+def test_long_random_history_matches_model(type: str) -> None:
     chance = random.Random(9698)
-    both = Both([type, "fanout", "fanout"], {})
+    checker = ModelChecker([type, "fanout", "fanout"], {})
     for number in range(400):
         (kind, target), key = ("queue", f"q{chance.randrange(3)}"), chance.choice(PATTERNS)
         item = ((kind, target), key, chance.choice([None, SELECTED]), chance.choice(CRITERIA))
         if chance.random() < 0.6:
-            both.bind("x0", item, True)
+            checker.bind("x0", item, True)
         else:
-            both.unbind("x0", item)
+            checker.unbind("x0", item)
         if number % 40 == 39:
-            both.check()
+            checker.check()
 
 
-# --- what others got wrong (5.2)
+# --- Bugs reported against other brokers
 
 REPORTS = [
-    ("lavinmq_1607_a_hash_may_be_nothing", "a.*.c.#", "a.b.c", True),
-    ("lavinmq_1607_nor_is_it_nothing_else", "a.*.c.#", "a.b", False),
+    ("lavinmq_1607_trailing_hash_matches_zero_words", "a.*.c.#", "a.b.c", True),
+    ("lavinmq_1607_literal_word_is_required", "a.*.c.#", "a.b", False),
     ("lavinmq_1299_a_star_is_one_word", "a.*", "a.b.c", False),
     ("kombu_2568_a_star_crosses_no_dot", "a.*.c", "a.b.b.c", False),
-    ("kombu_2568_patterns_are_no_expressions", "a+.b", "aa.b", False),
+    ("kombu_2568_pattern_is_not_a_regex", "a+.b", "aa.b", False),
     ("kombu_2568_a_dot_is_a_dot", "a.b", "axb", False),
     ("kombu_2568_the_whole_key_counts", "b", "a.b", False),
-    ("rabbitmq_mock_137_something_and_nothing_more", "something.#", "something", True),
-    ("rabbitmq_1383_a_hash_in_the_middle_may_be_nothing", "a.#.b", "a.b", True),
-    ("rabbitmq_14810_and_at_the_beginning", "#.b", "b", True),
+    ("rabbitmq_mock_137_hash_matches_bare_prefix", "something.#", "something", True),
+    ("rabbitmq_1383_inner_hash_matches_zero_words", "a.#.b", "a.b", True),
+    ("rabbitmq_14810_leading_hash_matches_zero_words", "#.b", "b", True),
     ("rabbitmq_16425_the_empty_key_is_one_empty_word", "*", "", True),
-    ("rabbitmq_16425_and_no_other_word", "a", "", False),
+    ("rabbitmq_16425_empty_key_matches_no_literal", "a", "", False),
     ("qpid_queue_filter_backtracks_1", "#.a", "a.a", True),
     ("qpid_queue_filter_backtracks_2", "a.#.b", "a.b.b", True),
     ("qpid_queue_filter_backtracks_3", "#.*", "a.b", True),
@@ -642,13 +636,13 @@ REPORTS = [
 
 
 @pytest.mark.parametrize(("pattern", "key", "wanted"), [row[1:] for row in REPORTS], ids=[row[0] for row in REPORTS])
-def test_reports_about_wildcards(wiring: Wiring, pattern: str, key: str, wanted: bool) -> None:
+def test_wildcard_edge_cases(wiring: Wiring, pattern: str, key: str, wanted: bool) -> None:
     exchange = wiring.declare("x", "topic")
     wiring.bind(exchange, "q0", pattern)
     assert names(exchange, key) == ["q0"] * wanted
 
 
-def test_qpid_2482_two_patterns_and_one_copy(wiring: Wiring) -> None:
+def test_overlapping_patterns_deliver_one_copy(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "topic")
     for pattern in ("a.*", "*.b", "#.b.#", "a.#.b"):
         wiring.bind(exchange, "q0", pattern)
@@ -662,8 +656,7 @@ def test_qpid_2482_two_patterns_and_one_copy(wiring: Wiring) -> None:
     ]
 
 
-def test_one_broker_found_bindings_where_the_tree_only_passed_by(wiring: Wiring) -> None:
-    """5.6: an inner node is no binding, and the key is normalised when one asks."""
+def test_inner_trie_node_is_not_a_binding(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "topic")
     wiring.bind(exchange, "q0", "a.b.#.*")
     for key in ("a", "a.b", "a.b.*", "a.b.#"):
@@ -673,7 +666,7 @@ def test_one_broker_found_bindings_where_the_tree_only_passed_by(wiring: Wiring)
     assert exchange.require_binding("queue:q0", "a.b.#.*").binding.key == "a.b.*.#"
 
 
-def test_malicious_patterns_are_bound_and_cost_no_more_than_others(wiring: Wiring) -> None:
+def test_pathological_patterns_route_correctly(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "topic")
     worst = ".".join(["#", "a"] * 127 + ["b"])
     wiring.bind(exchange, "q0", worst)

@@ -1,4 +1,4 @@
-"""Subscriptions and temporary nodes that others than their owners meddle with: readers by name, tools, stolen links."""
+"""Subscriptions and temporary nodes under outside interference: direct readers, deletion and link stealing."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.broker.test_management import request
 
 
 def temporary(peer: Peer, name: str = "mine", *capabilities: str) -> Any:
-    """The link with a temporary node of its own."""
+    """Attach a receiver to a new temporary node."""
     receiver = Named(peer, peer.session, name, {"source": Source(dynamic=True, capabilities=capabilities)})
     peer.world.run()
     receiver.flow(10)
@@ -33,30 +33,28 @@ def temporary(peer: Peer, name: str = "mine", *capabilities: str) -> Any:
 
 
 @pytest.mark.parametrize("closed", [True, False])
-def test_a_reader_by_name_does_not_keep_a_volatile_subscription_for_ever(world: World, closed: bool) -> None:
-    """It goes with its last link; who still reads its queue by name reads to the end, and then it goes."""
-    peer, stranger = world.connect(), world.connect()
+def test_volatile_subscription_ends_with_direct_reader(world: World, closed: bool) -> None:
+    """A consumer attached by queue name delays the deletion only until it detaches."""
+    peer, other = world.connect(), world.connect()
     subscriber = shared(peer)
-    reader = stranger.receiver(only(world).queue, credit=1)
+    reader = other.receiver(only(world).queue, credit=1)
     subscriber.detach(closed=closed)
     assert only(world).consumers == 1
     reader.detach()
     assert world.broker.subscriptions() == [] and world.broker.queues() == []
 
 
-def test_a_reader_by_name_ends_no_durable_subscription(world: World) -> None:
+def test_direct_reader_close_keeps_durable_subscription(world: World) -> None:
     peer = world.connect("client")
-    for make in (durable, shared_durable):
-        make(peer, make.__name__).detach(closed=False)
+    for subscribe in (durable, shared_durable):
+        subscribe(peer, subscribe.__name__).detach(closed=False)
     for view in world.broker.subscriptions():
         peer.receiver(view.queue, credit=1).detach(closed=True)
     assert len(world.broker.subscriptions()) == 2
 
 
 @pytest.mark.parametrize("copy", [True, False])
-def test_who_looks_in_meanwhile_does_not_lengthen_the_life_of_what_waits_for_its_reader(
-    world: World, copy: bool
-) -> None:
+def test_direct_reader_does_not_extend_expiry_timeout(world: World, copy: bool) -> None:
     peer = world.connect()
     options: dict[str, Any] = {"capabilities": ("topic",), "expiry_policy": "link-detach", "timeout": 10}
     attach(peer, "sub", address="news", **options).detach(closed=False)
@@ -66,20 +64,19 @@ def test_who_looks_in_meanwhile_does_not_lengthen_the_life_of_what_waits_for_its
     assert world.broker.subscriptions() == []
 
 
-def test_a_stolen_question_does_not_unsubscribe(world: World) -> None:
-    """The link is attached anew, in another session and to read: nobody closed the one that had asked."""
+def test_stolen_lookup_link_does_not_unsubscribe(world: World) -> None:
+    """Stealing a link is not a closing detach."""
     peer = world.connect("client")
     durable(peer, credit=0).detach(closed=False)
     publisher(peer).send("m1")
-    question, session = look_up(peer), peer.begin()
-    peer.engine.link_names.clear()  # what keeps our own engine from doing it
+    lookup, session = look_up(peer), peer.begin()
+    peer.engine.link_names.clear()  # bypass the client engine's duplicate name check
     reader = durable(peer, session=session)
-    assert condition(question) == "amqp:link:stolen" and reader.receive() == ["m1"]
+    assert condition(lookup) == "amqp:link:stolen" and reader.receive() == ["m1"]
 
 
 @pytest.mark.parametrize("kind", ["temporary-queue", "temporary-topic"])
-def test_a_temporary_node_that_was_deleted_is_not_given_again(world: World, kind: str) -> None:
-    """A tool deleted it, its link heard so; the next link of that name gets another one, that works."""
+def test_deleted_temporary_node_is_not_reused(world: World, kind: str) -> None:
     peer = world.connect()
     first = temporary(peer, "mine", kind)
     address = first.link.remote_source.address
@@ -93,31 +90,31 @@ def test_a_temporary_node_that_was_deleted_is_not_given_again(world: World, kind
     assert second.receive() == ["m1"]
 
 
-def test_the_management_node_is_not_made_on_demand(world: World) -> None:
-    """3.5.3: a dynamic source has no address."""
+def test_management_node_cannot_be_dynamic(world: World) -> None:
+    """A dynamic source has no address (AMQP 3.5.3)."""
     peer = world.connect()
     assert condition(attach(peer, address="$management", dynamic=True)) == "amqp:invalid-field"
     assert condition(peer.sender(target=Target(address="$management", dynamic=True))) == "amqp:invalid-field"
     assert world.broker.queues() == []
 
 
-def test_answers_find_their_queue_once_the_link_that_had_their_address_is_gone(world: World) -> None:
-    """And nothing is kept of the links that took answers, nor of their connections."""
+def test_replies_go_to_queue_after_reply_link_detaches(world: World) -> None:
+    """The broker must also drop its references to the reply link and its connection."""
     peer = world.connect()
     world.broker.declare_queue("back")
-    answers = attach(peer, "answers", address="$management", link={"target": Target(address="back")})
+    replies = attach(peer, "answers", address="$management", link={"target": Target(address="back")})
     sender = peer.sender("$management")
     sender.transfer(request("GET-TYPES", "org.amqp.management"))
     world.run()
-    assert len(answers.take()) == 1 and world.depth("back") == (0, 0)
-    answers.detach()
+    assert len(replies.take()) == 1 and world.depth("back") == (0, 0)
+    replies.detach()
     sender.transfer(request("GET-TYPES", "org.amqp.management"))
     world.run()
     assert world.depth("back") == (1, 0)
-    gone = weakref.ref(peer.connection)
+    reference = weakref.ref(peer.connection)
     peer.close()
     world.peers.clear()
     world.broker.step()
-    del peer, answers, sender
+    del peer, replies, sender
     gc.collect()
-    assert gone() is None
+    assert reference() is None

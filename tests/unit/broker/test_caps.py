@@ -1,4 +1,4 @@
-"""The section ``[limits]``: what one connection may cost the broker, and each refusal at the smallest scope."""
+"""The ``[limits]`` section. Exceeding a limit affects the smallest possible scope."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from jmsish.broker.config import BrokerConfig, ConfigurationError
 from jmsish.broker.config.limits import LimitsConfig
 from jmsish.codec.transactions import ACCEPTED, Declare, Rejected, Source, Target
 from jmsish.sasl.negotiation import SaslClient
-from tests.support.broker.world import End, World
+from tests.support.broker.limited_world import End, World
 
 LIMIT = "amqp:resource-limit-exceeded"
 
 
-def world(**limits: Any) -> World:
+def limited_world(**limits: Any) -> World:
     return World({"limits": limits})
 
 
-# Reading the section.
+# Parsing.
 
 
-def test_every_key_of_the_section() -> None:
+def test_all_limit_keys_are_parsed() -> None:
     keys = {
         "handshake_timeout": 1.5, "opening_timeout": 2.5, "frame_timeout": 3.5, "idle_timeout": 4.5,
         "stall_timeout": 5.5,
@@ -37,7 +37,7 @@ def test_every_key_of_the_section() -> None:
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "said"),
+    ("key", "value", "expected"),
     [
         ("max_frame_size", 511, "a whole number from 512 to 4294967295"),
         ("max_sessions", 0, "a whole number from 1 to 65536"),
@@ -48,17 +48,17 @@ def test_every_key_of_the_section() -> None:
         ("max_openings", 5, "did you mean 'max_opening'"),
     ],
 )
-def test_what_is_wrong_in_the_section(key: str, value: object, said: str) -> None:
-    with pytest.raises(ConfigurationError, match=said):
+def test_invalid_limits_are_rejected(key: str, value: object, expected: str) -> None:
+    with pytest.raises(ConfigurationError, match=expected):
         BrokerConfig.from_mapping({"limits": {key: value}})
 
 
-# Times.
+# Timeouts.
 
 
-def test_who_does_not_open_in_time_is_turned_away() -> None:
-    clock = world(opening_timeout=3)
-    connection = clock.broker.accept(trusted=False)
+def test_opening_timeout_closes_connection() -> None:
+    world = limited_world(opening_timeout=3)
+    connection = world.broker.accept(trusted=False)
     assert connection.tick(100.0) == 103.0
     connection.receive(b"AMQP\x03\x01\x00\x00")
     assert connection.tick(102.9) == 103.0 and not connection.closed
@@ -67,54 +67,54 @@ def test_who_does_not_open_in_time_is_turned_away() -> None:
     assert connection.closed and "within 3 s" in str(connection.engine.error)
 
 
-def test_a_time_of_zero_is_no_limit() -> None:
-    connection = world(opening_timeout=0, frame_timeout=0, idle_timeout=0).broker.accept(trusted=False)
+def test_zero_timeout_disables_limit() -> None:
+    connection = limited_world(opening_timeout=0, frame_timeout=0, idle_timeout=0).broker.accept(trusted=False)
     connection.receive(b"AMQP")
     assert connection.tick(100.0) is None and connection.tick(1e9) is None
 
 
-def test_a_begun_frame_has_its_time() -> None:
-    clock = world(frame_timeout=5, idle_timeout=0)
-    peer = clock.connect()
+def test_partial_frame_times_out() -> None:
+    world = limited_world(frame_timeout=5, idle_timeout=0)
+    peer = world.connect()
     peer.connection.receive(b"\x00\x00\x10\x00\x02")
-    clock.advance(0)
-    clock.advance(5)
+    world.advance(0)
+    world.advance(5)
     [error] = peer.closed
     assert error is not None and error.condition == LIMIT and "not completed within 5 s" in str(error)
 
 
-def test_the_idle_time_is_told_by_half() -> None:
-    peer = world(idle_timeout=30).connect()
+def test_half_of_idle_timeout_is_advertised() -> None:
+    peer = limited_world(idle_timeout=30).connect()
     assert peer.engine.remote is not None and peer.engine.remote.idle_time_out == 15_000
 
 
 # Sizes.
 
 
-def test_the_frame_size_and_the_number_of_sessions_are_told() -> None:
-    peer = world(max_frame_size=4096, max_sessions=10).connect()
+def test_frame_size_and_channel_max_are_advertised() -> None:
+    peer = limited_world(max_frame_size=4096, max_sessions=10).connect()
     remote = peer.engine.remote
     assert remote is not None and (remote.max_frame_size, remote.channel_max) == (4096, 9)
 
 
-def test_a_link_too_many_is_refused_and_the_others_work() -> None:
-    clock = world(max_links=2)
-    peer = clock.connect()
+def test_excess_link_is_rejected_alone() -> None:
+    world = limited_world(max_links=2)
+    peer = world.connect()
     first, second = peer.sender("a"), peer.sender("b")
     third = peer.sender("c")
     assert third.detached and third.error is not None and third.error.condition == LIMIT
     assert "at most 2 links" in str(third.error) and not first.detached
-    assert clock.broker.denials.links_denied == 1
+    assert world.broker.denials.links_denied == 1
     assert first.send("m") == [[ACCEPTED]]
     third.detach()
     second.detach()
     assert not peer.sender("d").detached and peer.closed == [] and peer.failed == []
 
 
-def test_who_attaches_on_and_on_and_detaches_nothing_is_closed() -> None:
-    """Twice as many as are allowed, the refused ones with them."""
-    clock = world(max_links=5)
-    peer = clock.connect()
+def test_unbounded_attaching_closes_connection() -> None:
+    """The hard limit is twice max_links, and includes rejected links that the peer has not detached."""
+    world = limited_world(max_links=5)
+    peer = world.connect()
     for _ in range(11):
         if not peer.closed:
             peer.sender("q")
@@ -122,49 +122,49 @@ def test_who_attaches_on_and_on_and_detaches_nothing_is_closed() -> None:
     assert error is not None and error.condition == LIMIT and "more than 10 links" in str(error)
 
 
-def test_a_long_name_of_a_link() -> None:
-    clock = world(max_name_length=64)
-    peer = clock.connect()
-    for name, said in (("n" * 64, None), ("ü" * 33, "66 bytes; the limit is 64")):
+def test_link_name_length_is_limited() -> None:
+    world = limited_world(max_name_length=64)
+    peer = world.connect()
+    for name, expected in (("n" * 64, None), ("ü" * 33, "66 bytes; the limit is 64")):
         peer.session.sender(name, source=Source(), target=Target(address="q"), context=(end := End(peer)))
-        clock.run()
-        assert end.detached is (said is not None)
-        if said is not None:
-            assert end.error is not None and end.error.condition == "amqp:invalid-field" and said in str(end.error)
+        world.run()
+        assert end.detached is (expected is not None)
+        if expected is not None:
+            assert end.error is not None and end.error.condition == "amqp:invalid-field" and expected in str(end.error)
 
 
-def test_a_session_that_settles_nothing_gets_so_much_and_no_more() -> None:
-    """It hears of the rest when it settles; a drain is answered, for who settles after it would wait for ever."""
-    clock = world(max_unsettled=5)
-    peer = clock.connect()
+def test_unsettled_deliveries_per_session_are_limited() -> None:
+    """Drains still complete at the limit. Otherwise a client that settles after draining would hang."""
+    world = limited_world(max_unsettled=5)
+    peer = world.connect()
     peer.sender("q").send(*map(str, range(12)))
     receiver = peer.receiver("q", credit=1000)
     held = receiver.take()
-    assert len(held) == 5 and clock.depth() == (7, 5)
+    assert len(held) == 5 and world.depth() == (7, 5)
     receiver.accept(held[:2])
     held = held[2:] + receiver.take()
-    assert len(held) == 5 and clock.depth() == (5, 5)
-    other = clock.connect().receiver("q", credit=3)
+    assert len(held) == 5 and world.depth() == (5, 5)
+    other = world.connect().receiver("q", credit=3)
     assert len(other.take()) == 3
     receiver.link.flow(10, drain=True)
-    clock.run()
+    world.run()
     assert receiver.link.credit == 0 and receiver.take() == []
     receiver.accept(held)
     receiver.flow(1000)
     assert len(receiver.take()) == 2
 
 
-def test_what_is_settled_on_its_way_is_not_counted() -> None:
-    clock = world(max_unsettled=2)
-    peer = clock.connect()
+def test_presettled_deliveries_are_not_counted() -> None:
+    world = limited_world(max_unsettled=2)
+    peer = world.connect()
     peer.sender("q").send(*map(str, range(12)))
     receiver = peer.receiver("q", credit=100, snd_settle_mode=1)
     assert len(receiver.arrived) == 12
 
 
-def test_a_transaction_too_many_is_not_declared() -> None:
-    clock = world(max_transactions=2)
-    peer = clock.connect()
+def test_excess_transaction_is_rejected() -> None:
+    world = limited_world(max_transactions=2)
+    peer = world.connect()
     controller = peer.controller()
     one, two = controller.declare(), controller.declare()
     [refused] = controller.command(Declare())
@@ -173,22 +173,21 @@ def test_a_transaction_too_many_is_not_declared() -> None:
     assert controller.declare() not in (one, two)
 
 
-# Before there is a name.
+# Before authentication.
 
 
-def test_a_flood_of_frames_before_sasl_is_done_is_not_read() -> None:
-    """What is pipelined behind a refused exchange means nothing."""
-    clock = World({"users": {"alice": {"password": "secret"}}})
-    peer = clock.connect(trusted=False, sasl=SaslClient(username="alice", password="wrong"))
-    assert peer.failed and not clock.broker.connections()
+def test_frames_pipelined_after_failed_sasl_are_ignored() -> None:
+    world = World({"users": {"alice": {"password": "secret"}}})
+    peer = world.connect(trusted=False, sasl=SaslClient(username="alice", password="wrong"))
+    assert peer.failed and not world.broker.connections()
 
 
-def test_an_open_larger_than_512_octets_is_no_open() -> None:
-    connection = clock_connection()
+def test_open_larger_than_512_bytes_is_rejected() -> None:
+    connection = accept_connection()
     connection.receive(b"AMQP\x00\x01\x00\x00" + (4096).to_bytes(4, "big"))
     connection.take_output()
-    assert connection.closed and "before open, where 512 are the most" in str(connection.engine.error)
+    assert connection.closed and "512" in str(connection.engine.error)
 
 
-def clock_connection() -> Any:
+def accept_connection() -> Any:
     return World().broker.accept(trusted=True)

@@ -1,4 +1,4 @@
-"""Selectors, groups, priorities of consumers and exclusive queues on the wire, with transactions and losses."""
+"""Selectors, groups, consumer priorities and exclusive queues over links, with transactions and failures."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.broker.world import SETTLED, Peer, Receiver, Sender, World, i
 
 
 def numbered(body: str, number: int) -> bytes:
-    """A message with an application property n."""
+    """Encode a message with the application property ``n``."""
     section = encode_described(0x74, encode_map([encode_string("n"), encode_int(number)]))
     return message(body, properties=section)
 
@@ -28,11 +28,11 @@ def post(sender: Sender, *bodies: str, number: int = 0, group: str = "", **optio
 
 
 def selecting(peer: Peer, selector: str, **options: Any) -> Receiver:
-    wanted = {Symbol("selector"): Described(ULong(0x0000468C00000004), selector)}
-    return peer.receiver(filter=wanted, **options)
+    filter_set = {Symbol("selector"): Described(ULong(0x0000468C00000004), selector)}
+    return peer.receiver(filter=filter_set, **options)
 
 
-def test_a_selector_at_the_attach(world: World) -> None:
+def test_selector_filters_deliveries(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     post(sender, "a", "b", number=1)
@@ -41,8 +41,8 @@ def test_a_selector_at_the_attach(world: World) -> None:
     assert peer.receiver().drain() == ["a", "b"]
 
 
-def test_a_drain_is_answered_after_a_long_search(world: World) -> None:
-    """2.6.7: the credit is used up or given back once there is no more to be sent, and that takes some steps here."""
+def test_drain_completes_after_long_scan(world: World) -> None:
+    """Credit is drained only when nothing is left to send (AMQP 2.6.7), which takes several steps here."""
     peer = world.connect()
     sender = peer.sender()
     for start in range(0, 3 * SCAN_BUDGET, 500):
@@ -61,7 +61,7 @@ def test_a_drain_is_answered_after_a_long_search(world: World) -> None:
     assert receiver.link.credit == 0 and receiver.receive() == ["found"]
 
 
-def test_a_search_ends_with_its_link(world: World) -> None:
+def test_detach_cancels_scan(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     for start in range(0, 3 * SCAN_BUDGET, 500):
@@ -74,7 +74,7 @@ def test_a_search_ends_with_its_link(world: World) -> None:
     assert not world.broker.unfinished and world.queue().consumer_count == 0
 
 
-def test_a_rollback_comes_back_to_who_selects_it(world: World) -> None:
+def test_rollback_redelivers_to_matching_consumer(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     post(sender, "a1", number=1)
@@ -90,8 +90,8 @@ def test_a_rollback_comes_back_to_who_selects_it(world: World) -> None:
     assert receiver.receive() == ["a1+1", "a2+1"] and world.bodies() == ["b1"]
 
 
-def test_acquired_in_a_transaction_with_a_selector(world: World) -> None:
-    """4.4.3: what is acquired under a rolled-back transaction is back, and selected again."""
+def test_rolled_back_acquisition_is_selected_again(world: World) -> None:
+    """AMQP 4.4.3."""
     peer = world.connect()
     post(peer.sender(), "a1", number=1)
     receiver = selecting(peer, "n = 1", default_outcome=MODIFIED_FAILED)
@@ -103,15 +103,14 @@ def test_acquired_in_a_transaction_with_a_selector(world: World) -> None:
     assert receiver.receive(1) == ["a1"]
 
 
-def test_a_presettled_receiver_with_a_selector(world: World) -> None:
+def test_presettled_receiver_with_selector(world: World) -> None:
     peer = world.connect()
     post(peer.sender(), "a1", "a2", number=1)
     receiver = selecting(peer, "n = 1", snd_settle_mode=SETTLED, credit=5)
     assert receiver.receive() == ["a1", "a2"] and world.queue().depth == 0
 
 
-def test_a_presettled_receiver_that_gives_back(world: World) -> None:
-    """W3, with a selector: not again before it asks again, and then again."""
+def test_presettled_release_redelivers_on_next_flow(world: World) -> None:
     peer = world.connect()
     post(peer.sender(), "a1", number=1)
     receiver = selecting(peer, "n = 1", snd_settle_mode=SETTLED, default_outcome=RELEASED, credit=5)
@@ -119,7 +118,7 @@ def test_a_presettled_receiver_that_gives_back(world: World) -> None:
     assert receiver.receive(5) == ["a1"]
 
 
-def test_priority_is_a_property_of_the_link(world: World) -> None:
+def test_priority_comes_from_link_property(world: World) -> None:
     peer = world.connect()
     low = peer.receiver(credit=2)
     high = peer.receiver(credit=2, properties={Symbol("priority"): 5})
@@ -127,8 +126,7 @@ def test_priority_is_a_property_of_the_link(world: World) -> None:
     assert (high.receive(), low.receive()) == (["1", "2"], ["3", "4"])
 
 
-def test_a_high_priority_without_room_lets_others_have_their_turn(world: World) -> None:
-    """A connection that takes nothing is sent no more than a megabyte; then the next in rank is served."""
+def test_blocked_high_priority_consumer_is_skipped(world: World) -> None:
     slow, quick = world.connect(), world.connect()
     high = slow.receiver(credit=100, properties={Symbol("priority"): 5})
     low = quick.receiver(credit=100)
@@ -142,19 +140,19 @@ def test_a_high_priority_without_room_lets_others_have_their_turn(world: World) 
 
 
 @pytest.mark.parametrize("how", ["detach", "end", "close", "cut"])
-def test_a_group_passes_on_with_the_link_the_session_and_the_connection(world: World, how: str) -> None:
-    """Whatever ends, the messages of the group are back before the next owner gets a later one."""
-    owner, heir = world.connect(), world.connect()
+def test_group_is_reassigned_when_owner_ends(world: World, how: str) -> None:
+    """The group's messages are requeued before the next owner receives a later one."""
+    owner, successor = world.connect(), world.connect()
     session = owner.begin()
     first = owner.receiver(session=session, credit=2)
-    sender = heir.sender()
+    sender = successor.sender()
     post(sender, "a1", "a2", "a3", group="a")
-    second = heir.receiver(credit=10)
+    second = successor.receiver(credit=10)
     assert (first.receive(), second.receive()) == (["a1", "a2"], [])
     if how == "detach":
         first.detach()
         world.advance(0)
-        assert second.receive() == [], "dispositions still win for a second (W16)"
+        assert second.receive() == [], "late dispositions have a one-second grace period"
         world.advance(2)
     elif how == "end":
         session.end()
@@ -166,15 +164,14 @@ def test_a_group_passes_on_with_the_link_the_session_and_the_connection(world: W
     assert second.receive() == ["a1+1", "a2+1", "a3"]
 
 
-def test_a_group_in_a_transaction(world: World) -> None:
-    """What is retired in a transaction is in its hands until the discharge."""
-    owner, heir = world.connect(), world.connect()
-    post(heir.sender(), "a1", "a2", group="a")
+def test_group_stays_assigned_until_discharge(world: World) -> None:
+    owner, successor = world.connect(), world.connect()
+    post(successor.sender(), "a1", "a2", group="a")
     first = owner.receiver(credit=1)
     controller = owner.controller()
     txn = controller.declare()
     first.dispose(first.take(), in_transaction(txn, ACCEPTED))
-    second = heir.receiver(credit=10)
+    second = successor.receiver(credit=10)
     first.detach()
     world.advance(0)
     world.advance(2)
@@ -183,8 +180,7 @@ def test_a_group_in_a_transaction(world: World) -> None:
     assert second.receive() == ["a2"]
 
 
-def test_groups_are_those_of_one_queue(world: World) -> None:
-    """A topic's subscribers each have their own."""
+def test_groups_are_per_queue(world: World) -> None:
     peer = world.connect()
     readers = [peer.receiver("prices", capabilities=("topic",), credit=10) for _ in range(2)]
     sender = peer.sender("amq.topic/prices")
@@ -192,8 +188,8 @@ def test_groups_are_those_of_one_queue(world: World) -> None:
     assert [reader.receive() for reader in readers] == [["a1", "a2"]] * 2
 
 
-def test_the_last_of_a_group_by_its_sequence(world: World) -> None:
-    """-1 of JMSXGroupSeq is the largest uint in the field group-sequence."""
+def test_group_sequence_minus_one_closes_group(world: World) -> None:
+    """JMSXGroupSeq -1 is encoded as the largest uint."""
     peer = world.connect()
     first = peer.receiver(credit=1)
     sender = peer.sender()
@@ -206,7 +202,7 @@ def test_the_last_of_a_group_by_its_sequence(world: World) -> None:
     assert second.receive() == ["a2"]
 
 
-def test_an_empty_group_id_is_none(world: World) -> None:
+def test_empty_group_id_is_ignored(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     for body in "12":
@@ -215,18 +211,17 @@ def test_an_empty_group_id_is_none(world: World) -> None:
     assert world.broker.nodes.queues["q"].groups is None and world.depth() == (2, 0)
 
 
-def test_an_exclusive_queue_passes_on_when_its_consumer_is_lost(world: World) -> None:
+def test_exclusive_consumer_fails_over_on_disconnect(world: World) -> None:
     world.broker.declare_queue("q", exclusive_consumer=True)
-    owner, heir = world.connect(), world.connect()
-    first, second = owner.receiver(credit=2), heir.receiver(credit=10)
-    heir.sender().send(*"123")
+    owner, successor = world.connect(), world.connect()
+    first, second = owner.receiver(credit=2), successor.receiver(credit=10)
+    successor.sender().send(*"123")
     assert (first.receive(), second.receive()) == (["1", "2"], [])
     owner.cut()
     assert second.receive() == ["1+1", "2+1", "3"]
 
 
-def test_many_searches_take_turns(world: World) -> None:
-    """However many queues are searched, a step is short, and each search comes to its end."""
+def test_concurrent_scans_are_interleaved(world: World) -> None:
     peer = world.connect()
     readers = []
     for queue in range(10):

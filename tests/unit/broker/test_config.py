@@ -1,4 +1,4 @@
-"""The configuration: checked whole, near misses named, later keys refused by name."""
+"""Parsing and validation of the broker configuration."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from jmsish.errors import InvalidDestinationError
 from tests.support.broker.world import Clock, World
 
 
-def test_everything_is_optional() -> None:
+def test_all_sections_are_optional() -> None:
     assert BrokerConfig.from_mapping(None) == BrokerConfig.from_mapping({}) == BrokerConfig()
 
 
-def test_a_full_one() -> None:
+def test_full_configuration() -> None:
     config = BrokerConfig.from_mapping(
         {
             "policy": {"transaction_timeout": 30, "auto_create": False},
@@ -63,7 +63,7 @@ WRONG: list[tuple[Any, str]] = [
 
 
 @pytest.mark.parametrize(("config", "words"), WRONG)
-def test_wrong_values_are_value_errors_that_name_the_place(config: Any, words: str) -> None:
+def test_invalid_value_error_names_location(config: Any, words: str) -> None:
     with pytest.raises(ValueError) as raised:
         BrokerConfig.from_mapping(config)
     assert words in str(raised.value)
@@ -83,13 +83,13 @@ def test_wrong_values_are_value_errors_that_name_the_place(config: Any, words: s
         ({"listeners": [{"host": 5}]}, "[[listeners]] 1 host must be a string, not 5"),
     ],
 )
-def test_wrong_types_are_value_errors_too(config: Any, words: str) -> None:
+def test_wrong_type_raises_configuration_error(config: Any, words: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping(config)
     assert words in str(raised.value)
 
 
-def test_every_error_is_found_and_named_by_its_place() -> None:
+def test_all_errors_are_reported_together() -> None:
     config = {
         "polcy": {},
         "policy": {"max_message_size": -1, "auto_create": "yes", "transaction_timeout": "soon"},
@@ -116,7 +116,7 @@ def test_every_error_is_found_and_named_by_its_place() -> None:
     assert str(raised.value).splitlines() == ["22 errors in the configuration:", *(f"  {error}" for error in errors)]
 
 
-def test_listeners_over_websocket() -> None:
+def test_websocket_listener() -> None:
     listeners = [{"protocol": "ws", "port": 80, "origins": ["https://app.example"]}, {"protocol": "amqp"}]
     [first, second] = BrokerConfig.from_mapping({"listeners": listeners}).listeners
     assert (first.protocol, first.port, first.origins) == ("ws", 80, ("https://app.example",))
@@ -124,7 +124,7 @@ def test_listeners_over_websocket() -> None:
 
 
 @pytest.mark.parametrize(
-    ("listener", "said"),
+    ("listener", "expected"),
     [
         ({"protocol": "wss"}, r"\[\[listeners\]\] 1 protocol must be one of amqp, ws, not 'wss'"),
         ({"origins": ["x"]}, r"\[\[listeners\]\] 1 origins requires protocol 'ws'"),
@@ -133,8 +133,8 @@ def test_listeners_over_websocket() -> None:
         ({"protocol": "ws", "origins": "x"}, r"\[\[listeners\]\] 1 origins must be a list of strings, not 'x'"),
     ],
 )
-def test_what_is_wrong_with_a_listener_over_websocket(listener: dict[str, object], said: str) -> None:
-    with pytest.raises(ConfigurationError, match=said):
+def test_invalid_websocket_listener(listener: dict[str, object], expected: str) -> None:
+    with pytest.raises(ConfigurationError, match=expected):
         BrokerConfig.from_mapping({"listeners": [listener]})
 
 
@@ -145,29 +145,27 @@ def test_what_is_wrong_with_a_listener_over_websocket(listener: dict[str, object
         "amqp://bob:hunter2", "amqp://bob:hun?ter2@[::1", "amqp://bob:hunter2@host:1",
     ],
 )  # fmt: skip
-def test_the_password_in_the_url_of_a_connector_is_not_told(url: str) -> None:
-    """Neither where the URL is wrong, whatever is wrong with it, nor in what is read of a right one."""
+def test_connector_url_password_is_hidden(url: str) -> None:
     connector = {"url": url, "name": "c", "role": "inter-router"}
     try:
-        told = repr(BrokerConfig.from_mapping({"router": {"id": "A", "mode": "interior"}, "connectors": [connector]}))
+        text = repr(BrokerConfig.from_mapping({"router": {"id": "A", "mode": "interior"}, "connectors": [connector]}))
     except ValueError as error:
-        told = str(error)
-    assert "hunter2" not in told and "hun?ter2" not in told
+        text = str(error)
+    assert "hunter2" not in text and "hun?ter2" not in text
 
 
-def test_a_secret_that_is_no_string_is_not_told() -> None:
+def test_non_string_password_is_hidden() -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping({"users": {"alice": {"password": ["hunter2"]}}})
     assert "hunter2" not in str(raised.value)
 
 
-def test_queues_of_the_configuration_are_there_at_once() -> None:
+def test_configured_queues_exist_at_startup() -> None:
     world = World({"queues": {"orders": {"max_delivery_attempts": 5}}})
     assert world.queue("orders").settings.max_delivery_attempts == 5
 
 
-def test_a_queue_of_the_configuration_that_was_deleted_comes_again_with_its_settings() -> None:
-    """Made anew by its use, as by a dead letter, it has the limits that it is known to have."""
+def test_auto_recreated_queue_uses_configured_settings() -> None:
     world = World({"queues": {"orders": {"max_messages": 1}}})
     peer = world.connect()
     world.broker.delete_queue("orders")
@@ -175,10 +173,10 @@ def test_a_queue_of_the_configuration_that_was_deleted_comes_again_with_its_sett
     assert world.queue("orders").settings.max_messages == 1
     assert sender.send("m1") == [[ACCEPTED]] and sender.send("m2") != [[ACCEPTED]]
     world.broker.delete_queue("orders")
-    assert world.broker.declare_queue("orders").settings.max_messages == 0, "who declares it says what it has"
+    assert world.broker.declare_queue("orders").settings.max_messages == 0, "declare ignores the configuration"
 
 
-def test_declare_and_delete() -> None:
+def test_declare_and_delete_queue() -> None:
     broker = Broker("test", clock=Clock())
     view = broker.declare_queue("q", max_messages=3)
     assert (view.name, view.depth, view.settings.max_messages) == ("q", 0, 3)
@@ -195,8 +193,8 @@ def test_declare_and_delete() -> None:
 
 
 @pytest.mark.parametrize("name", ["$management", "jmsish.temporary.x", "jmsish.subscription.durable/c/s", "\ud800"])
-def test_what_the_broker_names_itself_is_no_name_for_a_queue_nor_for_dead_letters(name: str) -> None:
-    """A dead-letter queue of such a name would stand where a subscription is made later, which would lose it."""
+def test_reserved_queue_names_are_rejected(name: str) -> None:
+    """A dead-letter queue with such a name could be replaced by a later subscription."""
     for settings in ({"dead_letter": name}, {"expiry_address": name}):
         with pytest.raises(ValueError, match="dead_letter|expiry_address"):
             BrokerConfig.from_mapping({"queues": {"orders": settings}})
@@ -208,6 +206,6 @@ def test_what_the_broker_names_itself_is_no_name_for_a_queue_nor_for_dead_letter
     assert broker.queues() == []
 
 
-def test_half_a_character_is_no_name() -> None:
+def test_name_with_unpaired_surrogate_is_rejected() -> None:
     with pytest.raises(ValueError, match="unpaired surrogate"):
         Broker("test", clock=lambda: 0.0).declare_exchange("a\udc00", "topic")

@@ -1,7 +1,7 @@
-"""Random life of a queue on the wire, against a plain model: nothing lost, nothing doubled, all in order, all counted.
+"""Model-based test of a queue over links: no loss, duplication, reordering or wrong delivery count.
 
-No receiver has standing credit between two rules (each flow drains), so what a flow brings is determined: the first
-available messages, by (priority falling, sequence rising), that are not barred for the link.
+Every flow drains, so no receiver has credit between rules and deliveries are deterministic: the first available
+messages, by descending priority and then sequence, that are not excluded for the link.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.support.broker.stored import StoredWorld
 from tests.support.broker.world import Controller, Peer, Receiver, Sender, World, body_of, count_of, in_transaction
 from tests.support.effort import examples
 
-MAXIMUM = 3
+MAX_ATTEMPTS = 3
 QUEUE, HELD, POSTED, GONE, DEAD = "queue", "held", "posted", "gone", "dead"
 OUTCOMES: list[DeliveryState | None] = [
     ACCEPTED, RELEASED, MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE, Modified(), Rejected(), None,
@@ -38,8 +38,8 @@ DEFAULTS: list[DeliveryState | None] = [None, ACCEPTED, RELEASED, MODIFIED_FAILE
 
 
 @dataclass
-class Letter:
-    """One message as the model knows it."""
+class ModelMessage:
+    """The model's state of one message."""
 
     body: str
     priority: int
@@ -47,7 +47,7 @@ class Letter:
     sequence: int = 0
     count: int = 0
     attempts: int = 0
-    barred: set[int] = field(default_factory=set)
+    excluded: set[int] = field(default_factory=set)
 
     @property
     def key(self) -> tuple[int, int]:
@@ -55,14 +55,14 @@ class Letter:
 
 
 @dataclass
-class Line:
-    """A receiver, and what it holds."""
+class ModelLink:
+    """A receiver and its unsettled deliveries."""
 
     receiver: Receiver
     client: Client
     default: DeliveryState | None
     number: int
-    held: list[tuple[Any, Letter]] = field(default_factory=list)
+    held: list[tuple[Any, ModelMessage]] = field(default_factory=list)
 
 
 @dataclass
@@ -73,26 +73,26 @@ class Client:
     sender: Sender
     controller: Controller
     txn: bytes | None = None
-    posts: list[Letter] = field(default_factory=list)
-    work: list[tuple[Line, Letter, DeliveryState | None]] = field(default_factory=list)
+    posts: list[ModelMessage] = field(default_factory=list)
+    work: list[tuple[ModelLink, ModelMessage, DeliveryState | None]] = field(default_factory=list)
 
 
-class LifeOfAQueue(RuleBasedStateMachine):
+class QueueMachine(RuleBasedStateMachine):
     portion = 0
 
     def __init__(self) -> None:
         super().__init__()
-        self.world = self._create_world({"queues": {"q": {"max_delivery_attempts": MAXIMUM}}})
-        self.letters: list[Letter] = []
-        self.lines: list[Line] = []
+        self.world = self._create_world({"queues": {"q": {"max_delivery_attempts": MAX_ATTEMPTS}}})
+        self.messages: list[ModelMessage] = []
+        self.links: list[ModelLink] = []
         self.clients: list[Client] = []
         self.sequence = 0
         self.numbers = count()
-        self.dead: list[Letter] = []
-        for who in range(2):
+        self.dead: list[ModelMessage] = []
+        for index in range(2):
             self._connect()
-            self.attach(who, DEFAULTS[3 - who], True)
-            self.send(who, 4, 4)
+            self.attach(index, DEFAULTS[3 - index], True)
+            self.send(index, 4, 4)
 
     def _create_world(self, config):
         return World(config, portion=self.portion)
@@ -103,252 +103,258 @@ class LifeOfAQueue(RuleBasedStateMachine):
 
     # --- the model
 
-    def _show(self, letter: Letter) -> None:
-        letter.where = QUEUE
-        letter.sequence = self.sequence
+    def _enqueue(self, message: ModelMessage) -> None:
+        message.where = QUEUE
+        message.sequence = self.sequence
         self.sequence += 1
 
-    def _fail(self, letter: Letter, attempt: bool, dead: list[Letter]) -> None:
-        letter.count += 1
-        letter.attempts += attempt
-        if attempt and letter.attempts >= MAXIMUM:
-            dead.append(letter)
+    def _fail(self, message: ModelMessage, attempt: bool, dead: list[ModelMessage]) -> None:
+        message.count += 1
+        message.attempts += attempt
+        if attempt and message.attempts >= MAX_ATTEMPTS:
+            dead.append(message)
         else:
-            letter.where = QUEUE
+            message.where = QUEUE
 
-    def _apply(self, line: Line, letter: Letter, outcome: DeliveryState | None, dead: list[Letter]) -> None:
+    def _apply(
+        self, link: ModelLink, message: ModelMessage, outcome: DeliveryState | None, dead: list[ModelMessage]
+    ) -> None:
         if outcome is None:
-            if line.default is None:
-                letter.where = QUEUE
+            if link.default is None:
+                message.where = QUEUE
             else:
-                self._default(line, letter, True, dead)
+                self._default(link, message, True, dead)
         elif outcome == ACCEPTED:
-            letter.where = GONE
+            message.where = GONE
         elif isinstance(outcome, Rejected):
-            letter.count += 1
-            dead.append(letter)
+            message.count += 1
+            dead.append(message)
         elif isinstance(outcome, Modified):
             if outcome.undeliverable_here:
-                letter.barred.add(line.number)
+                message.excluded.add(link.number)
             if outcome.delivery_failed:
-                self._fail(letter, True, dead)
+                self._fail(message, True, dead)
             else:
-                letter.where = QUEUE
+                message.where = QUEUE
         else:
-            letter.where = QUEUE
+            message.where = QUEUE
 
-    def _default(self, line: Line, letter: Letter, seen: bool, dead: list[Letter]) -> None:
-        if line.default == ACCEPTED:
-            letter.where = GONE
-        elif line.default == RELEASED:
-            letter.where = QUEUE
+    def _default(self, link: ModelLink, message: ModelMessage, seen: bool, dead: list[ModelMessage]) -> None:
+        if link.default == ACCEPTED:
+            message.where = GONE
+        elif link.default == RELEASED:
+            message.where = QUEUE
         else:
-            self._fail(letter, seen, dead)
+            self._fail(message, seen, dead)
 
-    def _bury(self, dead: list[Letter]) -> None:
-        for letter in sorted(dead, key=lambda each: each.key):
-            letter.where = DEAD
-            self.dead.append(letter)
+    def _dead_letter(self, dead: list[ModelMessage]) -> None:
+        for message in sorted(dead, key=lambda each: each.key):
+            message.where = DEAD
+            self.dead.append(message)
 
     def _roll_back(self, client: Client) -> None:
-        dead: list[Letter] = []
-        for letter in client.posts:
-            letter.where = GONE
-        for line, letter, _ in client.work:
-            self._default(line, letter, True, dead)
-        self._bury(dead)
+        dead: list[ModelMessage] = []
+        for message in client.posts:
+            message.where = GONE
+        for link, message, _ in client.work:
+            self._default(link, message, True, dead)
+        self._dead_letter(dead)
         client.txn, client.posts, client.work = None, [], []
 
-    def _lose(self, lines: list[Line]) -> None:
-        dead: list[Letter] = []
-        for line in lines:
-            for _, letter in line.held:
-                self._default(line, letter, False, dead)
-            self.lines.remove(line)
+    def _lose(self, links: list[ModelLink]) -> None:
+        dead: list[ModelMessage] = []
+        for link in links:
+            for _, message in link.held:
+                self._default(link, message, False, dead)
+            self.links.remove(link)
         assert not dead
 
     # --- the rules
 
-    clients_drawn = st.integers(0, 1)
+    client_indexes = st.integers(0, 1)
     picks = st.integers(0, 1000)
 
-    @rule(who=clients_drawn, priority=st.sampled_from((4, 4, 4, 9, 0)), number=st.integers(1, 6))
-    def send(self, who: int, priority: int, number: int) -> None:
+    @rule(index=client_indexes, priority=st.sampled_from((4, 4, 4, 9, 0)), number=st.integers(1, 6))
+    def send(self, index: int, priority: int, number: int) -> None:
         for _ in range(number):
-            letter = Letter(f"m{len(self.letters)}", priority, QUEUE)
-            self.letters.append(letter)
-            self._show(letter)
-            assert self.clients[who].sender.send(letter.body, priority=priority, durable=True) == [[ACCEPTED]]
+            message = ModelMessage(f"m{len(self.messages)}", priority, QUEUE)
+            self.messages.append(message)
+            self._enqueue(message)
+            assert self.clients[index].sender.send(message.body, priority=priority, durable=True) == [[ACCEPTED]]
 
-    @rule(who=clients_drawn, priority=st.sampled_from((4, 9)), settled=st.booleans())
-    def post(self, who: int, priority: int, settled: bool) -> None:
-        client = self.clients[who]
+    @rule(index=client_indexes, priority=st.sampled_from((4, 9)), settled=st.booleans())
+    def post(self, index: int, priority: int, settled: bool) -> None:
+        client = self.clients[index]
         if client.txn is None:
             client.txn = client.controller.declare()
-        letter = Letter(f"m{len(self.letters)}", priority, POSTED)
-        self.letters.append(letter)
-        client.posts.append(letter)
+        message = ModelMessage(f"m{len(self.messages)}", priority, POSTED)
+        self.messages.append(message)
+        client.posts.append(message)
         client.sender.send(
-            letter.body, priority=priority, durable=True, state=in_transaction(client.txn), settled=settled
+            message.body, priority=priority, durable=True, state=in_transaction(client.txn), settled=settled
         )
 
-    @precondition(lambda self: len(self.lines) < 3)
-    @rule(who=clients_drawn, default=st.sampled_from(DEFAULTS), own_session=st.booleans())
-    def attach(self, who: int, default: DeliveryState | None, own_session: bool) -> None:
-        client = self.clients[who]
+    @precondition(lambda self: len(self.links) < 3)
+    @rule(index=client_indexes, default=st.sampled_from(DEFAULTS), own_session=st.booleans())
+    def attach(self, index: int, default: DeliveryState | None, own_session: bool) -> None:
+        client = self.clients[index]
         session = client.peer.begin() if own_session else client.peer.session
         receiver = client.peer.receiver(session=session, default_outcome=default)
-        self.lines.append(Line(receiver, client, default, next(self.numbers)))
+        self.links.append(ModelLink(receiver, client, default, next(self.numbers)))
 
     @rule(pick=picks, credit=st.integers(1, 5))
     def receive(self, pick: int, credit: int) -> None:
-        if not self.lines:
+        if not self.links:
             self.attach(pick % 2, DEFAULTS[pick % len(DEFAULTS)], True)
-        line = self.lines[pick % len(self.lines)]
-        line.receiver.flow(credit, drain=True)
-        waiting = sorted((each for each in self.letters if each.where == QUEUE), key=lambda each: each.key)
-        expected = [letter for letter in waiting if line.number not in letter.barred][:credit]
-        arrived = line.receiver.take()
+        link = self.links[pick % len(self.links)]
+        link.receiver.flow(credit, drain=True)
+        waiting = sorted((each for each in self.messages if each.where == QUEUE), key=lambda each: each.key)
+        expected = [message for message in waiting if link.number not in message.excluded][:credit]
+        arrived = link.receiver.take()
         assert [(body_of(each.payload), count_of(each.payload)) for each in arrived] == [
-            (letter.body, letter.count) for letter in expected
+            (message.body, message.count) for message in expected
         ]
-        for delivery, letter in zip(arrived, expected, strict=True):
-            letter.where = HELD
-            line.held.append((delivery, letter))
+        for delivery, message in zip(arrived, expected, strict=True):
+            message.where = HELD
+            link.held.append((delivery, message))
 
     @rule(pick=picks, first=picks, number=st.integers(1, 4), outcome=st.sampled_from(OUTCOMES), shuffled=st.booleans())
     def dispose(self, pick: int, first: int, number: int, outcome: DeliveryState | None, shuffled: bool) -> None:
         self._hold_something(pick, number)
-        line, chosen = self._choose(pick, first, number)
-        if line is None:
+        link, chosen = self._choose(pick, first, number)
+        if link is None:
             return
         if shuffled:
             chosen.reverse()
-        line.receiver.dispose([delivery for delivery, _ in chosen], outcome)
-        dead: list[Letter] = []
-        for _, letter in chosen:
-            self._apply(line, letter, outcome, dead)
-        self._bury(dead)
+        link.receiver.dispose([delivery for delivery, _ in chosen], outcome)
+        dead: list[ModelMessage] = []
+        for _, message in chosen:
+            self._apply(link, message, outcome, dead)
+        self._dead_letter(dead)
 
     @rule(pick=picks, first=picks, number=st.integers(1, 4), outcome=st.sampled_from(OUTCOMES))
     def retire(self, pick: int, first: int, number: int, outcome: DeliveryState | None) -> None:
         self._hold_something(pick, number)
-        line, chosen = self._choose(pick, first, number)
-        if line is None:
+        link, chosen = self._choose(pick, first, number)
+        if link is None:
             return
-        client = line.client
+        client = link.client
         if client.txn is None:
             client.txn = client.controller.declare()
-        line.receiver.dispose([delivery for delivery, _ in chosen], in_transaction(client.txn, outcome))
-        client.work += [(line, letter, outcome) for _, letter in chosen]
+        link.receiver.dispose([delivery for delivery, _ in chosen], in_transaction(client.txn, outcome))
+        client.work += [(link, message, outcome) for _, message in chosen]
 
     def _hold_something(self, pick: int, number: int) -> None:
-        if not any(line.held for line in self.lines):
+        if not any(link.held for link in self.links):
             self.receive(pick, number + 1)
 
-    def _choose(self, pick: int, first: int, number: int) -> tuple[Line | None, list[tuple[Any, Letter]]]:
-        lines = [line for line in self.lines if line.held]
-        if not lines:
+    def _choose(self, pick: int, first: int, number: int) -> tuple[ModelLink | None, list[tuple[Any, ModelMessage]]]:
+        links = [link for link in self.links if link.held]
+        if not links:
             return None, []
-        line = lines[pick % len(lines)]
-        first %= len(line.held)
-        chosen = line.held[first : first + number]
-        del line.held[first : first + number]
-        return line, chosen
+        link = links[pick % len(links)]
+        first %= len(link.held)
+        chosen = link.held[first : first + number]
+        del link.held[first : first + number]
+        return link, chosen
 
-    @rule(who=clients_drawn)
-    def commit(self, who: int) -> None:
-        client = self.clients[who]
+    @rule(index=client_indexes)
+    def commit(self, index: int) -> None:
+        client = self.clients[index]
         if client.txn is None:
             return
         assert client.controller.commit(client.txn) is None
-        dead: list[Letter] = []
-        for line, letter, outcome in client.work:
-            self._apply(line, letter, outcome, dead)
-        for letter in client.posts:
-            self._show(letter)
-        self._bury(dead)
+        dead: list[ModelMessage] = []
+        for link, message, outcome in client.work:
+            self._apply(link, message, outcome, dead)
+        for message in client.posts:
+            self._enqueue(message)
+        self._dead_letter(dead)
         client.txn, client.posts, client.work = None, [], []
 
-    @rule(who=clients_drawn)
-    def roll_back(self, who: int) -> None:
-        client = self.clients[who]
+    @rule(index=client_indexes)
+    def roll_back(self, index: int) -> None:
+        client = self.clients[index]
         if client.txn is not None:
             assert client.controller.roll_back(client.txn) is None
             self._roll_back(client)
 
-    @rule(who=clients_drawn, pick=picks, what=st.sampled_from(("link", "link", "session", "control", "close", "cut")))
-    def lose(self, who: int, pick: int, what: str) -> None:
-        """One rule for all losses: there is little to see where nothing lasts."""
-        if what == "control":
-            self._lose_control_link(who)
-        elif what in ("close", "cut"):
-            self._lose_connection(who, what == "cut")
-        elif self.lines:
-            (self._close_link if what == "link" else self._end_session)(self.lines[pick % len(self.lines)])
+    @rule(
+        index=client_indexes,
+        pick=picks,
+        failure=st.sampled_from(("link", "link", "session", "control", "close", "cut")),
+    )
+    def lose(self, index: int, pick: int, failure: str) -> None:
+        """All failures share one rule, so that they are rare enough for state to build up."""
+        if failure == "control":
+            self._lose_control_link(index)
+        elif failure in ("close", "cut"):
+            self._lose_connection(index, failure == "cut")
+        elif self.links:
+            (self._close_link if failure == "link" else self._end_session)(self.links[pick % len(self.links)])
 
-    def _lose_control_link(self, who: int) -> None:
-        client = self.clients[who]
+    def _lose_control_link(self, index: int) -> None:
+        client = self.clients[index]
         client.controller.detach(closed=False)
         self._roll_back(client)
         client.controller = client.peer.controller()
 
-    def _close_link(self, line: Line) -> None:
-        line.receiver.detach()
+    def _close_link(self, link: ModelLink) -> None:
+        link.receiver.detach()
         self.world.advance(0)
         self.world.advance(2)
-        self._lose([line])
+        self._lose([link])
 
-    def _end_session(self, line: Line) -> None:
-        session = line.receiver.session
-        if session is line.client.peer.session:
+    def _end_session(self, link: ModelLink) -> None:
+        session = link.receiver.session
+        if session is link.client.peer.session:
             return
         session.end()
         self.world.run()
-        self._lose([line])
+        self._lose([link])
 
-    def _lose_connection(self, who: int, cut: bool) -> None:
-        client = self.clients[who]
+    def _lose_connection(self, index: int, cut: bool) -> None:
+        client = self.clients[index]
         if cut:
             client.peer.cut()
         else:
             client.peer.close()
         self._roll_back(client)
-        self._lose([line for line in self.lines if line.client is client])
+        self._lose([link for link in self.links if link.client is client])
         self.world.peers.remove(client.peer)
         peer = self.world.connect()
-        self.clients[who] = Client(peer, peer.sender(), peer.controller())
+        self.clients[index] = Client(peer, peer.sender(), peer.controller())
 
     @invariant()
-    def nothing_is_lost_or_doubled(self) -> None:
-        waiting = sorted((letter for letter in self.letters if letter.where == QUEUE), key=lambda each: each.key)
-        assert self.world.bodies() == [letter.body for letter in waiting]
-        holding = [letter for letter in self.letters if letter.where == HELD]
+    def queues_match_model(self) -> None:
+        waiting = sorted((message for message in self.messages if message.where == QUEUE), key=lambda each: each.key)
+        assert self.world.bodies() == [message.body for message in waiting]
+        holding = [message for message in self.messages if message.where == HELD]
         view = self.world.queue()
         assert (view.depth, view.available, view.acquired) == (len(waiting) + len(holding), len(waiting), len(holding))
         names = [each.name for each in self.world.broker.queues()]
-        # Among the dead letters the priority counts as anywhere else.
-        dead = [letter.body for letter in sorted(self.dead, key=lambda each: -each.priority)]
+        # The dead-letter queue is also ordered by priority.
+        dead = [message.body for message in sorted(self.dead, key=lambda each: -each.priority)]
         assert (self.world.bodies("DLQ") if "DLQ" in names else []) == dead
 
 
-LifeOfAQueue.TestCase.settings = settings(
+QueueMachine.TestCase.settings = settings(
     max_examples=examples(80), stateful_step_count=50, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-TestLifeOfAQueue = LifeOfAQueue.TestCase
+TestQueueMachine = QueueMachine.TestCase
 
 
-class LifeInPortions(LifeOfAQueue):
-    """The same, where no step does more than two messages of anything: it comes to the same."""
+class BatchedQueueMachine(QueueMachine):
+    """Processing at most two messages per step must give the same results."""
 
     portion = 2
 
 
-LifeInPortions.TestCase.settings = settings(LifeOfAQueue.TestCase.settings, max_examples=examples(40))
-TestLifeInPortions = LifeInPortions.TestCase
+BatchedQueueMachine.TestCase.settings = settings(QueueMachine.TestCase.settings, max_examples=examples(40))
+TestBatchedQueueMachine = BatchedQueueMachine.TestCase
 
 
-class LifeWithAStore(LifeOfAQueue):
+class LifeWithAStore(QueueMachine):
     """The same with a store and no cache, plus restarts, crashes and failing writes."""
 
     def _create_world(self, config):
@@ -360,15 +366,15 @@ class LifeWithAStore(LifeOfAQueue):
         self.directory.cleanup()
 
     def _reconnect(self):
-        self.clients, self.lines = [], []
+        self.clients, self.links = [], []
         self._connect()
         self._connect()
 
     @rule()
     def restart(self):
-        for who in range(2):
-            self.roll_back(who)
-        self._lose(list(self.lines))
+        for index in range(2):
+            self.roll_back(index)
+        self._lose(list(self.links))
         self.world.restart()
         self._reconnect()
 
@@ -380,15 +386,15 @@ class LifeWithAStore(LifeOfAQueue):
                 assert client.controller.command(Discharge(client.txn, False)) == []
         self.world.crash()
         counts = {body_of(payload): count_of(payload) for payload in self.world.payloads()}
-        for letter in self.letters:
-            if letter.where in (HELD, QUEUE):
-                assert counts[letter.body] - letter.count in ((1,) if letter.where == HELD else (0, 1))
-                letter.where, letter.count = QUEUE, counts[letter.body]
+        for message in self.messages:
+            if message.where in (HELD, QUEUE):
+                assert counts[message.body] - message.count in ((1,) if message.where == HELD else (0, 1))
+                message.where, message.count = QUEUE, counts[message.body]
         self._reconnect()
 
-    @rule(who=LifeOfAQueue.clients_drawn)
-    def disk_fails(self, who):
-        client = self.clients[who]
+    @rule(index=QueueMachine.client_indexes)
+    def disk_fails(self, index):
+        client = self.clients[index]
         self.world.write_error = lambda changes: "disk failed"
         ((answer,),) = client.sender.send("refused", durable=True)
         assert isinstance(answer, Rejected)
@@ -407,5 +413,5 @@ class LifeWithAStore(LifeOfAQueue):
         )
 
 
-LifeWithAStore.TestCase.settings = settings(LifeOfAQueue.TestCase.settings, max_examples=examples(30))
+LifeWithAStore.TestCase.settings = settings(QueueMachine.TestCase.settings, max_examples=examples(30))
 TestLifeWithAStore = LifeWithAStore.TestCase

@@ -1,4 +1,4 @@
-"""The coordinator on the wire: Part 4 as the main job needs it."""
+"""The transaction coordinator (AMQP part 4)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ UNKNOWN = "amqp:transaction:unknown-id"
 ROLLBACK = "amqp:transaction:rollback"
 
 
-def test_the_coordinator_says_what_works(world: World) -> None:
+def test_coordinator_capabilities(world: World) -> None:
     controller = world.connect().controller()
     target = controller.link.remote_target
     assert isinstance(target, Coordinator)
@@ -37,7 +37,7 @@ def test_the_coordinator_says_what_works(world: World) -> None:
     }
 
 
-def test_ids_are_not_used_twice_and_short_enough(world: World) -> None:
+def test_ids_are_unique_and_at_most_32_bytes(world: World) -> None:
     controller = world.connect().controller()
     ids = []
     for _ in range(50):
@@ -46,7 +46,7 @@ def test_ids_are_not_used_twice_and_short_enough(world: World) -> None:
     assert len(set(ids)) == 50 and all(0 < len(txn) <= 32 for txn in ids)
 
 
-def test_credit_never_runs_out(world: World) -> None:
+def test_control_link_credit_is_replenished(world: World) -> None:
     controller = world.connect().controller()
     for _ in range(1500):
         controller.commit(controller.declare())
@@ -69,7 +69,7 @@ def test_posting_is_invisible_until_commit(world: World) -> None:
 
 
 @pytest.mark.parametrize("settled", [False, True])
-def test_a_rolled_back_post_never_was(world: World, settled: bool) -> None:
+def test_rollback_discards_post(world: World, settled: bool) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
@@ -78,7 +78,7 @@ def test_a_rolled_back_post_never_was(world: World, settled: bool) -> None:
     assert world.queue().depth == 0
 
 
-def test_posting_where_the_receiver_settles_second(world: World) -> None:
+def test_post_with_receiver_settling_second(world: World) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender(rcv_settle_mode=1)
     txn = controller.declare()
@@ -117,7 +117,7 @@ def test_retirement_unsettled_commit(world: World) -> None:
     assert world.queue().depth == 0
 
 
-def test_retirement_unsettled_rollback_leaves_it_with_the_receiver(world: World) -> None:
+def test_unsettled_retirement_stays_acquired_on_rollback(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller = peer.controller()
@@ -136,7 +136,7 @@ def test_retirement_unsettled_rollback_leaves_it_with_the_receiver(world: World)
     ("outcome", "back"),
     [(RELEASED, ["m1"]), (MODIFIED_FAILED, ["m1+1"]), (Modified(), ["m1"]), (Rejected(), []), (None, ["m1"])],
 )
-def test_any_outcome_can_be_part_of_a_transaction(world: World, outcome: object, back: list[str]) -> None:
+def test_any_outcome_can_be_transactional(world: World, outcome: object, back: list[str]) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller = peer.controller()
@@ -149,7 +149,7 @@ def test_any_outcome_can_be_part_of_a_transaction(world: World, outcome: object,
     assert ("DLQ" in [view.name for view in world.broker.queues()]) == (back == [])
 
 
-def test_one_transaction_for_both_directions_and_two_sessions(world: World) -> None:
+def test_transaction_spans_directions_and_sessions(world: World) -> None:
     peer = world.connect()
     peer.sender("orders").send("order")
     second = peer.begin()
@@ -169,7 +169,7 @@ def test_one_transaction_for_both_directions_and_two_sessions(world: World) -> N
     assert world.bodies("results") == ["result"]
 
 
-def test_several_transactions_side_by_side(world: World) -> None:
+def test_concurrent_transactions(world: World) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
     one, two, three = controller.declare(), controller.declare(), controller.declare()
@@ -181,7 +181,7 @@ def test_several_transactions_side_by_side(world: World) -> None:
     assert world.bodies() == ["3", "1", "4"]
 
 
-def test_a_declare_pipelined_behind_a_refused_discharge_is_answered(world: World) -> None:
+def test_declare_after_rejected_discharge_succeeds(world: World) -> None:
     controller = world.connect().controller()
     refused = controller.command(Discharge(b"nonsense"), run=False)
     declared = controller.command(Declare())
@@ -190,7 +190,7 @@ def test_a_declare_pipelined_behind_a_refused_discharge_is_answered(world: World
 
 @pytest.mark.parametrize("fail", [False, True])
 def test_unknown_ids(world: World, fail: bool) -> None:
-    """T43, T45, W7: made up, over, too long, another connection's."""
+    """Covers invented, discharged and overlong ids, and those of another connection."""
     controller = world.connect().controller()
     done = controller.declare()
     controller.commit(done)
@@ -201,7 +201,7 @@ def test_unknown_ids(world: World, fail: bool) -> None:
     assert len(world.broker.transactions()) == 1
 
 
-def test_unknown_id_without_rejected_ends_the_link(world: World) -> None:
+def test_unknown_id_detaches_if_rejected_is_unsupported(world: World) -> None:
     peer = world.connect()
     controller = peer.controller(outcomes=("amqp:accepted:list",))
     assert controller.commit(b"made up") == UNKNOWN
@@ -209,7 +209,7 @@ def test_unknown_id_without_rejected_ends_the_link(world: World) -> None:
 
 
 @pytest.mark.parametrize("way", ["close", "detach", "end", "cut"])
-def test_loss_of_the_control_link_rolls_back(world: World, way: str) -> None:
+def test_control_link_loss_rolls_back(world: World, way: str) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     session = peer.begin()
@@ -232,8 +232,7 @@ def test_loss_of_the_control_link_rolls_back(world: World, way: str) -> None:
     assert world.connect().receiver().drain() == ["m1+1", "m2"]
 
 
-def test_closing_an_ordinary_link_rolls_nothing_back(world: World) -> None:
-    """T52: what was posted stays posted, what was retired stays enlisted."""
+def test_closing_data_link_keeps_transactional_work(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     controller = peer.controller()
@@ -253,7 +252,7 @@ def test_closing_an_ordinary_link_rolls_nothing_back(world: World) -> None:
     assert world.bodies("results") == ["r"]
 
 
-def test_a_closed_link_with_unsettled_work_gets_the_default_on_rollback(world: World) -> None:
+def test_rollback_applies_default_outcome_of_closed_link(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller = peer.controller()
@@ -267,8 +266,7 @@ def test_a_closed_link_with_unsettled_work_gets_the_default_on_rollback(world: W
     assert peer.receiver().drain() == ["m1+1"]
 
 
-def test_a_settled_post_that_fails_marks_the_transaction(world: World) -> None:
-    """T57: commit is refused with transaction:rollback, and all is undone."""
+def test_failed_presettled_post_marks_rollback_only(world: World) -> None:
     world.broker.declare_queue("full", max_messages=1)
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender("full")
@@ -286,8 +284,8 @@ def test_a_settled_post_that_fails_marks_the_transaction(world: World) -> None:
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_a_post_that_meets_our_detach_marks_the_transaction(world: World, settled: bool) -> None:
-    """Its link is gone and it with it, without an answer: what was posted beside it is not committed alone."""
+def test_post_crossing_detach_marks_rollback_only(world: World, settled: bool) -> None:
+    """The post is dropped without an outcome, so the other posts must not commit without it."""
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender("gone")
     txn = controller.declare()
@@ -299,8 +297,7 @@ def test_a_post_that_meets_our_detach_marks_the_transaction(world: World, settle
     assert world.queue("other").depth == 0
 
 
-def test_an_unsettled_post_that_fails_leaves_the_transaction_good(world: World) -> None:
-    """T58."""
+def test_rejected_unsettled_post_allows_commit(world: World) -> None:
     world.broker.declare_queue("full", max_messages=1)
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender("full")
@@ -314,8 +311,7 @@ def test_an_unsettled_post_that_fails_leaves_the_transaction_good(world: World) 
     assert controller.commit(txn) is None
 
 
-def test_what_became_impossible_meanwhile_refuses_the_commit_whole(world: World) -> None:
-    """Commit checks everything that can fail first: room, and queues that are gone."""
+def test_commit_fails_atomically_if_queue_filled_up(world: World) -> None:
     world.broker.declare_queue("full", max_messages=2)
     peer = world.connect()
     peer.sender().send("m1")
@@ -331,14 +327,14 @@ def test_what_became_impossible_meanwhile_refuses_the_commit_whole(world: World)
     assert receiver.receive(1) == ["m1+1"]
 
 
-@pytest.mark.parametrize("what", ["post", "retirement"])
-def test_a_deleted_queue_refuses_the_commit(world: World, what: str) -> None:
+@pytest.mark.parametrize("work", ["post", "retirement"])
+def test_commit_fails_if_queue_was_deleted(world: World, work: str) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
     sender.send("m1")
     receiver = peer.receiver(credit=1)
     txn = controller.declare()
-    if what == "post":
+    if work == "post":
         sender.send("m2", state=in_transaction(txn))
     else:
         receiver.dispose(receiver.take(), in_transaction(txn, ACCEPTED))
@@ -347,8 +343,7 @@ def test_a_deleted_queue_refuses_the_commit(world: World, what: str) -> None:
     assert controller.commit(txn) == ROLLBACK
 
 
-def test_posting_in_an_unknown_transaction_ends_the_link(world: World) -> None:
-    """T60."""
+def test_post_in_unknown_transaction_detaches_link(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("m1", state=in_transaction(b"made up"))
@@ -357,8 +352,7 @@ def test_posting_in_an_unknown_transaction_ends_the_link(world: World) -> None:
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_retiring_in_an_unknown_transaction(world: World, settled: bool) -> None:
-    """T77: the link ends, the message is available again."""
+def test_retirement_in_unknown_transaction_requeues(world: World, settled: bool) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     receiver = peer.receiver(credit=1)
@@ -367,8 +361,7 @@ def test_retiring_in_an_unknown_transaction(world: World, settled: bool) -> None
     assert peer.receiver().drain() == ["m1+1", "m2"]
 
 
-def test_one_delivery_in_two_transactions_ends_the_control_link(world: World) -> None:
-    """T72."""
+def test_delivery_in_two_transactions_detaches_controller(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     one, two = peer.controller(), peer.controller()
@@ -383,8 +376,7 @@ def test_one_delivery_in_two_transactions_ends_the_control_link(world: World) ->
     assert world.queue().depth == 0
 
 
-def test_a_plain_outcome_for_enlisted_work_is_never_both(world: World) -> None:
-    """T78."""
+def test_plain_outcome_for_enlisted_delivery_rolls_back(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller = peer.controller()
@@ -399,8 +391,8 @@ def test_a_plain_outcome_for_enlisted_work_is_never_both(world: World) -> None:
 
 
 @pytest.mark.parametrize("fail", [False, True])
-def test_discharge_amid_a_post_ends_the_control_link(world: World, fail: bool) -> None:
-    """T46; a message that was aborted, or whose link is gone, does not count (T101, T103)."""
+def test_discharge_during_partial_post_detaches_controller(world: World, fail: bool) -> None:
+    """A partial post no longer counts once its link is detached."""
     peer = world.connect()
     session = peer.begin()
     controller, sender = peer.controller(), peer.sender(session=session)
@@ -424,7 +416,7 @@ def test_control_messages_must_not_be_settled(world: World) -> None:
     assert controller.detached and controller.error is not None
 
 
-def test_a_message_that_is_no_command_ends_the_link(world: World) -> None:
+def test_invalid_control_message_detaches_link(world: World) -> None:
     peer = world.connect()
     controller = peer.controller()
     controller.link.send(b"\x00\x53\x77\xa1\x02hi", context=[])
@@ -434,14 +426,14 @@ def test_a_message_that_is_no_command_ends_the_link(world: World) -> None:
     assert not peer.ended
 
 
-def test_a_global_id_is_refused(world: World) -> None:
+def test_global_id_is_rejected(world: World) -> None:
     controller = world.connect().controller()
     (answer,) = controller.command(Declare(global_id=b"xid"))
     assert isinstance(answer, Rejected) and isinstance(answer.error, AmqpError)
     assert answer.error.condition.startswith("amqp:transaction:")
 
 
-def test_timeout_counts_from_the_first_work(world: World) -> None:
+def test_timeout_starts_at_first_work(world: World) -> None:
     world = World({"policy": {"transaction_timeout": 5}})
     peer = world.connect()
     peer.sender().send("m1")
@@ -461,19 +453,18 @@ def test_timeout_counts_from_the_first_work(world: World) -> None:
     assert world.queue("results").depth == 0
 
 
-@pytest.mark.parametrize("now", [0, 1, 100])
+@pytest.mark.parametrize("new_timeout", [0, 1, 100])
 @pytest.mark.parametrize("key", ["transaction_timeout", "transaction_idle_timeout"])
-def test_a_transaction_keeps_the_times_that_were_configured_when_it_began_to_work(
-    key: str, now: int, caplog: pytest.LogCaptureFixture
+def test_timeout_change_affects_only_later_transactions(
+    key: str, new_timeout: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A change is for those that come: none is undone that was just at work, nor is the log told another time."""
     world = World({"policy": {key: 10}})
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender("results")
     txn, later = controller.declare(), controller.declare()
     sender.send("m1", state=in_transaction(txn))
     world.advance(5)
-    world.broker.change_policy({key: now})
+    world.broker.change_policy({key: new_timeout})
     sender.send("m2", state=in_transaction(txn))
     world.advance(4)
     sender.send("m3", state=in_transaction(txn))
@@ -482,13 +473,13 @@ def test_a_transaction_keeps_the_times_that_were_configured_when_it_began_to_wor
     assert not [record for record in caplog.records if txn.hex() in record.getMessage()]
     world.advance(1)
     assert controller.commit(txn) == "amqp:transaction:timeout"
-    [told] = [record.getMessage() for record in caplog.records if txn.hex() in record.getMessage()]
-    assert "more than 10 s" in told or "longer than 10 s" in told
-    assert controller.commit(later) == ("amqp:transaction:timeout" if now == 1 else None)
+    [logged] = [record.getMessage() for record in caplog.records if txn.hex() in record.getMessage()]
+    assert "more than 10 s" in logged or "longer than 10 s" in logged
+    assert controller.commit(later) == ("amqp:transaction:timeout" if new_timeout == 1 else None)
 
 
 class TestAcquisition:
-    """4.4.3: credit that belongs to a transaction."""
+    """Transactional acquisition (AMQP 4.4.3)."""
 
     @staticmethod
     def _acquire(world: World, **options: object) -> tuple[object, object, bytes, list[object]]:
@@ -502,7 +493,7 @@ class TestAcquisition:
         assert [delivery.remote_state for delivery in held] == [in_transaction(txn)] * 2
         return controller, receiver, txn, held
 
-    def test_commit_takes_what_was_accepted_and_leaves_the_rest_acquired(self, world: World) -> None:
+    def test_commit_leaves_unsettled_messages_acquired(self, world: World) -> None:
         controller, receiver, txn, held = self._acquire(world)
         receiver.dispose(held[:1], in_transaction(txn, ACCEPTED))  # type: ignore[attr-defined]
         assert controller.commit(txn) is None  # type: ignore[attr-defined]
@@ -510,7 +501,7 @@ class TestAcquisition:
         receiver.dispose(held[1:], ACCEPTED)  # type: ignore[attr-defined]
         assert world.queue().depth == 0
 
-    def test_rollback_releases_what_was_only_acquired(self, world: World) -> None:
+    def test_rollback_releases_acquired_messages(self, world: World) -> None:
         controller, receiver, txn, held = self._acquire(world)
         assert controller.roll_back(txn) is None  # type: ignore[attr-defined]
         assert world.depth() == (2, 0)
@@ -523,7 +514,7 @@ class TestAcquisition:
         assert controller.commit(txn) is None  # type: ignore[attr-defined]
         assert world.queue().depth == 0
 
-    def test_the_discharge_clears_the_link(self, world: World) -> None:
+    def test_discharge_clears_link_transaction(self, world: World) -> None:
         controller, receiver, txn, held = self._acquire(world)
         receiver.dispose(held, in_transaction(txn, ACCEPTED))  # type: ignore[attr-defined]
         controller.commit(txn)  # type: ignore[attr-defined]
@@ -532,7 +523,7 @@ class TestAcquisition:
         (delivery,) = receiver.take()  # type: ignore[attr-defined]
         assert delivery.remote_state is None
 
-    def test_an_unknown_transaction_ends_the_link(self, world: World) -> None:
+    def test_unknown_transaction_detaches_link(self, world: World) -> None:
         receiver = world.connect().receiver()
         receiver.flow(1, properties={Symbol("txn-id"): b"made up"})
         assert receiver.detached and receiver.error is not None and receiver.error.condition == UNKNOWN

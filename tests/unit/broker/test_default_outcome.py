@@ -1,4 +1,4 @@
-"""The default outcome of a source (seed 000, W1-W6): every way a delivery ends without one of its own."""
+"""The default outcome of a source (AMQP 3.5.3), for every way a delivery can end without an outcome."""
 
 from __future__ import annotations
 
@@ -51,7 +51,8 @@ BY_OUTCOME = {
 def _expected(way: str, name: str) -> str:
     if name != "absent":
         return BY_OUTCOME[name]
-    # Nothing given: pre-settled is gone (seed 000), settled without a state is as released (179), else counted (D5).
+    # With no default outcome, a pre-settled delivery is consumed and one settled without a state is released. Anything
+    # else increments the delivery count.
     return {"presettled": GONE, "settled without state": BACK}.get(way, COUNTED)
 
 
@@ -135,7 +136,7 @@ WAYS: dict[str, Any] = {
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize(("name", "outcome"), DEFAULTS, ids=[name for name, _ in DEFAULTS])
-def test_every_default_in_every_way(world: World, way: str, name: str, outcome: DeliveryState | None) -> None:
+def test_default_outcome_is_applied(world: World, way: str, name: str, outcome: DeliveryState | None) -> None:
     world.connect().sender().send("m1", "m2")
     options: dict[str, Any] = {"snd_settle_mode": SETTLED} if way == "presettled" else {}
     peer = world.connect()
@@ -146,8 +147,7 @@ def test_every_default_in_every_way(world: World, way: str, name: str, outcome: 
 
 
 @pytest.mark.parametrize(("name", "outcome"), DEFAULTS, ids=[name for name, _ in DEFAULTS])
-def test_the_reply_names_the_default_in_force(world: World, name: str, outcome: DeliveryState | None) -> None:
-    """W5: which is the one asked for."""
+def test_attach_reply_echoes_default_outcome(world: World, name: str, outcome: DeliveryState | None) -> None:
     receiver = world.connect().receiver(default_outcome=outcome)
     source = receiver.link.remote_source
     assert isinstance(source, Source)
@@ -169,8 +169,7 @@ INVALID: list[tuple[str, DeliveryState, str]] = [
 
 
 @pytest.mark.parametrize(("name", "outcome", "condition"), INVALID, ids=[name for name, _, _ in INVALID])
-def test_refused_defaults(world: World, name: str, outcome: DeliveryState, condition: str) -> None:
-    """W4: at the attach, link scope, and the error names the field."""
+def test_invalid_default_outcome_rejects_link(world: World, name: str, outcome: DeliveryState, condition: str) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(default_outcome=outcome)
@@ -186,7 +185,7 @@ def test_refused_defaults(world: World, name: str, outcome: DeliveryState, condi
 
 
 def test_presettled_release_does_not_spin(world: World) -> None:
-    """A link that asked to give everything back gets each message once a flow; others get it meanwhile."""
+    """The link receives each message once per flow, and the messages stay available to other links."""
     peer = world.connect()
     peer.sender().send("m1", "m2")
     receiver = peer.receiver(credit=1000, default_outcome=RELEASED, snd_settle_mode=SETTLED)
@@ -198,8 +197,7 @@ def test_presettled_release_does_not_spin(world: World) -> None:
     assert peer.receiver().drain() == ["m1", "m2", "m3"]
 
 
-def test_presettled_and_undeliverable_here_does_not_come_again(world: World) -> None:
-    """W3: the default outcome means what it says; a flow brings back only what was not refused for good."""
+def test_presettled_undeliverable_here_is_not_redelivered(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(default_outcome=MODIFIED_FAILED_UNDELIVERABLE, snd_settle_mode=SETTLED)
@@ -207,7 +205,7 @@ def test_presettled_and_undeliverable_here_does_not_come_again(world: World) -> 
     assert peer.receiver().drain() == ["m1+1"]
 
 
-def test_presettled_failures_end_in_the_dead_letters(world: World) -> None:
+def test_presettled_failures_are_dead_lettered(world: World) -> None:
     world.broker.declare_queue("q", max_delivery_attempts=3)
     peer = world.connect()
     peer.sender().send("m1")
@@ -216,8 +214,7 @@ def test_presettled_failures_end_in_the_dead_letters(world: World) -> None:
     assert world.bodies("DLQ") == ["m1"]
 
 
-def test_presettled_and_lost_in_mid_transfer_is_back(world: World) -> None:
-    """W2: "a delivery lost in mid-transfer is always back"."""
+def test_interrupted_presettled_transfer_is_requeued(world: World) -> None:
     peer = world.connect(max_frame_size=512, incoming_window=4)
     world.connect().sender().send("x" * 250, "m2")
     big = b"\x00\x53\x77\xb1\x00\x00\x40\x00" + b"y" * 0x4000
@@ -235,8 +232,8 @@ def test_presettled_and_lost_in_mid_transfer_is_back(world: World) -> None:
 
 
 @pytest.mark.parametrize(("default", "count"), [(MODIFIED_FAILED, 1), (RELEASED, 0), (None, 0)])
-def test_lost_in_mid_transfer_it_counts_as_the_default_outcome_says(world: World, default: Any, count: int) -> None:
-    """D5: a part of it may have been read already, by a receiver that reads while it arrives."""
+def test_interrupted_transfer_counts_per_default_outcome(world: World, default: Any, count: int) -> None:
+    """A streaming receiver may already have read part of the message."""
     big = b"\x00\x53\x77\xb1\x00\x00\x40\x00" + b"y" * 0x4000
     sender = world.connect().sender("large")
     sender.transfer(big)
@@ -255,8 +252,7 @@ def test_lost_in_mid_transfer_it_counts_as_the_default_outcome_says(world: World
     assert delivery_count_of(delivery.payload) == count
 
 
-def test_a_rolled_back_acquisition_is_back_even_if_the_default_is_accepted(world: World) -> None:
-    """T87-T89 go before W2."""
+def test_acquisition_rollback_overrides_default_accepted(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     controller = peer.controller()

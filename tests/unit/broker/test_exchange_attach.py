@@ -1,7 +1,4 @@
-"""Links of AMQP 1.0 to exchanges: addresses, the filters that bind, subscriptions, dynamic nodes, what goes nowhere.
-
-The tables are those of exchanges and policy, 1.7 and 1.8.
-"""
+"""Links to exchanges: addresses, binding filters, subscriptions and unroutable messages."""
 
 from __future__ import annotations
 
@@ -45,21 +42,21 @@ DEFAULTS = {
 
 @pytest.fixture
 def peer(world: World) -> Peer:
-    """One client of a broker with an exchange of each type, named by it."""
+    """Connect to a broker that has one exchange of each type, named after the type."""
     for type in TYPES:
         world.broker.declare_exchange(type, type, unroutable="discard")
     return world.connect("client")
 
 
 def keyed(body: str, key: str | None = None, **headers: Any) -> bytes:
-    """A message with a subject and application properties."""
+    """Encode a message with a subject and application properties."""
     subject = b"" if key is None else properties(NULL, NULL, NULL, encode_string(key))
     pairs = [each for name, value in headers.items() for each in (encode_string(name), encode(value))]
     return subject + (encode_described(0x74, encode_map(pairs)) if headers else b"") + message(body)
 
 
 def post(peer: Peer, address: str, *keys: str | None, **headers: Any) -> list[list[Any]]:
-    """Send a message for each key, whose body is the key ("-" for none); what was answered to each."""
+    """Send one message per key, with the key as its body ("-" for None), and return the outcomes."""
     sender = peer.sender(address)
     answers = [sender.transfer(keyed("-" if key is None else key, key, **headers)) for key in keys]
     peer.world.run()
@@ -70,8 +67,8 @@ def bound(world: World, exchange: str) -> list[str]:
     return sorted(binding.key for binding in world.broker.exchange(exchange).bindings())
 
 
-def filters(*wishes: Any) -> dict[Any, Any]:
-    return {Symbol(f"f{number}"): wish for number, wish in enumerate(wishes)}
+def filters(*specs: Any) -> dict[Any, Any]:
+    return {Symbol(f"f{number}"): spec for number, spec in enumerate(specs)}
 
 
 def by_headers(mode: str, **entries: Any) -> Described:
@@ -82,7 +79,7 @@ def by_topic(pattern: str) -> Described:
     return Described(CODES[TOPIC], pattern)
 
 
-def in_force(receiver: Receiver) -> dict[Any, Any]:
+def applied_filters(receiver: Receiver) -> dict[Any, Any]:
     return dict(receiver.link.remote_source.filter or {})
 
 
@@ -95,59 +92,59 @@ def descriptors(granted: dict[Any, Any]) -> list[type]:
 
 @pytest.mark.parametrize("capabilities", [(), ("queue",), ("topic",)])
 @pytest.mark.parametrize("type", [DIRECT, TOPIC])
-def test_an_exchange_and_a_key_as_source(world: World, peer: Peer, type: str, capabilities: tuple[str, ...]) -> None:
+def test_source_address_with_key_binds(world: World, peer: Peer, type: str, capabilities: tuple[str, ...]) -> None:
     receiver = attach(peer, address=f"{type}/a.b", capabilities=capabilities)
     post(peer, type, "a.b", "a.c", None)
-    assert receiver.receive() == ["a.b"] and bound(world, type) == ["a.b"] and in_force(receiver) == {}
+    assert receiver.receive() == ["a.b"] and bound(world, type) == ["a.b"] and applied_filters(receiver) == {}
     assert [view.name for view in world.broker.queues()] == [only(world).queue]
 
 
 @pytest.mark.parametrize("type", [FANOUT, HEADERS])
-def test_a_key_where_none_is_looked_at_is_the_name_of_the_binding(world: World, peer: Peer, type: str) -> None:
+def test_key_only_names_fanout_or_headers_binding(world: World, peer: Peer, type: str) -> None:
     receiver = attach(peer, address=f"{type}/a.b")
     post(peer, type, "a.b", "a.c", None)
     assert receiver.receive() == ["a.b", "a.c", "-"] and bound(world, type) == ["a.b"]
 
 
 @pytest.mark.parametrize("type", [DIRECT, TOPIC])
-def test_an_exchange_and_a_key_as_target_fix_the_key_for_the_whole_link(peer: Peer, type: str) -> None:
+def test_target_address_key_overrides_subject(peer: Peer, type: str) -> None:
     receiver = attach(peer, address=f"{type}/fixed", credit=10)
     assert post(peer, f"{type}/fixed", "another", "fixed", None) == [[ACCEPTED]] * 3
     assert receiver.receive() == ["another", "fixed", "-"]
 
 
-def test_the_key_of_a_target_has_no_wildcards(peer: Peer) -> None:
+def test_target_key_has_no_wildcards(peer: Peer) -> None:
     star, word = attach(peer, address="topic/*"), attach(peer, address="topic/b")
     post(peer, "topic/*", None)
     assert star.receive() == ["-"] and word.receive() == []
 
 
 @pytest.mark.parametrize("address", ["topic/", "direct/"])
-def test_the_key_after_the_slash_may_be_empty(world: World, peer: Peer, address: str) -> None:
+def test_address_key_can_be_empty(world: World, peer: Peer, address: str) -> None:
     receiver = attach(peer, address=address)
     post(peer, address.rstrip("/"), None, "", "a")
-    assert receiver.receive() == ["-", ""] and in_force(receiver) == {}
+    assert receiver.receive() == ["-", ""] and applied_filters(receiver) == {}
 
 
-def test_a_key_may_have_a_slash(peer: Peer) -> None:
+def test_key_can_contain_slash(peer: Peer) -> None:
     receiver = attach(peer, address="topic/a/b.*")
     post(peer, "topic", "a/b.c", "a/b")
     assert receiver.receive() == ["a/b.c"]
 
 
 @pytest.mark.parametrize("address", ["/topic", "/topic/a", "/", "none/a"])
-def test_a_leading_slash_is_not_the_form_of_an_exchange(world: World, peer: Peer, address: str) -> None:
+def test_other_addresses_with_slash_name_queues(world: World, peer: Peer, address: str) -> None:
     attach(peer, address=address)
     assert [view.name for view in world.broker.queues()] == [address] and world.broker.subscriptions() == []
 
 
-def test_without_a_key_the_subject_is_the_key_and_else_the_empty_one(peer: Peer) -> None:
+def test_key_defaults_to_subject_or_empty(peer: Peer) -> None:
     named, empty = attach(peer, address="direct/k"), attach(peer, address="direct/")
     post(peer, "direct", "k", None)
     assert named.receive() == ["k"] and empty.receive() == ["-"]
 
 
-def test_a_queue_of_the_name_comes_first_and_a_capability_decides(world: World, peer: Peer) -> None:
+def test_queue_wins_name_clash_unless_topic_requested(world: World, peer: Peer) -> None:
     world.broker.declare_queue("topic")
     exchange = attach(peer, address="topic", capabilities=("topic",))
     peer.sender("topic").send("for the queue")
@@ -160,7 +157,7 @@ def test_a_queue_of_the_name_comes_first_and_a_capability_decides(world: World, 
 
 
 @pytest.mark.parametrize("address", ["nobody", "nobody/a"])
-def test_an_unknown_node_at_the_attach(address: str) -> None:
+def test_unknown_node_is_not_found(address: str) -> None:
     peer = World({"policy": {"auto_create": False}}).connect()
     for end in (attach(peer, address=address), peer.sender(address)):
         assert condition(end) == "amqp:not-found"
@@ -173,21 +170,21 @@ def test_an_unknown_node_at_the_attach(address: str) -> None:
     (TOPIC, "#", ["a", "b.c", "-"]), (FANOUT, "", ["a", "b.c", "-"]), (DIRECT, "", ["-"]),
     (HEADERS, "", ["a", "b.c", "-"]),
 ])  # fmt: skip
-def test_the_default_binding_is_in_force_and_said(
+def test_default_binding_is_applied_and_reported(
     world: World, peer: Peer, type: str, key: str, wanted: list[str]
 ) -> None:
     receiver = attach(peer, address=type)
     post(peer, type, "a", "b.c", None)
     assert receiver.receive() == wanted and bound(world, type) == [key] and only(world).topic == type
-    assert in_force(receiver) == DEFAULTS[type]
+    assert applied_filters(receiver) == DEFAULTS[type]
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_the_predeclared_are_attached_to_like_others(world: World, type: str) -> None:
+def test_attach_to_predeclared_exchange(world: World, type: str) -> None:
     peer, name = world.connect(), "amq.match" if type == HEADERS else f"amq.{type}"
     receiver = attach(peer, address=name)
     post(peer, name, None)
-    assert receiver.receive() == ["-"] and in_force(receiver) == DEFAULTS[type]
+    assert receiver.receive() == ["-"] and applied_filters(receiver) == DEFAULTS[type]
 
 
 # --- filters that bind
@@ -195,14 +192,14 @@ def test_the_predeclared_are_attached_to_like_others(world: World, type: str) ->
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
 @pytest.mark.parametrize(("type", "value", "wanted"), [(DIRECT, "a.*", ["a.*"]), (TOPIC, "a.*", ["a.b", "a.*"])])
-def test_a_subject_filter_is_the_binding_and_echoed_as_it_came(
+def test_subject_filter_binds_and_is_echoed(
     world: World, peer: Peer, form: dict[str, Any], type: str, value: str, wanted: list[str]
 ) -> None:
-    wish = filters(Described(form[type], value))
-    receiver = attach(peer, address=type, filter=wish)
+    spec = filters(Described(form[type], value))
+    receiver = attach(peer, address=type, filter=spec)
     post(peer, type, "a.b", "a.*", "b", None)
     assert receiver.receive() == wanted and bound(world, type) == [value]
-    assert in_force(receiver) == wish and descriptors(in_force(receiver)) == [form[type].__class__]
+    assert applied_filters(receiver) == spec and descriptors(applied_filters(receiver)) == [form[type].__class__]
 
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
@@ -213,81 +210,83 @@ def test_a_subject_filter_is_the_binding_and_echoed_as_it_came(
     ({"x-match": "all", "x-other": 1}, True), ({"x-match": "all", "size": ULong(9)}, True),
     ({"x-match": "all", "size": True}, False), ({"x-match": "all", "x-filter-jms-selector": "= 1"}, True),
 ])  # fmt: skip
-def test_a_headers_filter_is_the_binding_and_echoed_as_it_came(
+def test_headers_filter_binds_and_is_echoed(
     peer: Peer, form: dict[str, Any], arguments: dict[str, Any], wanted: bool
 ) -> None:
-    wish = filters(Described(form[HEADERS], arguments))
-    receiver = attach(peer, address=HEADERS, filter=wish)
+    spec = filters(Described(form[HEADERS], arguments))
+    receiver = attach(peer, address=HEADERS, filter=spec)
     post(peer, HEADERS, "m1", colour="red", size=9)
     assert receiver.receive() == ["m1"] * wanted
-    assert in_force(receiver) == wish and descriptors(in_force(receiver)) == [form[HEADERS].__class__]
+    assert applied_filters(receiver) == spec and descriptors(applied_filters(receiver)) == [form[HEADERS].__class__]
 
 
 @pytest.mark.parametrize(("type", "wanted"), [(DIRECT, ["a.*"]), (TOPIC, ["a.b", "a.*"])])
-def test_a_plain_string_is_a_subject_filter(peer: Peer, type: str, wanted: list[str]) -> None:
-    wish = filters("a.*")
-    receiver = attach(peer, address=type, filter=wish)
+def test_plain_string_is_subject_filter(peer: Peer, type: str, wanted: list[str]) -> None:
+    spec = filters("a.*")
+    receiver = attach(peer, address=type, filter=spec)
     post(peer, type, "a.b", "a.*", None)
-    assert receiver.receive() == wanted and in_force(receiver) == wish
-    assert not isinstance(in_force(receiver)["f0"], Symbol)
+    assert receiver.receive() == wanted and applied_filters(receiver) == spec
+    assert not isinstance(applied_filters(receiver)["f0"], Symbol)
 
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
-def test_a_topic_filter_on_a_direct_exchange_becomes_a_direct_one(peer: Peer, form: dict[str, Any]) -> None:
+def test_topic_filter_on_direct_exchange_becomes_direct(peer: Peer, form: dict[str, Any]) -> None:
     receiver = attach(peer, address=DIRECT, filter=filters(Described(form[TOPIC], "a.*")))
     post(peer, DIRECT, "a.b", "a.*")
-    assert receiver.receive() == ["a.*"] and in_force(receiver) == filters(Described(form[DIRECT], "a.*"))
-    assert descriptors(in_force(receiver)) == [form[DIRECT].__class__]
+    assert receiver.receive() == ["a.*"] and applied_filters(receiver) == filters(Described(form[DIRECT], "a.*"))
+    assert descriptors(applied_filters(receiver)) == [form[DIRECT].__class__]
 
 
-@pytest.mark.parametrize(("type", "wish"), [
+@pytest.mark.parametrize(("type", "spec"), [
     (TOPIC, Described(CODES[DIRECT], "a")), (TOPIC, by_headers("any")),
     (DIRECT, by_headers("any")), (FANOUT, Described(CODES[DIRECT], "a")),
     (FANOUT, by_topic("a")), (FANOUT, "a"), (FANOUT, by_headers("any")),
     (HEADERS, by_topic("a")), (HEADERS, Described(CODES[DIRECT], "a")), (HEADERS, "a"),
     (TOPIC, Described(ULong(0x0000468C00000005), "xquery")), (TOPIC, Symbol("a")), (TOPIC, Described(ULong(7), "a")),
 ])  # fmt: skip
-def test_what_does_not_fit_the_type_is_neither_in_force_nor_echoed(peer: Peer, type: str, wish: Any) -> None:
-    receiver = attach(peer, address=type, filter=filters(wish))
+def test_inapplicable_filter_is_ignored(peer: Peer, type: str, spec: Any) -> None:
+    receiver = attach(peer, address=type, filter=filters(spec))
     post(peer, type, None)
-    assert receiver.receive() == ["-"] and in_force(receiver) == DEFAULTS[type]
+    assert receiver.receive() == ["-"] and applied_filters(receiver) == DEFAULTS[type]
 
 
 @pytest.mark.parametrize("second", [Described(SYMBOLS[TOPIC], "b.#"), "b.#", by_topic("a.*")])
-def test_of_two_subject_filters_the_first_is_in_force(world: World, peer: Peer, second: Any) -> None:
+def test_first_subject_filter_wins(world: World, peer: Peer, second: Any) -> None:
     first = by_topic("a.*")
     receiver = attach(peer, address=TOPIC, filter=filters(first, second))
     post(peer, TOPIC, "a.x", "b.x")
-    assert receiver.receive() == ["a.x"] and in_force(receiver) == filters(first) and bound(world, TOPIC) == ["a.*"]
+    assert (
+        receiver.receive() == ["a.x"] and applied_filters(receiver) == filters(first) and bound(world, TOPIC) == ["a.*"]
+    )
 
 
-def test_a_key_in_the_address_and_a_filter_are_two_bindings_and_one_copy(world: World, peer: Peer) -> None:
-    wish = filters(by_topic("*.b"))
-    receiver = attach(peer, address="topic/a.*", filter=wish)
+def test_address_key_and_filter_both_bind(world: World, peer: Peer) -> None:
+    spec = filters(by_topic("*.b"))
+    receiver = attach(peer, address="topic/a.*", filter=spec)
     post(peer, TOPIC, "a.b", "a.c", "c.b", "c.c")
-    assert receiver.receive() == ["a.b", "a.c", "c.b"] and in_force(receiver) == wish
+    assert receiver.receive() == ["a.b", "a.c", "c.b"] and applied_filters(receiver) == spec
     assert bound(world, TOPIC) == ["*.b", "a.*"]
 
 
-def test_the_same_in_two_spellings_is_one_binding(world: World, peer: Peer) -> None:
+def test_equivalent_patterns_create_one_binding(world: World, peer: Peer) -> None:
     attach(peer, address="topic/#.*", filter=filters(by_topic("*.#")))
     assert bound(world, TOPIC) == ["*.#"]
 
 
-def test_a_subject_filter_and_a_selector_and_no_local_together(world: World, peer: Peer) -> None:
-    wish = {**filters(Described(SYMBOLS[TOPIC], "a.*")), **selector("colour = 'red'"),
+def test_subject_filter_with_selector_and_no_local(world: World, peer: Peer) -> None:
+    spec = {**filters(Described(SYMBOLS[TOPIC], "a.*")), **selector("colour = 'red'"),
             Symbol("local"): Described(ULong(0x0000468C00000003), [])}  # fmt: skip
-    receiver = attach(peer, address=TOPIC, filter=wish)
+    receiver = attach(peer, address=TOPIC, filter=spec)
     other = world.connect()
     for colour in ("red", "green"):
         post(other, TOPIC, "a.b", "b", colour=colour)
     post(peer, TOPIC, "a.mine", colour="red")
-    assert receiver.receive() == ["a.b"] and in_force(receiver) == wish
+    assert receiver.receive() == ["a.b"] and applied_filters(receiver) == spec
     view = world.broker.exchange(TOPIC)
     assert (view.routed, view.dropped, world.broker.queue(only(world).queue).enqueued) == (1, 4, 1)
 
 
-@pytest.mark.parametrize(("type", "wish", "word"), [
+@pytest.mark.parametrize(("type", "spec", "word"), [
     (HEADERS, Described(CODES[HEADERS], {"x-match": "all", "nested": {"a": 1}}), "nested"),
     (HEADERS, Described(CODES[HEADERS], {"x-match": "all", "nested": [1]}), "nested"),
     (HEADERS, Described(CODES[HEADERS], {"x-match": "all", "nested": Described(ULong(1), 1)}), "nested"),
@@ -300,26 +299,24 @@ def test_a_subject_filter_and_a_selector_and_no_local_together(world: World, pee
     (DIRECT, Described(SYMBOLS[DIRECT], ["a"]), "string"),
     (TOPIC, Described(CODES[TOPIC], ".".join(["*"] * 10_000)), "256"), (TOPIC, ".".join(["#"] * 10_000), "256"),
 ])  # fmt: skip
-def test_an_illegal_filter_is_refused_by_the_field_and_nothing_is_made(
-    world: World, peer: Peer, type: str, wish: Any, word: str
-) -> None:
+def test_invalid_filter_creates_nothing(world: World, peer: Peer, type: str, spec: Any, word: str) -> None:
     for address in (type, "a queue"):
-        refused = attach(peer, address=address, filter=filters(wish))
+        refused = attach(peer, address=address, filter=filters(spec))
         assert condition(refused) == "amqp:invalid-field"
         assert refused.error is not None and refused.error.info == {"field": "filter"}
         assert word in str(refused.error.description) and len(str(refused.error.description)) < 400
-    dynamic = attach(peer, dynamic=True, capabilities=("temporary-topic",), filter=filters(wish))
+    dynamic = attach(peer, dynamic=True, capabilities=("temporary-topic",), filter=filters(spec))
     assert condition(dynamic) == "amqp:invalid-field"
     assert world.broker.queues() == [] and len(world.broker.exchanges()) == 8
 
 
-def test_a_pattern_in_the_address_is_refused_by_its_field(peer: Peer) -> None:
+def test_invalid_address_pattern_names_source_field(peer: Peer) -> None:
     refused = attach(peer, address="topic/" + ".".join(["#"] * 10_000))
     assert condition(refused) == "amqp:invalid-field"
     assert refused.error is not None and refused.error.info == {"field": "source"}
 
 
-def test_a_topic_of_jms_may_have_a_subject_filter_too(world: World) -> None:
+def test_jms_topic_accepts_subject_filter(world: World) -> None:
     peer = world.connect()
     receiver = subscriber(peer, "news", filter=filters(by_topic("weather.*")))
     for topic in ("news", "weather.today", "sport"):
@@ -327,7 +324,7 @@ def test_a_topic_of_jms_may_have_a_subject_filter_too(world: World) -> None:
     assert receiver.receive() == ["news", "weather.today"]
 
 
-# --- bug reports (exchanges and policy, 5.2 and 1.8)
+# --- Bugs reported against other brokers
 
 
 @pytest.mark.parametrize(("report", "pattern", "key", "wanted"), [
@@ -335,29 +332,29 @@ def test_a_topic_of_jms_may_have_a_subject_filter_too(world: World) -> None:
     ("kombu 2568", "*.b", "x.y.b", False), ("kombu 2568", "a*", "ab", False),
     ("rabbitmq-mock 137", "something.#", "something", True), ("rabbitmq-server 1383", "a.#.b", "a.b", True),
     ("rabbitmq-server 14810", "#.b.#", "b", True),
-    ("1.8", "#.a", "a.a", True), ("1.8", "a.#.b", "a.b.b", True), ("1.8", "#.*", "a.b", True),
-    ("1.8", "a.#.#", "a", True), ("1.8", "#.a", "a.x", False),
+    ("backtrack", "#.a", "a.a", True), ("backtrack", "a.#.b", "a.b.b", True), ("backtrack", "#.*", "a.b", True),
+    ("backtrack", "a.#.#", "a", True), ("backtrack", "#.a", "a.x", False),
 ])  # fmt: skip
 @pytest.mark.parametrize("form", ["filter", "address", "queue", "browsed"])
-def test_bugs_18_to_22_words_at_exchanges_and_queues_alike(
+def test_wildcards_match_alike_on_exchanges_and_queues(
     world: World, peer: Peer, report: str, pattern: str, key: str, wanted: bool, form: str
 ) -> None:
-    address, wish = {
+    address, spec = {
         "filter": (TOPIC, filters(by_topic(pattern))), "address": (f"topic/{pattern}", None),
     }.get(form, ("q", filters(by_topic(pattern))))  # fmt: skip
-    receiver = attach(peer, address=address, filter=wish, distribution_mode="copy" if form == "browsed" else None)
+    receiver = attach(peer, address=address, filter=spec, distribution_mode="copy" if form == "browsed" else None)
     post(peer, address.partition("/")[0], key)
     assert receiver.receive() == [key] * wanted, report
 
 
-def test_bug_23_an_empty_key_stays_in_its_exchange(world: World, peer: Peer) -> None:
-    """rabbitmq-server 16425: it reached queues that were bound to other exchanges."""
+def test_empty_key_stays_in_its_exchange(world: World, peer: Peer) -> None:
+    """In rabbitmq-server 16425, such messages reached queues bound to other exchanges."""
     readers = [attach(peer, address=address) for address in ("direct", "fanout", "amq.topic", "topic/", "topic/*")]
     post(peer, "topic", None)
     assert [reader.receive() for reader in readers] == [[], [], [], ["-"], ["-"]]
 
 
-def test_bug_24_two_patterns_that_match_are_one_copy(world: World, peer: Peer) -> None:
+def test_overlapping_patterns_deliver_one_copy(world: World, peer: Peer) -> None:
     """QPID-2482."""
     receiver = attach(peer, address="topic/a.#", filter=filters("#.b"))
     post(peer, TOPIC, "a.b")
@@ -365,7 +362,7 @@ def test_bug_24_two_patterns_that_match_are_one_copy(world: World, peer: Peer) -
 
 
 @pytest.mark.parametrize("closed", [True, False])
-def test_bug_25_nothing_of_a_wildcard_subscription_is_left(world: World, peer: Peer, closed: bool) -> None:
+def test_detach_frees_wildcard_subscription(world: World, peer: Peer, closed: bool) -> None:
     """artemis 150, QPID-3403, QPID-7679: nodes and cached matches leaked."""
     exchange = world.broker.exchange(TOPIC).exchange
     for number in range(3):
@@ -379,20 +376,20 @@ def test_bug_25_nothing_of_a_wildcard_subscription_is_left(world: World, peer: P
     assert world.broker.queues() == []
 
 
-# --- subject filters at queues
+# --- Subject filters on queues
 
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
 @pytest.mark.parametrize("mode", ["move", "copy"])
 @pytest.mark.parametrize(("kind", "wanted"), [(TOPIC, ["a.b", "a.*"]), (DIRECT, ["a.*"])])
-def test_at_a_queue_a_subject_filter_selects(
+def test_subject_filter_selects_from_queue(
     world: World, form: dict[str, Any], mode: str, kind: str, wanted: list[str]
 ) -> None:
     peer = world.connect()
     post(peer, "q", "a.b", "b", "a.*", None)
-    wish = filters(Described(form[kind], "a.*"))
-    receiver = attach(peer, address="q", distribution_mode=mode, filter=wish)
-    assert receiver.receive() == wanted and in_force(receiver) == wish
+    spec = filters(Described(form[kind], "a.*"))
+    receiver = attach(peer, address="q", distribution_mode=mode, filter=spec)
+    assert receiver.receive() == wanted and applied_filters(receiver) == spec
     assert world.depth("q") == ((4, 0) if mode == "copy" else (4 - len(wanted), len(wanted)))
     rest = [body for body in ("a.b", "b", "a.*", "-") if mode == "copy" or body not in wanted]
     assert attach(peer, address="q").receive() == rest
@@ -401,30 +398,30 @@ def test_at_a_queue_a_subject_filter_selects(
 @pytest.mark.parametrize(
     ("pattern", "wanted"), [("a.*", ["a.b"]), ("#", ["a.b", "b", "-"]), ("", ["-"]), ("*", ["b", "-"])]
 )
-def test_at_a_queue_a_plain_string_selects_by_words(world: World, pattern: str, wanted: list[str]) -> None:
+def test_plain_string_on_queue_is_topic_pattern(world: World, pattern: str, wanted: list[str]) -> None:
     peer = world.connect()
     post(peer, "q", "a.b", "b", None)
     receiver = attach(peer, address="q", filter=filters(pattern))
-    assert receiver.receive() == wanted and in_force(receiver) == filters(pattern)
+    assert receiver.receive() == wanted and applied_filters(receiver) == filters(pattern)
 
 
-def test_at_a_queue_a_subject_filter_and_a_selector_are_both_in_force(world: World) -> None:
+def test_queue_applies_subject_filter_and_selector(world: World) -> None:
     peer = world.connect()
-    wish = {**filters(by_topic("a.#")), **selector("colour = 'red'")}
-    receiver = attach(peer, address="q", filter=wish)
+    spec = {**filters(by_topic("a.#")), **selector("colour = 'red'")}
+    receiver = attach(peer, address="q", filter=spec)
     for colour in ("red", "green"):
         post(peer, "q", "a.b", "b", colour=colour)
-    assert receiver.receive() == ["a.b"] and in_force(receiver) == wish
+    assert receiver.receive() == ["a.b"] and applied_filters(receiver) == spec
 
 
-def test_at_a_queue_a_headers_filter_is_not_in_force(world: World) -> None:
+def test_queue_ignores_headers_filter(world: World) -> None:
     peer = world.connect()
     receiver = attach(peer, address="q", filter=filters(by_headers("any")))
     post(peer, "q", "a")
-    assert receiver.receive() == ["a"] and in_force(receiver) == {}
+    assert receiver.receive() == ["a"] and applied_filters(receiver) == {}
 
 
-def test_what_a_subject_filter_leaves_stays_in_its_place(world: World) -> None:
+def test_skipped_messages_keep_their_position(world: World) -> None:
     peer = world.connect()
     post(peer, "q", "a", "b", "c")
     chosen = attach(peer, address="q", filter=filters("b"), credit=1)
@@ -433,10 +430,10 @@ def test_what_a_subject_filter_leaves_stays_in_its_place(world: World) -> None:
     assert attach(peer, address="q").receive() == ["a", "b+1", "c"]
 
 
-# --- subscription queues: names, lifetimes, refusals
+# --- Subscription queues
 
 
-def test_a_private_subscription_is_of_its_container(world: World, peer: Peer) -> None:
+def test_private_subscription_is_per_container(world: World, peer: Peer) -> None:
     other = world.connect("other")
     for each in (peer, other):
         durable(each, "name", HEADERS, capabilities=())
@@ -446,7 +443,7 @@ def test_a_private_subscription_is_of_its_container(world: World, peer: Peer) ->
 
 @pytest.mark.parametrize("to_all", [True, False])
 @pytest.mark.parametrize("type", [FANOUT, TOPIC])
-def test_a_shared_one_is_of_its_container_unless_global(world: World, peer: Peer, type: str, to_all: bool) -> None:
+def test_shared_subscription_is_per_container_or_global(world: World, peer: Peer, type: str, to_all: bool) -> None:
     other = world.connect("other")
     readers = [shared(each, "name|1", type, to_all=to_all) for each in (peer, other)]
     post(peer, type, "m1", "m2")
@@ -462,7 +459,7 @@ def test_a_shared_one_is_of_its_container_unless_global(world: World, peer: Peer
     ("link-detach", 0, 0), ("session-end", 1, 0), ("connection-close", 1, 1), ("never", 1, 1),
 ])  # fmt: skip
 @pytest.mark.parametrize("type", TYPES)
-def test_it_lives_as_its_expiry_policy_says(
+def test_subscription_follows_expiry_policy(
     world: World, peer: Peer, type: str, policy: str, after_link: int, after_session: int
 ) -> None:
     session = peer.begin()
@@ -476,7 +473,7 @@ def test_it_lives_as_its_expiry_policy_says(
     assert len(world.broker.subscriptions()) == (policy == "never")
 
 
-def test_a_timeout_is_a_delay(world: World, peer: Peer) -> None:
+def test_timeout_delays_expiry(world: World, peer: Peer) -> None:
     attach(peer, "link", address=FANOUT, expiry_policy="link-detach", timeout=10).detach(closed=False)
     world.advance(9)
     assert len(world.broker.subscriptions()) == 1
@@ -484,7 +481,7 @@ def test_a_timeout_is_a_delay(world: World, peer: Peer) -> None:
     assert world.broker.subscriptions() == [] and bound(world, FANOUT) == []
 
 
-def test_a_private_queue_in_use(world: World, peer: Peer) -> None:
+def test_private_subscription_in_use_is_locked(world: World, peer: Peer) -> None:
     durable(peer, "name", DIRECT, capabilities=())
     assert condition(durable(world.connect("client"), "name", DIRECT, capabilities=())) == "amqp:resource-locked"
 
@@ -495,16 +492,16 @@ def test_a_private_queue_in_use(world: World, peer: Peer) -> None:
     (HEADERS, by_headers("all", n=1), by_headers("any", n=1)),
     (HEADERS, by_headers("all", n=1), None),
 ])  # fmt: skip
-def test_attached_again_with_other_filters(world: World, peer: Peer, type: str, first: Any, second: Any) -> None:
-    """Idle: made anew, and what it held is gone. Read: locked."""
-    other, wishes = world.connect("client"), [None if wish is None else filters(wish) for wish in (first, second)]
-    reader = durable(peer, "name", type, capabilities=(), filter=wishes[0], credit=0)
+def test_reattach_with_different_filters(world: World, peer: Peer, type: str, first: Any, second: Any) -> None:
+    """An idle subscription is recreated empty. An active one is locked."""
+    other, specs = world.connect("client"), [None if spec is None else filters(spec) for spec in (first, second)]
+    reader = durable(peer, "name", type, capabilities=(), filter=specs[0], credit=0)
     post(peer, type, "a", n=1)
     assert only(world).depth == 1
-    again = durable(other, "name", type, capabilities=(), filter=wishes[1])
+    again = durable(other, "name", type, capabilities=(), filter=specs[1])
     assert condition(again) == "amqp:resource-locked" and only(world).depth == 1
     reader.detach(closed=False)
-    assert durable(other, "name", type, capabilities=(), filter=wishes[1]).receive() == [] and only(world).depth == 0
+    assert durable(other, "name", type, capabilities=(), filter=specs[1]).receive() == [] and only(world).depth == 0
     assert len(bound(world, type)) == 1
 
 
@@ -513,22 +510,20 @@ def test_attached_again_with_other_filters(world: World, peer: Peer, type: str, 
     (TOPIC, None, "#"), (HEADERS, None, Described(CODES[HEADERS], {"x-match": "ALL", "x-y": 1})),
     (HEADERS, by_headers("all", n=1), by_headers("all", n=Byte(1))),
 ])  # fmt: skip
-def test_the_same_in_other_words_is_the_same_subscription(
-    world: World, peer: Peer, type: str, first: Any, second: Any
-) -> None:
-    wishes = [None if wish is None else filters(wish) for wish in (first, second)]
-    durable(peer, "name", type, capabilities=(), filter=wishes[0], credit=0).detach(closed=False)
+def test_equivalent_filters_resume_subscription(world: World, peer: Peer, type: str, first: Any, second: Any) -> None:
+    specs = [None if spec is None else filters(spec) for spec in (first, second)]
+    durable(peer, "name", type, capabilities=(), filter=specs[0], credit=0).detach(closed=False)
     post(peer, type, "a", n=1)
-    assert durable(peer, "name", type, capabilities=(), filter=wishes[1]).receive() == ["a"]
+    assert durable(peer, "name", type, capabilities=(), filter=specs[1]).receive() == ["a"]
 
 
-def test_a_shared_one_in_use_with_other_filters(world: World, peer: Peer) -> None:
+def test_active_shared_subscription_rejects_other_filters(world: World, peer: Peer) -> None:
     shared(peer, "name|1", TOPIC, filter=filters("a"))
     refused = shared(peer, "name|2", TOPIC, filter=filters("b"))
     assert condition(refused) == "amqp:precondition-failed" and "'topic/b'" in str(refused.error)
 
 
-def test_the_close_of_a_shared_durable_one_that_others_read(world: World, peer: Peer) -> None:
+def test_unsubscribe_fails_while_others_consume(world: World, peer: Peer) -> None:
     readers = [durable(peer, f"name|{number}", FANOUT, capabilities=("shared",), credit=0) for number in range(2)]
     readers[0].detach()
     assert condition(readers[0]) == "amqp:resource-locked" and len(world.broker.subscriptions()) == 1
@@ -536,15 +531,15 @@ def test_the_close_of_a_shared_durable_one_that_others_read(world: World, peer: 
     assert condition(readers[1]) is None and world.broker.subscriptions() == []
 
 
-def test_an_attach_without_a_source_recovers_the_source_with_its_filters(world: World, peer: Peer) -> None:
-    wish = filters(by_headers("any", n=1))
-    durable(peer, "name", HEADERS, capabilities=(), filter=wish).detach(closed=False)
+def test_null_source_lookup_returns_filters(world: World, peer: Peer) -> None:
+    spec = filters(by_headers("any", n=1))
+    durable(peer, "name", HEADERS, capabilities=(), filter=spec).detach(closed=False)
     source = look_up(peer, "name").link.remote_source
-    assert source.address == HEADERS and source.filter == wish
+    assert source.address == HEADERS and source.filter == spec
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_settlement_is_as_asked(peer: Peer, settled: bool) -> None:
+def test_requested_settle_mode_is_used(peer: Peer, settled: bool) -> None:
     receiver = attach(peer, address=FANOUT, link={"snd_settle_mode": 1 if settled else 0})
     post(peer, FANOUT, "m1")
     (delivery,) = receiver.take()
@@ -561,9 +556,7 @@ def test_settlement_is_as_asked(peer: Peer, settled: bool) -> None:
     ("amq.fanout", {"topic", "durable", "create-on-demand"}), ("q", {"queue", "create-on-demand"}),
     ("kept", {"queue", "durable", "create-on-demand"}),
 ])  # fmt: skip
-def test_of_the_capabilities_asked_for_those_come_back_that_are_true(
-    world: World, peer: Peer, address: str, granted: set[str]
-) -> None:
+def test_only_applicable_capabilities_are_echoed(world: World, peer: Peer, address: str, granted: set[str]) -> None:
     world.broker.declare_queue("kept", durable=True)
     asked = ("create-on-demand", "durable", "legacy-amqp-direct-binding", "legacy-amqp-topic-binding",
              "legacy-amqp-headers-binding", "unheard-of", "queue" if "queue" in granted else "topic")  # fmt: skip
@@ -572,11 +565,11 @@ def test_of_the_capabilities_asked_for_those_come_back_that_are_true(
     assert set(receiver.link.remote_source.capabilities) == granted == set(sender.link.remote_target.capabilities)
 
 
-# --- the exchange goes away
+# --- Exchange deletion
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_who_is_attached_to_an_exchange_that_goes_hears_it_at_once(world: World, peer: Peer, type: str) -> None:
+def test_exchange_deletion_detaches_its_links(world: World, peer: Peer, type: str) -> None:
     world.broker.declare_queue("plain")
     world.broker.exchange(type).bind("plain", "", {"x-match": "all"} if type == HEADERS else None)
     ends = [peer.sender(type), peer.sender(f"{type}/k"), attach(peer, address=type),
@@ -590,7 +583,7 @@ def test_who_is_attached_to_an_exchange_that_goes_hears_it_at_once(world: World,
     assert not relay.detached and not bystander.detached and world.broker.subscriptions() == []
 
 
-def test_a_subscription_that_somebody_bound_to_it_too_stays(world: World, peer: Peer) -> None:
+def test_deleting_secondary_exchange_keeps_subscription(world: World, peer: Peer) -> None:
     receiver = attach(peer, address=FANOUT)
     world.broker.exchange(DIRECT).bind(only(world).queue, "k")
     world.broker.delete_exchange(DIRECT)
@@ -599,7 +592,7 @@ def test_a_subscription_that_somebody_bound_to_it_too_stays(world: World, peer: 
     assert not receiver.detached and len(world.broker.subscriptions()) == 1
 
 
-# --- what goes nowhere
+# --- Unroutable messages
 
 
 @pytest.fixture
@@ -621,7 +614,7 @@ def unroutable_sender(peer: Peer, exchange: str, *capabilities: str, **options: 
     ("reject", ("DISCARD_UNROUTABLE", "REJECT_UNROUTABLE"), "rejected"),
     ("discard", ("DISCARD_UNROUTABLE", "REJECT_UNROUTABLE"), "accepted"),
 ])  # fmt: skip
-def test_a_link_may_say_what_is_to_become_of_it(
+def test_link_capability_overrides_unroutable_policy(
     world: World, strict: Peer, exchange: str, asked: tuple[str, ...], outcome: str
 ) -> None:
     sender = unroutable_sender(strict, exchange, *asked)
@@ -639,11 +632,11 @@ def test_a_link_may_say_what_is_to_become_of_it(
     assert list(sender.link.remote_target.capabilities) == (list(asked) if len(asked) == 1 else [])
 
 
-def test_at_a_queue_they_say_nothing(strict: Peer) -> None:
+def test_queue_ignores_unroutable_capabilities(strict: Peer) -> None:
     assert list(unroutable_sender(strict, "q", "REJECT_UNROUTABLE").link.remote_target.capabilities) == []
 
 
-def test_a_topic_of_jms_may_be_asked_to_reject(world: World, strict: Peer) -> None:
+def test_jms_topic_honours_reject_unroutable(world: World, strict: Peer) -> None:
     sender = unroutable_sender(strict, "news", "topic", "REJECT_UNROUTABLE")
     assert set(sender.link.remote_target.capabilities) == {"topic", "REJECT_UNROUTABLE"}
     assert isinstance(sender.send("m1")[0][0], Rejected)
@@ -651,7 +644,7 @@ def test_a_topic_of_jms_may_be_asked_to_reject(world: World, strict: Peer) -> No
     assert sender.send("m2") == [[ACCEPTED]]
 
 
-def test_the_relay_honours_it_for_each_exchange(world: World, strict: Peer) -> None:
+def test_anonymous_relay_honours_reject_unroutable(world: World, strict: Peer) -> None:
     relay = strict.sender(target=Target(capabilities=("REJECT_UNROUTABLE",)))
     assert list(relay.link.remote_target.capabilities) == ["REJECT_UNROUTABLE"]
     answers = [relay.transfer(properties(NULL, NULL, encode_string(to)) + message("m")) for to in ("discard", "q")]
@@ -659,7 +652,7 @@ def test_the_relay_honours_it_for_each_exchange(world: World, strict: Peer) -> N
     assert isinstance(answers[0][0], Rejected) and answers[1] == [ACCEPTED]
 
 
-def test_the_alternate_comes_first(world: World, strict: Peer) -> None:
+def test_alternate_precedes_reject_unroutable(world: World, strict: Peer) -> None:
     world.broker.declare_queue("q")
     world.broker.declare_exchange("alternate", "fanout").bind("q")
     world.broker.declare_exchange("discard", "fanout", alternate="alternate")
@@ -667,7 +660,7 @@ def test_the_alternate_comes_first(world: World, strict: Peer) -> None:
     assert world.bodies("q") == ["m1"]
 
 
-def test_where_the_source_does_not_list_rejected_the_link_ends(strict: Peer) -> None:
+def test_unroutable_detaches_if_rejected_is_unsupported(strict: Peer) -> None:
     source = Source(address="here", outcomes=("amqp:accepted:list",))
     sender = unroutable_sender(strict, "discard", "REJECT_UNROUTABLE", source=source)
     sender.transfer(keyed("m1", "the.key"))
@@ -675,13 +668,13 @@ def test_where_the_source_does_not_list_rejected_the_link_ends(strict: Peer) -> 
     assert condition(sender) == "amqp:not-found" and "the.key" in str(sender.error.description)
 
 
-def test_settled_outside_a_transaction_the_link_ends(strict: Peer) -> None:
+def test_presettled_unroutable_detaches_link(strict: Peer) -> None:
     sender = unroutable_sender(strict, "discard", "REJECT_UNROUTABLE")
     sender.send("m1", settled=True)
     assert condition(sender) == "amqp:not-found"
 
 
-def test_settled_in_a_transaction_that_is_rolled_back(world: World, strict: Peer) -> None:
+def test_presettled_unroutable_fails_commit(world: World, strict: Peer) -> None:
     controller, sender = strict.controller(), unroutable_sender(strict, "discard", "REJECT_UNROUTABLE")
     txn = controller.declare()
     strict.sender("q").send("m0", state=in_transaction(txn))
@@ -691,7 +684,7 @@ def test_settled_in_a_transaction_that_is_rolled_back(world: World, strict: Peer
 
 
 @pytest.mark.parametrize(("asked", "outcome"), [("DISCARD_UNROUTABLE", ACCEPTED), ("REJECT_UNROUTABLE", Rejected)])
-def test_unsettled_in_a_transaction_it_hears_the_outcome(strict: Peer, asked: str, outcome: Any) -> None:
+def test_unroutable_post_gets_transactional_outcome(strict: Peer, asked: str, outcome: Any) -> None:
     controller = strict.controller()
     txn = controller.declare()
     ((state, *_),) = unroutable_sender(strict, "release", asked).send("m1", state=in_transaction(txn))
@@ -700,12 +693,12 @@ def test_unsettled_in_a_transaction_it_hears_the_outcome(strict: Peer, asked: st
     assert controller.commit(txn) is None
 
 
-def test_released_where_the_exchange_says_so(strict: Peer) -> None:
+def test_release_policy_releases_unroutable(strict: Peer) -> None:
     assert strict.sender("release").send("m1") == [[RELEASED]]
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_one_of_several_queues_refuses_and_none_gets_it(world: World, peer: Peer, type: str) -> None:
+def test_one_full_queue_rejects_for_all(world: World, peer: Peer, type: str) -> None:
     readers = [durable(peer, name, type, capabilities=(), credit=0) for name in ("one", "two")]
     world.broker.declare_queue("jmsish.subscription.durable/client/two", max_messages=1)
     first, second = post(peer, type, None, None)
@@ -714,7 +707,7 @@ def test_one_of_several_queues_refuses_and_none_gets_it(world: World, peer: Peer
     assert [len(reader.receive(5)) for reader in readers] == [1, 1]
 
 
-def test_bindings_are_evaluated_when_the_transfer_arrives(world: World, peer: Peer) -> None:
+def test_bindings_are_evaluated_at_transfer(world: World, peer: Peer) -> None:
     controller = peer.controller()
     txn = controller.declare()
     publisher(peer, HEADERS).send("m1", state=in_transaction(txn))
@@ -722,22 +715,22 @@ def test_bindings_are_evaluated_when_the_transfer_arrives(world: World, peer: Pe
     assert controller.commit(txn) is None and late.receive() == []
 
 
-# --- frozen
+# --- Frozen exchanges
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_an_attach_with_filters_to_a_frozen_exchange_waits_for_the_thaw(type: str) -> None:
+def test_attach_to_frozen_exchange_waits_for_thaw(type: str) -> None:
     play = Play()
     play.exchange("x", type)
-    wish = {
+    spec = {
         DIRECT: filters("a"), TOPIC: filters("a.#"), HEADERS: filters(by_headers("all")),
     }.get(type)  # fmt: skip
     freeze, peer = play.held("x"), play.connect()
-    receiver = attach(peer, address="x/b", filter=wish)
+    receiver = attach(peer, address="x/b", filter=spec)
     sender = peer.sender("x")
     assert receiver.link.remote_source is None and play.bound() == [] and not sender.detached
     play.thaw(freeze)
     answers = [sender.transfer(keyed(key, key)) for key in ("a", "b")]
     play.run()
     assert answers == [[ACCEPTED]] * 2
-    assert receiver.receive() == ["a", "b"] and in_force(receiver) == (wish or {})
+    assert receiver.receive() == ["a", "b"] and applied_filters(receiver) == (spec or {})

@@ -1,4 +1,4 @@
-"""The four types of exchanges and the nameless one, by the tables 1.1 to 1.5 and 1.8: names, types, what they match."""
+"""Exchange types and settings: matching, counters, alternates, auto-delete, sequences and initial values."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def wiring() -> Wiring:
 
 
 def arguments_for(type: str) -> dict[str, Any] | None:
-    """A binding of a headers exchange that matches everything; the others need no arguments."""
+    """Return match-all arguments for a headers exchange. The other types need none."""
     return dict(ALL) if type == "headers" else None
 
 
 # --- names and types
 
 
-def test_the_predeclared_exchanges(world: World) -> None:
+def test_predeclared_exchanges(world: World) -> None:
     assert [(view.name, view.type, view.settings.durable) for view in world.broker.exchanges()] == [
         ("amq.direct", "direct", True), ("amq.topic", "topic", True), ("amq.fanout", "fanout", True),
         ("amq.match", "headers", True),
@@ -44,7 +44,7 @@ def test_the_predeclared_exchanges(world: World) -> None:
 
 
 @pytest.mark.parametrize("name", [*PREDECLARED, ""])
-def test_the_predeclared_are_never_deleted(world: World, name: str) -> None:
+def test_predeclared_exchange_cannot_be_deleted(world: World, name: str) -> None:
     with pytest.raises(ValueError, match="predeclared"):
         world.broker.delete_exchange(name)
     assert not world.broker.exchange(name).is_deleted
@@ -59,7 +59,7 @@ def test_reserved_names(world: World, name: str, type: str) -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_declared_again_it_is_the_same_with_its_bindings(wiring: Wiring, type: str) -> None:
+def test_redeclare_keeps_bindings(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type, unroutable="reject")
     wiring.bind(exchange, "q0", "k", arguments_for(type))
     assert wiring.declare("x", type) is exchange
@@ -68,7 +68,7 @@ def test_declared_again_it_is_the_same_with_its_bindings(wiring: Wiring, type: s
 
 @pytest.mark.parametrize("other", TYPES)
 @pytest.mark.parametrize("type", TYPES)
-def test_declared_again_with_another_type(wiring: Wiring, type: str, other: str) -> None:
+def test_redeclare_with_other_type_fails(wiring: Wiring, type: str, other: str) -> None:
     wiring.declare("x", type)
     if other != type:
         with pytest.raises(ValueError, match=f"its type is '{type}', not '{other}'"):
@@ -76,7 +76,7 @@ def test_declared_again_with_another_type(wiring: Wiring, type: str, other: str)
     assert wiring.exchanges.require("x").type == type
 
 
-def test_settings_given_later_are_in_force_from_then(wiring: Wiring) -> None:
+def test_redeclare_updates_settings(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "fanout", sequence=True)
     wiring.declare("x", "fanout", unroutable="release")
     assert exchange.settings.sequence and exchange.unroutable == "release"
@@ -91,7 +91,7 @@ def test_settings_given_later_are_in_force_from_then(wiring: Wiring) -> None:
     ({"alternate": 5}, TypeError, "the name of an exchange"),
     ({"alternate": "nowhere"}, InvalidDestinationError, "no exchange 'nowhere'"),
 ])  # fmt: skip
-def test_wrong_settings_make_nothing(wiring: Wiring, settings: dict[str, Any], error: Any, words: str) -> None:
+def test_invalid_settings_change_nothing(wiring: Wiring, settings: dict[str, Any], error: Any, words: str) -> None:
     with pytest.raises(error, match=words):
         wiring.declare("x", "direct", **settings)
     assert wiring.exchanges.get("x") is None
@@ -102,7 +102,7 @@ def test_wrong_settings_make_nothing(wiring: Wiring, settings: dict[str, Any], e
     assert exchange.settings == before
 
 
-def test_the_predeclared_take_settings_but_these(wiring: Wiring) -> None:
+def test_predeclared_exchange_must_stay_durable(wiring: Wiring) -> None:
     wiring.declare("amq.fanout", "fanout", unroutable="reject")
     assert wiring.exchanges.require("amq.fanout").unroutable == "reject"
     for wrong in ({"auto_delete": True}, {"durable": False}):
@@ -110,7 +110,7 @@ def test_the_predeclared_take_settings_but_these(wiring: Wiring) -> None:
             wiring.declare("amq.fanout", "fanout", **wrong)
 
 
-def test_durable_only_if_both_ends_are(wiring: Wiring) -> None:
+def test_binding_is_durable_if_both_ends_are(wiring: Wiring) -> None:
     wiring.queue("lasting", durable=True)
     for durable in (True, False):
         exchange = wiring.declare(f"x{durable}", "direct", durable=durable)
@@ -122,7 +122,7 @@ def test_durable_only_if_both_ends_are(wiring: Wiring) -> None:
         }  # fmt: skip
 
 
-# --- direct (1.4)
+# --- Direct
 
 
 @pytest.mark.parametrize(("bound", "key", "wanted"), [
@@ -131,13 +131,13 @@ def test_durable_only_if_both_ends_are(wiring: Wiring) -> None:
     ("a.b", "a.b", True), ("a.", "a", False), (" a", "a", False), ("ä", "ä", True), ("ä", "a\u0308", False),
     ("x" * 5000, "x" * 5000, True),
 ])  # fmt: skip
-def test_direct_keys_are_equal_octet_for_octet(wiring: Wiring, bound: str, key: str, wanted: bool) -> None:
+def test_direct_keys_match_exactly(wiring: Wiring, bound: str, key: str, wanted: bool) -> None:
     exchange = wiring.exchanges.require("amq.direct")
     wiring.bind(exchange, "q0", bound)
     assert names(exchange, key) == ["q0"] * wanted
 
 
-def test_many_queues_for_a_key_and_many_keys_for_a_queue(wiring: Wiring) -> None:
+def test_direct_bindings_are_many_to_many(wiring: Wiring) -> None:
     exchange = wiring.declare("d", "direct")
     for queue, key in (("q0", "a"), ("q1", "a"), ("q0", "b"), ("q2", "c")):
         wiring.bind(exchange, queue, key)
@@ -146,7 +146,7 @@ def test_many_queues_for_a_key_and_many_keys_for_a_queue(wiring: Wiring) -> None
     assert names(exchange, "a") == ["q1"] and names(exchange, "b") == ["q0"]
 
 
-def test_the_empty_key_matches_messages_without_a_subject(world: World) -> None:
+def test_empty_key_matches_missing_subject(world: World) -> None:
     world.broker.declare_queue("q")
     world.broker.exchange("amq.direct").bind("q")
     sender = world.connect().sender("amq.direct")
@@ -155,7 +155,7 @@ def test_the_empty_key_matches_messages_without_a_subject(world: World) -> None:
     assert world.bodies() == ["m1"]
 
 
-def test_rabbitmq_16425_the_empty_key_stays_in_its_exchange(wiring: Wiring) -> None:
+def test_empty_key_stays_in_its_exchange(wiring: Wiring) -> None:
     one, other = wiring.declare("one", "topic"), wiring.declare("other", "topic")
     wiring.bind(one, "q0", "#")
     wiring.bind(other, "q1", "")
@@ -165,7 +165,7 @@ def test_rabbitmq_16425_the_empty_key_stays_in_its_exchange(wiring: Wiring) -> N
 # --- exclusive bindings
 
 
-def test_an_exclusive_binding_takes_the_place_of_all_others_with_its_key(wiring: Wiring) -> None:
+def test_exclusive_binding_replaces_others_with_its_key(wiring: Wiring) -> None:
     exchange = wiring.declare("d", "direct")
     for queue in ("q0", "q1", "q2"):
         wiring.bind(exchange, queue, "k")
@@ -173,11 +173,11 @@ def test_an_exclusive_binding_takes_the_place_of_all_others_with_its_key(wiring:
     before = exchange.table
     assert wiring.bind(exchange, "q3", "k", {"qpid.exclusive-binding": True})
     assert names(exchange, "k") == ["q3"] and names(exchange, "other") == ["q0", "q1", "q2"]
-    # One step: the table before has all of the old bindings, the table after only the new one.
+    # The change is atomic: the previous table still has all the old bindings.
     assert sorted(bound.binding.queue for bound in before.for_key("k")) == ["q0", "q1", "q2"]
 
 
-def test_what_is_bound_after_it_stands_beside_it(wiring: Wiring) -> None:
+def test_later_binding_coexists_with_exclusive_one(wiring: Wiring) -> None:
     exchange = wiring.declare("d", "direct")
     wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": 1})
     wiring.bind(exchange, "q1", "k")
@@ -187,7 +187,7 @@ def test_what_is_bound_after_it_stands_beside_it(wiring: Wiring) -> None:
     assert not wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
 
 
-def test_an_exclusive_binding_refused_leaves_the_others(wiring: Wiring) -> None:
+def test_rejected_exclusive_binding_keeps_others(wiring: Wiring) -> None:
     exchange = wiring.declare("d", "direct")
     wiring.bind(exchange, "q0", "k")
     wiring.bind(exchange, "q1", "k")
@@ -199,22 +199,22 @@ def test_an_exclusive_binding_refused_leaves_the_others(wiring: Wiring) -> None:
 
 
 @pytest.mark.parametrize("type", ["topic", "fanout"])
-def test_only_direct_exchanges_have_exclusive_bindings(wiring: Wiring, type: str) -> None:
+def test_exclusive_binding_requires_direct_exchange(wiring: Wiring, type: str) -> None:
     with pytest.raises(ValueError, match=f"'qpid.exclusive-binding' for a {type} exchange"):
         wiring.bind(wiring.declare("x", type), "q0", "k", {"qpid.exclusive-binding": True})
 
 
 @pytest.mark.parametrize("value", ["yes", 2, None, 1.0])
-def test_exclusive_is_true_or_false(wiring: Wiring, value: Any) -> None:
+def test_exclusive_argument_must_be_boolean(wiring: Wiring, value: Any) -> None:
     exchange = wiring.declare("d", "direct")
     with pytest.raises(ValueError, match="must be true or false"):
         wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": value})
 
 
-# --- fanout (1.3)
+# --- Fanout
 
 
-def test_fanout_gives_everything_to_all_once(wiring: Wiring) -> None:
+def test_fanout_delivers_once_to_every_queue(wiring: Wiring) -> None:
     exchange = wiring.declare("f", "fanout")
     assert wiring.bind(exchange, "q0") and wiring.bind(exchange, "q1", "key") and wiring.bind(exchange, "q1", "other")
     assert not wiring.bind(exchange, "q1", "key")
@@ -225,7 +225,7 @@ def test_fanout_gives_everything_to_all_once(wiring: Wiring) -> None:
     assert wiring.unbind(exchange, "q1", "other") and names(exchange) == ["q0"]
 
 
-def test_a_filtered_and_an_unfiltered_binding_of_one_queue(wiring: Wiring) -> None:
+def test_queue_with_filtered_and_unfiltered_bindings(wiring: Wiring) -> None:
     exchange = wiring.declare("f", "fanout")
     wiring.bind(exchange, "q0", "some", {"x-filter-jms-selector": "n > 5"})
     assert names(exchange, "", bearing(n=5)) == [] and names(exchange, "", bearing(n=6)) == ["q0"]
@@ -237,7 +237,7 @@ def test_a_filtered_and_an_unfiltered_binding_of_one_queue(wiring: Wiring) -> No
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a_binding_takes_what_its_selector_selects(wiring: Wiring, type: str) -> None:
+def test_binding_selector_filters_messages(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     wiring.bind(exchange, "q0", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "colour = 'red'"})
     wiring.bind(exchange, "q1", "k", arguments_for(type))
@@ -247,7 +247,7 @@ def test_a_binding_takes_what_its_selector_selects(wiring: Wiring, type: str) ->
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a_selector_that_cannot_be_read_binds_nothing(wiring: Wiring, type: str) -> None:
+def test_invalid_selector_binds_nothing(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     arguments = {**(arguments_for(type) or {}), "x-filter-jms-selector": "= 1"}
     with pytest.raises(InvalidSelectorError, match="x-filter-jms-selector"):
@@ -257,7 +257,7 @@ def test_a_selector_that_cannot_be_read_binds_nothing(wiring: Wiring, type: str)
     assert exchange.table.size == 0
 
 
-def test_a_blank_selector_is_none(wiring: Wiring) -> None:
+def test_blank_selector_is_ignored(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "direct")
     wiring.bind(exchange, "q0", "k", {"x-filter-jms-selector": "  "})
     assert names(exchange, "k") == ["q0"]
@@ -266,7 +266,7 @@ def test_a_blank_selector_is_none(wiring: Wiring) -> None:
 
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout"])
 @pytest.mark.parametrize("arguments", [{"x-match": "all"}, {"colour": "red"}, {"x-filter-jms-selektor": "a = 1"}])
-def test_unknown_arguments_are_refused(wiring: Wiring, type: str, arguments: dict[str, Any]) -> None:
+def test_unknown_arguments_are_rejected(wiring: Wiring, type: str, arguments: dict[str, Any]) -> None:
     exchange = wiring.declare("x", type)
     with pytest.raises(ValueError, match=f"unknown argument .* for a {type} exchange"):
         wiring.bind(exchange, "q0", "k", arguments)
@@ -275,17 +275,17 @@ def test_unknown_arguments_are_refused(wiring: Wiring, type: str, arguments: dic
 
 @pytest.mark.parametrize("type", TYPES)
 @pytest.mark.parametrize("arguments", [[("x-match", "all")], "all", {1: 2}, 5])
-def test_arguments_that_are_no_mapping_of_names(wiring: Wiring, type: str, arguments: Any) -> None:
+def test_arguments_must_be_mapping_with_string_keys(wiring: Wiring, type: str, arguments: Any) -> None:
     exchange = wiring.declare("x", type)
     with pytest.raises(TypeError, match="a mapping|must be a str"):
         wiring.bind(exchange, "q0", "k", arguments)
     assert exchange.table.size == 0
 
 
-# --- the nameless exchange (1.2)
+# --- The default (nameless) exchange
 
 
-def test_in_the_nameless_exchange_every_queue_has_its_own_name(world: World) -> None:
+def test_default_exchange_binds_queues_by_name(world: World) -> None:
     nameless = world.broker.exchange("")
     world.broker.declare_queue("a")
     world.broker.declare_queue("b")
@@ -294,7 +294,7 @@ def test_in_the_nameless_exchange_every_queue_has_its_own_name(world: World) -> 
     assert [each.queue for each in nameless.bindings()] == ["b"] and nameless.type == "direct"
 
 
-def test_nothing_is_bound_to_it_by_hand(world: World) -> None:
+def test_default_exchange_bindings_are_read_only(world: World) -> None:
     world.broker.declare_queue("a")
     nameless = world.broker.exchange("")
     for call in (
@@ -306,7 +306,7 @@ def test_nothing_is_bound_to_it_by_hand(world: World) -> None:
     assert [(each.queue, each.key) for each in nameless.bindings()] == [("a", "a")]
 
 
-def test_it_routes_by_the_name(wiring: Wiring) -> None:
+def test_default_exchange_routes_by_queue_name(wiring: Wiring) -> None:
     nameless = wiring.exchanges.nameless
     assert names(nameless, "q3") == ["q3"] and names(nameless, "none") == []
     wiring.delete_queue("q3")
@@ -314,7 +314,7 @@ def test_it_routes_by_the_name(wiring: Wiring) -> None:
     assert (nameless.received, nameless.routed, nameless.rejected) == (3, 1, 2)
 
 
-def test_it_is_bound_to_nothing_and_is_no_alternate(wiring: Wiring) -> None:
+def test_default_exchange_cannot_be_binding_target(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "fanout")
     with pytest.raises(InvalidDestinationError, match="no exchange ''"):
         exchange.bind(wiring.exchanges.require(""))
@@ -324,7 +324,7 @@ def test_it_is_bound_to_nothing_and_is_no_alternate(wiring: Wiring) -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_received_is_the_sum_of_what_became_of_it(wiring: Wiring, type: str) -> None:
+def test_received_equals_sum_of_outcome_counters(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     names(exchange, "k", b"12345")
     wiring.bind(exchange, "q0", "k", arguments_for(type))
@@ -339,7 +339,7 @@ def test_received_is_the_sum_of_what_became_of_it(wiring: Wiring, type: str) -> 
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_matched_is_counted_for_each_binding(wiring: Wiring, type: str) -> None:
+def test_matches_are_counted_per_binding(wiring: Wiring, type: str) -> None:
     exchange = wiring.declare("x", type)
     wiring.bind(exchange, "q0", "k", arguments_for(type))
     wiring.bind(exchange, "q1", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "n = 1"})
@@ -347,7 +347,7 @@ def test_matched_is_counted_for_each_binding(wiring: Wiring, type: str) -> None:
         names(exchange, "k", bearing(n=n))
     matched = {name: exchange.require_binding(f"queue:{name}", "k").matched for name in ("q0", "q1")}
     assert matched == {"q0": 3, "q1": 2}
-    # They survive another table, and keys that are remembered no more.
+    # The counts survive table replacement and cache eviction.
     wiring.bind(exchange, "q2", "other", arguments_for(type))
     for number in range(5000):
         names(exchange, f"{number}" if number else "k" * 300)
@@ -358,7 +358,7 @@ def test_matched_is_counted_for_each_binding(wiring: Wiring, type: str) -> None:
         exchange.require_binding("queue:q9", "k")
 
 
-def test_counting_what_is_remembered_no_more_is_shared_out(wiring: Wiring) -> None:
+def test_evicted_match_counts_are_flushed_incrementally(wiring: Wiring) -> None:
     exchange = wiring.declare("t", "topic")
     wiring.bind(exchange, "q0", "#")
     for round_ in range(20):
@@ -369,8 +369,7 @@ def test_counting_what_is_remembered_no_more_is_shared_out(wiring: Wiring) -> No
     assert exchange.require_binding("queue:q0", "#").matched == 20_000
 
 
-def test_a_table_that_is_replaced_holds_no_queue_back(wiring: Wiring) -> None:
-    """What was remembered goes with it, the queues included that were bound only there."""
+def test_replaced_table_drops_cached_queues(wiring: Wiring) -> None:
     exchange = wiring.declare("t", "topic")
     wiring.bind(exchange, "q0", "a.#")
     wiring.bind(exchange, "q1", "#")
@@ -381,15 +380,15 @@ def test_a_table_that_is_replaced_holds_no_queue_back(wiring: Wiring) -> None:
     assert exchange.require_binding("queue:q1", "#").matched == 500
 
 
-# --- what goes nowhere
+# --- Unroutable messages
 
 
 DEFAULTS = {"direct": "rejected", "topic": "accepted", "fanout": "accepted", "headers": "accepted"}
 
 
-def said(outcome: Any) -> str:
+def outcome_name(outcome: Any) -> str:
     if isinstance(outcome, TransactionalState):
-        return said(outcome.outcome)
+        return outcome_name(outcome.outcome)
     if isinstance(outcome, Rejected):
         assert outcome.error is not None and outcome.error.condition == "amqp:not-found"
         return "rejected"
@@ -398,27 +397,26 @@ def said(outcome: Any) -> str:
 
 @pytest.mark.parametrize("type", TYPES)
 @pytest.mark.parametrize("unroutable", [None, "discard", "reject", "release"])
-def test_what_nobody_wants(world: World, type: str, unroutable: str | None) -> None:
+def test_unroutable_policy(world: World, type: str, unroutable: str | None) -> None:
     settings = {} if unroutable is None else {"unroutable": unroutable}
     world.broker.declare_exchange("x", type, **settings)
     expected = {None: DEFAULTS[type], "discard": "accepted", "reject": "rejected", "release": "released"}[unroutable]
     sender = world.connect().sender("x")
     (outcome,) = sent(sender, "m1", properties=subject("key"))
-    assert said(outcome) == expected
+    assert outcome_name(outcome) == expected
     if expected == "rejected":
         assert "'key'" in str(outcome.error) and "'x'" in str(outcome.error)
     view = world.broker.exchange("x")
     counted = {"accepted": view.dropped, "rejected": view.rejected, "released": view.released}
     assert view.received == 1 and counted == {name: int(name == expected) for name in counted}
-    # The link goes on.
+    # The link remains usable.
     world.broker.declare_queue("q")
     view.bind("q", "key", arguments_for(type))
     assert sent(sender, "m2", properties=subject("key")) == [ACCEPTED] and world.bodies() == ["m2"]
 
 
 @pytest.mark.parametrize("unroutable", [None, "discard", "reject", "release"])
-def test_what_nobody_wants_of_a_topic(world: World, unroutable: str | None) -> None:
-    """Asked for as a topic, an exchange of any type takes what nobody subscribes to, unless it was told otherwise."""
+def test_topic_capability_discards_unroutable_by_default(world: World, unroutable: str | None) -> None:
     settings = {} if unroutable is None else {"unroutable": unroutable}
     world.broker.declare_exchange("x", "direct", **settings)
     expected = {None: "accepted", "discard": "accepted", "reject": "rejected", "release": "released"}[unroutable]
@@ -428,16 +426,16 @@ def test_what_nobody_wants_of_a_topic(world: World, unroutable: str | None) -> N
             "m1",
             properties=subject("key"),
         )
-        assert said(outcome) == expected
+        assert outcome_name(outcome) == expected
     view = world.broker.exchange("x")
     counted = {"accepted": view.dropped, "rejected": view.rejected, "released": view.released}
     assert view.received == 2 and counted == {name: 2 * int(name == expected) for name in counted}
     (outcome,) = sent(world.connect().sender("x/key"), "m1")
-    assert said(outcome) == (expected if unroutable else "rejected")
+    assert outcome_name(outcome) == (expected if unroutable else "rejected")
 
 
 @pytest.mark.parametrize("unroutable", ["reject", "release"])
-def test_a_sender_that_settled_hears_it_by_the_end_of_its_link(world: World, unroutable: str) -> None:
+def test_presettled_unroutable_detaches_link(world: World, unroutable: str) -> None:
     world.broker.declare_exchange("x", "fanout", unroutable=unroutable)
     sender = world.connect().sender("x")
     sender.send("m1", settled=True)
@@ -447,7 +445,7 @@ def test_a_sender_that_settled_hears_it_by_the_end_of_its_link(world: World, unr
 @pytest.mark.parametrize(("outcomes", "ended"), [
     (("amqp:accepted:list",), True), (("amqp:released:list",), False), (("amqp:rejected:list",), False),
 ])  # fmt: skip
-def test_released_only_where_the_source_lists_it(world: World, outcomes: tuple[str, ...], ended: bool) -> None:
+def test_release_requires_source_support(world: World, outcomes: tuple[str, ...], ended: bool) -> None:
     world.broker.declare_exchange("x", "fanout", unroutable="release")
     sender = world.connect().sender("x", source=Source(address="here", outcomes=outcomes))
     (answers,) = sender.send("m1")
@@ -459,7 +457,7 @@ def test_released_only_where_the_source_lists_it(world: World, outcomes: tuple[s
 @pytest.mark.parametrize(
     ("unroutable", "word"), [("reject", "rejected"), ("release", "released"), ("discard", "accepted")]
 )
-def test_in_a_transaction_it_is_said_at_once_and_the_rest_commits(world: World, unroutable: str, word: str) -> None:
+def test_unroutable_post_does_not_prevent_commit(world: World, unroutable: str, word: str) -> None:
     world.broker.declare_exchange("x", "direct", unroutable=unroutable)
     world.broker.declare_queue("q")
     world.broker.exchange("x").bind("q", "k")
@@ -469,14 +467,14 @@ def test_in_a_transaction_it_is_said_at_once_and_the_rest_commits(world: World, 
     sender = peer.sender("x")
     sent_ok = sender.transfer(octets("m1"), state=in_transaction(txn))
     world.run()
-    assert said(sent_ok[0]) == word
+    assert outcome_name(sent_ok[0]) == word
     keyed = peer.sender("x/k")
     keyed.send("m2", state=in_transaction(txn))
     assert controller.commit(txn) is None
     assert world.bodies() == ["m2"]
 
 
-def test_settled_in_a_transaction_it_cannot_commit(world: World) -> None:
+def test_presettled_unroutable_fails_commit(world: World) -> None:
     world.broker.declare_exchange("x", "direct")
     peer = world.connect()
     controller = peer.controller()
@@ -485,7 +483,7 @@ def test_settled_in_a_transaction_it_cannot_commit(world: World) -> None:
     assert controller.commit(txn) == "amqp:transaction:rollback"
 
 
-def test_routed_when_it_arrives_not_at_the_commit(world: World) -> None:
+def test_post_is_routed_at_transfer_not_commit(world: World) -> None:
     world.broker.declare_queue("old")
     world.broker.declare_queue("new")
     view = world.broker.exchange("amq.direct")
@@ -499,7 +497,7 @@ def test_routed_when_it_arrives_not_at_the_commit(world: World) -> None:
     assert world.bodies("old") == ["m1"] and world.bodies("new") == []
 
 
-def test_one_full_queue_and_no_queue_gets_it(world: World) -> None:
+def test_one_full_queue_rejects_for_all(world: World) -> None:
     world.broker.declare_queue("full", max_messages=1)
     world.broker.declare_queue("q")
     view = world.broker.exchange("amq.fanout")
@@ -516,7 +514,7 @@ def test_one_full_queue_and_no_queue_gets_it(world: World) -> None:
 # --- alternates
 
 
-def test_the_alternate_gets_what_goes_nowhere(wiring: Wiring) -> None:
+def test_alternate_receives_unroutable_messages(wiring: Wiring) -> None:
     other = wiring.declare("other", "fanout")
     exchange = wiring.declare("x", "direct", alternate="other")
     wiring.bind(other, "q1")
@@ -526,7 +524,7 @@ def test_the_alternate_gets_what_goes_nowhere(wiring: Wiring) -> None:
     assert (other.received, other.routed) == (1, 1)
 
 
-def test_the_key_goes_along(wiring: Wiring) -> None:
+def test_alternate_uses_original_key(wiring: Wiring) -> None:
     other = wiring.declare("other", "topic")
     wiring.bind(other, "q1", "a.*")
     exchange = wiring.declare("x", "fanout", alternate="other")
@@ -534,14 +532,14 @@ def test_the_key_goes_along(wiring: Wiring) -> None:
     assert (exchange.routed, exchange.dropped, other.routed, other.dropped) == (1, 1, 1, 1)
 
 
-def test_a_selector_that_refuses_all_leads_to_the_alternate(wiring: Wiring) -> None:
+def test_selector_mismatch_falls_back_to_alternate(wiring: Wiring) -> None:
     wiring.bind(wiring.declare("other", "fanout"), "q1")
     exchange = wiring.declare("x", "fanout", alternate="other")
     wiring.bind(exchange, "q0", "", {"x-filter-jms-selector": "n = 1"})
     assert names(exchange, "", bearing(n=1)) == ["q0"] and names(exchange, "", bearing(n=2)) == ["q1"]
 
 
-def test_the_chain_is_followed_to_its_end(wiring: Wiring) -> None:
+def test_alternate_chain_is_followed(wiring: Wiring) -> None:
     wiring.declare("c", "fanout")
     wiring.declare("b", "direct", alternate="c")
     first = wiring.declare("a", "direct", alternate="b")
@@ -550,7 +548,7 @@ def test_the_chain_is_followed_to_its_end(wiring: Wiring) -> None:
     assert names(first, "k") == ["q0"]
 
 
-def test_a_loop_of_alternates_ends(wiring: Wiring) -> None:
+def test_alternate_cycle_terminates(wiring: Wiring) -> None:
     first = wiring.declare("a", "direct")
     second = wiring.declare("b", "direct", alternate="a")
     wiring.declare("a", "direct", alternate="b")
@@ -558,21 +556,21 @@ def test_a_loop_of_alternates_ends(wiring: Wiring) -> None:
     assert (first.received, first.rejected, first.dropped) == (2, 1, 1)
     wiring.bind(second, "q0", "k")
     assert names(first, "k") == ["q0"]
-    # To end the loop, one of them gives its alternate up.
+    # The cycle must be broken before either exchange can be deleted.
     with pytest.raises(ValueError, match="is the alternate of 'b'"):
         wiring.exchanges.check_deletable(first)
     wiring.declare("b", "direct", alternate=None)
     wiring.exchanges.check_deletable(first)
 
 
-def test_an_exchange_is_not_its_own_alternate(wiring: Wiring) -> None:
+def test_exchange_cannot_be_its_own_alternate(wiring: Wiring) -> None:
     exchange = wiring.declare("a", "direct")
     with pytest.raises(ValueError, match="'a' cannot be its own alternate"):
         wiring.declare("a", "direct", alternate="a")
     assert exchange.settings.alternate is None and exchange.alternate is None
 
 
-def test_an_alternate_in_use_is_not_deleted(world: World) -> None:
+def test_alternate_in_use_cannot_be_deleted(world: World) -> None:
     world.broker.declare_exchange("other", "fanout")
     world.broker.declare_exchange("x", "direct", alternate="other")
     world.broker.declare_exchange("y", "direct", alternate="other")
@@ -585,7 +583,7 @@ def test_an_alternate_in_use_is_not_deleted(world: World) -> None:
     assert "other" not in [view.name for view in world.broker.exchanges()]
 
 
-def test_a_temporary_alternate_goes_all_the_same(world: World) -> None:
+def test_temporary_alternate_is_deleted_despite_use(world: World) -> None:
     owner = world.connect()
     creator = owner.sender(target=Target(dynamic=True, capabilities=("temporary-topic",)))
     address = creator.link.remote_target.address
@@ -602,7 +600,7 @@ def exists(world: World, name: str = "x") -> bool:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_auto_delete_with_the_last_binding(world: World, type: str) -> None:
+def test_auto_delete_after_last_binding(world: World, type: str) -> None:
     view = world.broker.declare_exchange("x", type, auto_delete=True)
     for name in ("a", "b"):
         world.broker.declare_queue(name)
@@ -613,7 +611,7 @@ def test_auto_delete_with_the_last_binding(world: World, type: str) -> None:
     assert not exists(world) and view.is_deleted
 
 
-def test_it_does_not_go_before_it_was_used(world: World) -> None:
+def test_auto_delete_waits_for_first_use(world: World) -> None:
     world.broker.declare_exchange("x", "fanout", auto_delete=True)
     world.run()
     world.broker.declare_queue("a")
@@ -621,7 +619,7 @@ def test_it_does_not_go_before_it_was_used(world: World) -> None:
     assert exists(world)
 
 
-def test_a_link_keeps_it_and_the_last_link_takes_it_along(world: World) -> None:
+def test_auto_delete_after_last_link(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", auto_delete=True)
     world.broker.declare_queue("a")
     view.bind("a")
@@ -635,7 +633,7 @@ def test_a_link_keeps_it_and_the_last_link_takes_it_along(world: World) -> None:
     assert not exists(world) and second.error is None
 
 
-def test_a_binding_keeps_it_when_the_last_link_goes(world: World) -> None:
+def test_binding_prevents_auto_delete(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", auto_delete=True)
     world.broker.declare_queue("a")
     view.bind("a")
@@ -643,7 +641,7 @@ def test_a_binding_keeps_it_when_the_last_link_goes(world: World) -> None:
     assert exists(world)
 
 
-def test_who_has_it_as_alternate_keeps_it(world: World) -> None:
+def test_use_as_alternate_prevents_auto_delete(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", auto_delete=True)
     world.broker.declare_exchange("y", "direct", alternate="x")
     world.broker.declare_queue("a")
@@ -656,7 +654,7 @@ def test_who_has_it_as_alternate_keeps_it(world: World) -> None:
     assert not exists(world)
 
 
-def test_rebound_in_one_step_it_stays(world: World) -> None:
+def test_rebind_does_not_trigger_auto_delete(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", auto_delete=True)
     for name in ("a", "b"):
         world.broker.declare_queue(name)
@@ -665,7 +663,7 @@ def test_rebound_in_one_step_it_stays(world: World) -> None:
     assert exists(world)
 
 
-def test_without_auto_delete_it_stays(world: World) -> None:
+def test_exchange_stays_without_auto_delete(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout")
     world.broker.declare_queue("a")
     view.bind("a")
@@ -673,7 +671,7 @@ def test_without_auto_delete_it_stays(world: World) -> None:
     assert exists(world)
 
 
-# --- numbered messages
+# --- Sequence numbers
 
 
 def numbers(world: World, queue: str = "q") -> list[tuple[str, int]]:
@@ -688,7 +686,7 @@ def number_of(payload: bytes) -> int:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_messages_are_numbered_in_the_order_of_the_queue(world: World, type: str) -> None:
+def test_sequence_follows_queue_order(world: World, type: str) -> None:
     view = world.broker.declare_exchange("x", type, sequence=True)
     for name in ("q", "other"):
         world.broker.declare_queue(name)
@@ -700,7 +698,7 @@ def test_messages_are_numbered_in_the_order_of_the_queue(world: World, type: str
     assert numbers(world) == numbers(world, "other") == [("m1", 1), ("m2", 2), ("m3", 3)]
 
 
-def test_in_a_transaction_the_number_is_given_at_the_commit(world: World) -> None:
+def test_sequence_is_assigned_at_commit(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", sequence=True)
     world.broker.declare_queue("q")
     view.bind("q")
@@ -716,7 +714,7 @@ def test_in_a_transaction_the_number_is_given_at_the_commit(world: World) -> Non
     assert numbers(world) == [("early", 1), ("late", 2)]
 
 
-def test_a_message_that_is_refused_has_no_number(world: World) -> None:
+def test_rejected_message_uses_no_sequence_number(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", sequence=True)
     world.broker.declare_queue("q", max_messages=1)
     view.bind("q")
@@ -727,7 +725,7 @@ def test_a_message_that_is_refused_has_no_number(world: World) -> None:
     assert numbers(world) == [("m3", 2)]
 
 
-def test_the_bare_message_and_its_annotations_stay(world: World) -> None:
+def test_sequencing_preserves_message(world: World) -> None:
     view = world.broker.declare_exchange("x", "fanout", sequence=True)
     world.broker.declare_queue("q")
     view.bind("q")
@@ -741,7 +739,7 @@ def test_the_bare_message_and_its_annotations_stay(world: World) -> None:
     assert header is not None and header.durable
 
 
-def test_each_queue_has_the_number_of_the_exchange_it_is_bound_to(wiring: Wiring) -> None:
+def test_nearest_sequencing_exchange_assigns_number(wiring: Wiring) -> None:
     outer, inner = wiring.declare("outer", "fanout", sequence=True), wiring.declare("inner", "fanout", sequence=True)
     plain = wiring.declare("plain", "fanout")
     outer.bind(inner)
@@ -764,36 +762,36 @@ def test_each_queue_has_the_number_of_the_exchange_it_is_bound_to(wiring: Wiring
     st.tuples(st.just("commit"), st.integers(0, 3)),
     st.tuples(st.sampled_from(["bind", "unbind"]), st.sampled_from(["outer", "inner"]), st.integers(0, 2)),
 ), max_size=40))  # fmt: skip
-def test_in_any_order_of_steps_the_order_in_a_queue_is_that_of_the_numbers(steps: list[tuple[Any, ...]]) -> None:
-    """Two exchanges that number, one bound to the other; messages put at once, and routed now but put at a commit."""
+def test_sequence_increases_under_any_interleaving(steps: list[tuple[Any, ...]]) -> None:
+    """Mixes immediate and transactional sends through two chained sequencing exchanges."""
     wiring = Wiring(3)
     outer, inner = wiring.declare("outer", "fanout", sequence=True), wiring.declare("inner", "fanout", sequence=True)
     outer.bind(inner)
     waiting: list[Any] = []
-    homes: dict[str, str] = {}
-    for step, *what in steps:
+    bound_to: dict[str, str] = {}
+    for step, *args in steps:
         if step == "put":
-            put(wiring.exchanges.require(what[0]), "m")
+            put(wiring.exchanges.require(args[0]), "m")
         elif step == "later":
-            waiting.append(wiring.exchanges.require(what[0]).route("", octets("m"), 0, None))
-        elif step == "commit" and what[0] < len(waiting):
-            waiting.pop(what[0]).append(octets("m"), 4)
-        elif step == "bind" and homes.setdefault(f"q{what[1]}", what[0]) == what[0]:
-            # Each queue is bound to one of them, ever: its numbers are of one count.
-            wiring.bind(wiring.exchanges.require(what[0]), f"q{what[1]}")
+            waiting.append(wiring.exchanges.require(args[0]).route("", octets("m"), 0, None))
+        elif step == "commit" and args[0] < len(waiting):
+            waiting.pop(args[0]).append(octets("m"), 4)
+        elif step == "bind" and bound_to.setdefault(f"q{args[1]}", args[0]) == args[0]:
+            # Each queue only ever binds to one exchange, so its numbers come from one counter.
+            wiring.bind(wiring.exchanges.require(args[0]), f"q{args[1]}")
         elif step == "unbind":
-            wiring.unbind(wiring.exchanges.require(what[0]), f"q{what[1]}")
+            wiring.unbind(wiring.exchanges.require(args[0]), f"q{args[1]}")
     for name, queue in wiring.queues.items():
         found = [number_of(payload) for payload, _ in queue.messages(False)]
         assert found == sorted(set(found)) and 0 not in found
-        assert not found or found[-1] <= wiring.exchanges.require(homes[name]).sequence
+        assert not found or found[-1] <= wiring.exchanges.require(bound_to[name]).sequence
 
 
 # --- the initial value
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a_new_binding_gets_the_last_message(world: World, type: str) -> None:
+def test_new_binding_receives_initial_value(world: World, type: str) -> None:
     view = world.broker.declare_exchange("x", type, initial_value=True, unroutable="discard")
     sender = world.connect().sender("x/k")
     for name in ("a", "b", "c"):
@@ -805,12 +803,12 @@ def test_a_new_binding_gets_the_last_message(world: World, type: str) -> None:
     assert world.bodies("a") == ["m1", "m2"] and world.bodies("b") == ["m2"]
     view.unbind("a", "k")
     view.unbind("b", "k")
-    sender.send("m3")  # to nobody, who would have it all the same
+    sender.send("m3")  # unroutable, but still retained
     view.bind("c", "k", arguments_for(type))
     assert world.bodies("c") == ["m3"]
 
 
-def test_only_if_it_matches_and_only_once(world: World) -> None:
+def test_initial_value_is_delivered_once_if_matching(world: World) -> None:
     view = world.broker.declare_exchange("x", "topic", initial_value=True)
     for name in ("a", "b", "c"):
         world.broker.declare_queue(name)
@@ -824,7 +822,7 @@ def test_only_if_it_matches_and_only_once(world: World) -> None:
     assert world.bodies("c") == ["m1"]
 
 
-def test_what_was_rejected_is_not_the_last_message(world: World) -> None:
+def test_rejected_message_is_not_initial_value(world: World) -> None:
     view = world.broker.declare_exchange("x", "direct", initial_value=True)
     world.broker.declare_queue("full", max_messages=1)
     world.broker.declare_queue("q")
@@ -837,7 +835,7 @@ def test_what_was_rejected_is_not_the_last_message(world: World) -> None:
     assert world.bodies() == ["m1"]
 
 
-def test_a_rebind_gives_it_to_what_is_new(world: World) -> None:
+def test_rebind_delivers_initial_value(world: World) -> None:
     view = world.broker.declare_exchange("x", "direct", initial_value=True, sequence=True, unroutable="discard")
     for name in ("a", "b"):
         world.broker.declare_queue(name)
@@ -847,7 +845,7 @@ def test_a_rebind_gives_it_to_what_is_new(world: World) -> None:
     assert numbers(world, "b") == [("m1", 1)] == numbers(world, "a")
 
 
-def test_it_goes_on_through_an_exchange_bound_anew(wiring: Wiring) -> None:
+def test_initial_value_passes_through_exchange_binding(wiring: Wiring) -> None:
     outer, inner = wiring.declare("outer", "fanout", initial_value=True), wiring.declare("inner", "fanout")
     wiring.bind(inner, "q0")
     put(outer, "m1")
@@ -855,7 +853,7 @@ def test_it_goes_on_through_an_exchange_bound_anew(wiring: Wiring) -> None:
     assert wiring.queues["q0"].depth == 1
 
 
-def test_given_up_it_is_forgotten(wiring: Wiring) -> None:
+def test_disabling_initial_value_clears_it(wiring: Wiring) -> None:
     exchange = wiring.declare("x", "fanout", initial_value=True)
     put(exchange, "m1")
     wiring.declare("x", "fanout", initial_value=False)
@@ -863,11 +861,11 @@ def test_given_up_it_is_forgotten(wiring: Wiring) -> None:
     assert wiring.queues["q0"].depth == 0 and exchange.last is None
 
 
-# --- by links
+# --- Over links
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a_sender_says_the_key_by_the_subject_or_by_the_address(world: World, type: str) -> None:
+def test_key_comes_from_subject_or_address(world: World, type: str) -> None:
     view = world.broker.declare_exchange("x", type)
     world.broker.declare_queue("q")
     view.bind("q", "k", arguments_for(type))
@@ -877,7 +875,7 @@ def test_a_sender_says_the_key_by_the_subject_or_by_the_address(world: World, ty
     assert world.bodies() == ["by subject", "by address"]
 
 
-def test_each_message_of_a_headers_exchange_may_go_elsewhere_and_credit_follows(world: World) -> None:
+def test_credit_follows_headers_routing(world: World) -> None:
     view = world.broker.exchange("amq.match")
     world.broker.declare_queue("narrow", max_messages=1, overflow="block")
     world.broker.declare_queue("wide")
@@ -893,7 +891,7 @@ def test_each_message_of_a_headers_exchange_may_go_elsewhere_and_credit_follows(
     assert sender.link.credit > 0
 
 
-def test_qpid_8572_a_queue_and_an_exchange_of_one_name(wiring: Wiring) -> None:
+def test_queue_and_exchange_can_share_name(wiring: Wiring) -> None:
     wiring.queue("same")
     inner = wiring.declare("same", "fanout")
     wiring.bind(inner, "q0")
@@ -910,7 +908,7 @@ def test_qpid_8572_a_queue_and_an_exchange_of_one_name(wiring: Wiring) -> None:
     assert [(bound.binding.kind, bound.binding.queue) for bound in exchange.table] == [("queue", "same")]
 
 
-def test_each_broker_has_its_own() -> None:
+def test_brokers_do_not_share_exchanges() -> None:
     one, other = Broker("one", clock=Clock()), Broker("other", clock=Clock())
     one.declare_queue("q")
     one.exchange("amq.fanout").bind("q")

@@ -1,4 +1,4 @@
-"""Exchanges: the words of topics, the tree that matches them, tables of bindings, and what an exchange promises."""
+"""Topic patterns, the topic trie, its persistent map, and topic exchanges."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.errors import InvalidDestinationError
 from tests.support.broker.world import World
 
-# --- words (1.5)
+# --- Patterns
 
 TABLE = [
     ("", "empty", "a, ."),
@@ -52,7 +52,7 @@ TABLE = [
     ("*.stock.#", "usd.stock, eur.stock.db", "stock.nasdaq"),
     ("#.b.#", "b, a.b, b.c, a.b.c.b", "a.c"),
     ("x.x.*", "x.x.y, x.x.", "x.x"),
-    # Beside other characters, and in a key, wildcards are ordinary words.
+    # Wildcard characters are literal when they are part of a longer word.
     ("a*", "a*", "ab, a.b"),
     ("#b", "#b", "ab, b"),
     ("a.b#.c", "a.b#.c", "a.bx.c"),
@@ -64,12 +64,12 @@ def keys(listed: str) -> list[str]:
 
 
 @pytest.mark.parametrize(("pattern", "yes", "no"), TABLE)
-def test_the_table_of_topic_words(pattern: str, yes: str, no: str) -> None:
+def test_pattern_matching(pattern: str, yes: str, no: str) -> None:
     assert [key for key in keys(yes) if not matches(pattern, key)] == []
     assert [key for key in keys(no) if matches(pattern, key)] == []
 
 
-def test_wildcards_in_a_key_are_ordinary_words() -> None:
+def test_wildcards_in_key_are_literal() -> None:
     candidates = ["*", "#", "a", "*.*", "a.#", ""]
     assert [pattern for pattern in candidates if matches(pattern, "*")] == ["*", "#"]
     assert [pattern for pattern in candidates if matches(pattern, "#")] == ["*", "#"]
@@ -89,34 +89,34 @@ def test_wildcards_in_a_key_are_ordinary_words() -> None:
     ("..", ".."),
     ("a*.#b", "a*.#b"),
 ])  # fmt: skip
-def test_runs_of_wildcards_have_one_spelling(pattern: str, normal: str) -> None:
+def test_wildcard_runs_are_normalised(pattern: str, normal: str) -> None:
     assert normalised(pattern) == normal
     assert normalised(normal) == normal
 
 
-def test_a_pattern_has_at_most_256_words() -> None:
+def test_pattern_has_at_most_256_words() -> None:
     assert normalised(".".join("a" * 256)).count(".") == 255
     with pytest.raises(ValueError, match="at most 256 words; this one has 10000"):
         normalised(".".join(["a"] * 10_000))
 
 
-def plainly(pattern: list[str], key: list[str]) -> bool:
-    """The meaning of a pattern, as a definition."""
+def reference_match(pattern: list[str], key: list[str]) -> bool:
+    """Match a pattern by its recursive definition."""
     if not pattern:
         return not key
     if pattern[0] == "#":
-        return plainly(pattern[1:], key) or (bool(key) and plainly(pattern, key[1:]))
-    return bool(key) and pattern[0] in ("*", key[0]) and plainly(pattern[1:], key[1:])
+        return reference_match(pattern[1:], key) or (bool(key) and reference_match(pattern, key[1:]))
+    return bool(key) and pattern[0] in ("*", key[0]) and reference_match(pattern[1:], key[1:])
 
 
-def test_every_small_pattern_matches_as_defined() -> None:
+def test_all_short_patterns_match_reference() -> None:
     patterns = [list(words) for size in (1, 2, 3) for words in product(("a", "b", "", "*", "#"), repeat=size)]
     every = [list(words) for size in (1, 2, 3) for words in product(("a", "b", "", "*"), repeat=size)]
     wrong = [
         (pattern, key)
         for pattern in patterns
         for key in every
-        if matches(".".join(pattern), ".".join(key)) != plainly(pattern, key)
+        if matches(".".join(pattern), ".".join(key)) != reference_match(pattern, key)
     ]
     assert wrong == []
 
@@ -125,42 +125,41 @@ words = st.lists(st.sampled_from(["a", "b", "c", "", "*", "#", "a*"]), min_size=
 
 
 @given(st.lists(words, max_size=30, unique_by=normalised), words, st.data())
-def test_the_tree_finds_what_the_plain_matcher_finds(patterns: list[str], key: str, data: st.DataObject) -> None:
-    """And each once; and a tree from which some were removed is the tree of the others."""
+def test_trie_matches_reference(patterns: list[str], key: str, data: st.DataObject) -> None:
     root: Node[str] = Node()
     for pattern in patterns:
         root = with_item(root, normalised(pattern), pattern)
-    expected = {pattern for pattern in patterns if plainly(pattern.split("."), key.split("."))}
+    expected = {pattern for pattern in patterns if reference_match(pattern.split("."), key.split("."))}
     result = find_matches(root, key)
     assert len(result) == len(set(result)) and set(result) == expected
-    gone = data.draw(st.lists(st.sampled_from(patterns), unique=True)) if patterns else []
+    removed = data.draw(st.lists(st.sampled_from(patterns), unique=True)) if patterns else []
     before = root
-    for pattern in gone:
+    for pattern in removed:
         root = without_item(root, normalised(pattern), pattern)
-    assert set(find_matches(root, key)) == expected - set(gone)
+    assert set(find_matches(root, key)) == expected - set(removed)
     assert set(find_matches(before, key)) == expected
-    assert root.is_empty == (set(gone) == set(patterns))
+    assert root.is_empty == (set(removed) == set(patterns))
 
 
 @given(st.lists(words, max_size=30, unique_by=normalised), words, st.data())
-def test_many_removed_in_one_go_are_as_many_removed(patterns: list[str], key: str, data: st.DataObject) -> None:
+def test_bulk_removal_matches_single_removals(patterns: list[str], key: str, data: st.DataObject) -> None:
     root: Node[str] = Node()
     for pattern in patterns:
         root = with_item(root, normalised(pattern), pattern)
-    gone = data.draw(st.lists(st.sampled_from(patterns), unique=True)) if patterns else []
-    rest = without_items(root, [(normalised(pattern), pattern) for pattern in gone])
-    assert set(find_matches(rest, key)) == set(find_matches(root, key)) - set(gone)
-    assert rest.is_empty == (set(gone) == set(patterns))
+    removed = data.draw(st.lists(st.sampled_from(patterns), unique=True)) if patterns else []
+    rest = without_items(root, [(normalised(pattern), pattern) for pattern in removed])
+    assert set(find_matches(rest, key)) == set(find_matches(root, key)) - set(removed)
+    assert rest.is_empty == (set(removed) == set(patterns))
 
 
-# The patterns of a broker's well-known test of its tree, in our words: everything that meets at a fork.
+# Patterns that share trie nodes in many combinations.
 FORKS = [
     "a.b.c.d", "a.b.*.d", "a.#.d", "#.d", "*.b.c.*", "a.*.*.#", "#", "a.b.#", "*", "a", "a.#.c.#", "#.c.#.d", "*.*.*.*",
     "a.b.c.*.#", "#.b.*.#", "d.#.a", "*.#.d",
 ]  # fmt: skip
 
 
-def test_seventeen_patterns_at_the_same_forks() -> None:
+def test_overlapping_patterns() -> None:
     root: Node[str] = Node()
     for pattern in FORKS:
         root = with_item(root, pattern, pattern)
@@ -177,8 +176,8 @@ def test_seventeen_patterns_at_the_same_forks() -> None:
     assert root.is_empty
 
 
-def test_a_malicious_pattern_costs_its_length_for_each_word() -> None:
-    """A node is entered once for each word of the key, whatever the pattern: counted, not timed."""
+def test_pathological_pattern_has_bounded_cost() -> None:
+    """Each node is visited at most once per word of the key."""
     entered = 0
 
     class Counting(PersistentMap[Node[str]]):
@@ -215,7 +214,7 @@ def test_a_malicious_pattern_costs_its_length_for_each_word() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 300), st.booleans())))
-def test_the_map_is_a_dictionary_that_leaves_its_past_alone(steps: list[tuple[int, bool]]) -> None:
+def test_map_updates_preserve_old_versions(steps: list[tuple[int, bool]]) -> None:
     map_: PersistentMap[int] = PersistentMap()
     model: dict[str, int] = {}
     past: list[tuple[PersistentMap[int], dict[str, int]]] = []
@@ -236,7 +235,7 @@ def test_the_map_is_a_dictionary_that_leaves_its_past_alone(steps: list[tuple[in
     st.dictionaries(st.integers(0, 300), st.integers()),
     st.dictionaries(st.integers(0, 300), st.one_of(st.none(), st.integers()), max_size=200),
 )
-def test_many_changes_in_one_go_are_as_many_changes(before: dict[int, int], changes: dict[int, int | None]) -> None:
+def test_bulk_update_matches_dict(before: dict[int, int], changes: dict[int, int | None]) -> None:
     map_: PersistentMap[int] = PersistentMap(({},)).changed(before)
     after = map_.changed(changes)
     expected = {name: value for name, value in {**before, **changes}.items() if value is not None}
@@ -246,7 +245,7 @@ def test_many_changes_in_one_go_are_as_many_changes(before: dict[int, int], chan
     assert after.put(-1, 5).without(-1).size == len(expected)
 
 
-def test_a_change_copies_about_the_square_root() -> None:
+def test_update_copies_about_square_root_of_entries() -> None:
     map_: PersistentMap[int] = PersistentMap()
     for number in range(20_000):
         map_ = map_.put(str(number), number)
@@ -256,7 +255,7 @@ def test_a_change_copies_about_the_square_root() -> None:
     assert map_.size == 0 and len(map_.buckets) <= 2
 
 
-# --- an exchange
+# --- Topic exchanges
 
 
 class Home:
@@ -289,7 +288,7 @@ def names(exchange: Exchange, key: str) -> list[str]:
     return sorted(each.name for each in exchange.route(key, b"", 0, None).queues)
 
 
-def test_a_queue_gets_one_copy_however_many_bindings_match(exchange: Exchange) -> None:
+def test_multiple_matches_deliver_one_copy(exchange: Exchange) -> None:
     q1, q2 = queue("q1"), queue("q2")
     for pattern in ("a.*", "a.#", "#.b", "#.b.#"):
         exchange.bind(q1, pattern)
@@ -298,7 +297,7 @@ def test_a_queue_gets_one_copy_however_many_bindings_match(exchange: Exchange) -
     assert names(exchange, "a.b.c.b") == ["q1"]
 
 
-def test_a_binding_that_asks_for_nothing_decides_for_those_of_its_queue_that_do(exchange: Exchange) -> None:
+def test_unfiltered_binding_overrides_filtered_ones(exchange: Exchange) -> None:
     q1, q2 = queue("q1"), queue("q2")
     exchange.bind(q1, "a", lambda payload, count, origin: False)
     exchange.bind(q2, "a", lambda payload, count, origin: payload == b"yes")
@@ -309,7 +308,7 @@ def test_a_binding_that_asks_for_nothing_decides_for_those_of_its_queue_that_do(
     assert names(exchange, "a") == ["q1"]
 
 
-def test_patterns_that_normalise_alike_are_one_binding(exchange: Exchange) -> None:
+def test_equivalent_patterns_are_one_binding(exchange: Exchange) -> None:
     q = queue("q")
     assert exchange.bind(q, "#.*")
     assert not exchange.bind(q, "*.#")
@@ -319,7 +318,7 @@ def test_patterns_that_normalise_alike_are_one_binding(exchange: Exchange) -> No
     assert list(exchange.table) == [] and names(exchange, "a") == []
 
 
-def test_the_table_is_replaced_and_what_was_remembered_goes_with_it(exchange: Exchange) -> None:
+def test_bind_replaces_table_and_cache(exchange: Exchange) -> None:
     q1, q2 = queue("q1"), queue("q2")
     exchange.bind(q1, "a")
     before = exchange.table
@@ -331,7 +330,7 @@ def test_the_table_is_replaced_and_what_was_remembered_goes_with_it(exchange: Ex
     assert names(exchange, "a") == ["q2"]
 
 
-def test_what_is_remembered_is_bounded(exchange: Exchange) -> None:
+def test_route_cache_is_bounded(exchange: Exchange) -> None:
     q = queue("q")
     exchange.bind(q, "#")
     for number in range(10_000):
@@ -341,7 +340,7 @@ def test_what_is_remembered_is_bounded(exchange: Exchange) -> None:
     assert "long" * 100 not in exchange.table.cache
 
 
-def test_all_copies_are_the_same_octets(exchange: Exchange) -> None:
+def test_queues_share_payload(exchange: Exchange) -> None:
     q1, q2 = queue("q1"), queue("q2")
     exchange.bind(q1, "#")
     exchange.bind(q2, "#")
@@ -362,7 +361,7 @@ def test_each_queue_has_its_own_history(exchange: Exchange) -> None:
     assert second.ensure_history().count == 2 and second.ensure_history().expires == 2000.0
 
 
-def test_all_or_none(exchange: Exchange) -> None:
+def test_capacity_check_covers_all_queues(exchange: Exchange) -> None:
     q1, q2 = queue("q1"), queue("q2", max_messages=1)
     exchange.bind(q1, "#")
     exchange.bind(q2, "#")
@@ -381,7 +380,7 @@ def test_counters(exchange: Exchange) -> None:
     assert (exchange.received, exchange.routed, exchange.dropped) == (3, 2, 1)
 
 
-def test_an_illegal_pattern_changes_nothing(exchange: Exchange) -> None:
+def test_invalid_pattern_changes_nothing(exchange: Exchange) -> None:
     q = queue("q")
     exchange.bind(q, "a")
     table = exchange.table
@@ -390,12 +389,12 @@ def test_an_illegal_pattern_changes_nothing(exchange: Exchange) -> None:
     assert exchange.table is table
 
 
-# --- declared and deleted
+# --- Declaration and deletion
 
-ALWAYS = ["amq.direct", "amq.topic", "amq.fanout", "amq.match"]
+PREDECLARED = ["amq.direct", "amq.topic", "amq.fanout", "amq.match"]
 
 
-def test_amq_topic_is_always_there(world: World) -> None:
+def test_amq_topic_is_predeclared(world: World) -> None:
     view = world.broker.exchange("amq.topic")
     assert (view.name, view.type, view.is_temporary, view.bindings()) == ("amq.topic", "topic", False, [])
     assert world.broker.declare_exchange("amq.topic", "topic").name == "amq.topic"
@@ -403,10 +402,10 @@ def test_amq_topic_is_always_there(world: World) -> None:
         world.broker.delete_exchange("amq.topic")
 
 
-def test_declared_twice_is_the_same(world: World) -> None:
+def test_declare_is_idempotent(world: World) -> None:
     world.broker.declare_exchange("prices", "topic")
     world.broker.declare_exchange("prices", "topic")
-    assert [view.name for view in world.broker.exchanges()] == [*ALWAYS, "prices"]
+    assert [view.name for view in world.broker.exchanges()] == [*PREDECLARED, "prices"]
     world.broker.delete_exchange("prices")
     with pytest.raises(InvalidDestinationError, match="no exchange 'prices'"):
         world.broker.exchange("prices")
@@ -414,7 +413,7 @@ def test_declared_twice_is_the_same(world: World) -> None:
         world.broker.delete_exchange("prices")
 
 
-@pytest.mark.parametrize(("name", "kind", "words"), [
+@pytest.mark.parametrize(("name", "kind", "fragment"), [
     ("prices", "queue", "must be one of 'direct', 'topic', 'fanout', 'headers', not 'queue'"),
     ("", "topic", "needs a name"),
     (None, "topic", "needs a name"),
@@ -423,18 +422,18 @@ def test_declared_twice_is_the_same(world: World) -> None:
     ("jmsish.temporary.x", "topic", "is reserved"),
     ("a/b", "topic", "separates the exchange from the key"),
 ])  # fmt: skip
-def test_what_cannot_be_declared(world: World, name: str, kind: str, words: str) -> None:
-    with pytest.raises(ValueError, match=words):
+def test_invalid_declaration_is_rejected(world: World, name: str, kind: str, fragment: str) -> None:
+    with pytest.raises(ValueError, match=fragment):
         world.broker.declare_exchange(name, kind)
-    assert [view.name for view in world.broker.exchanges()] == ALWAYS
+    assert [view.name for view in world.broker.exchanges()] == PREDECLARED
 
 
-def test_declared_by_the_configuration() -> None:
+def test_exchange_from_configuration() -> None:
     world = World({"exchanges": {"prices": {"type": "topic"}, "amq.topic": {"type": "topic"}}})
     assert world.broker.exchange("prices").type == "topic"
 
 
-def test_a_deleted_queue_takes_its_bindings_along(world: World) -> None:
+def test_queue_deletion_removes_bindings(world: World) -> None:
     world.broker.declare_queue("q")
     exchange = world.broker.nodes.exchanges.declare("prices", "topic")
     exchange.bind(world.broker.nodes.queues["q"], "a.#")

@@ -1,4 +1,4 @@
-"""Exclusive queues and the priority of consumers: who is served, and who stands by."""
+"""Consumer priorities and exclusive consumers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from jmsish.broker.config.settings import QueueSettings
 from tests.support.broker.taking import OneQueue
 
 
-def test_consumers_of_higher_priority_are_served_first() -> None:
+def test_higher_priority_is_served_first() -> None:
     place = OneQueue()
     low, high, middle = (place.taker(2, priority=number) for number in (-1, 7, 0))
     place.send(*"12345678")
@@ -20,7 +20,7 @@ def test_consumers_of_higher_priority_are_served_first() -> None:
     assert (high.bodies(), low.bodies()) == ("1 2 7", "5 6 8")
 
 
-def test_equal_ones_take_turns() -> None:
+def test_equal_priorities_are_round_robin() -> None:
     place = OneQueue()
     takers = [place.taker(10, priority=5) for _ in range(3)]
     place.taker(10)
@@ -29,7 +29,7 @@ def test_equal_ones_take_turns() -> None:
     assert [taker.bodies() for taker in takers] == ["1 4", "2 5", "3 6"]
 
 
-def test_a_selector_leaves_the_rest_to_lower_priorities() -> None:
+def test_unselected_messages_go_to_lower_priority() -> None:
     place = OneQueue()
     red = place.taker(10, priority=5, selects=lambda payload, count: payload.startswith(b"red"))
     plain = place.taker(10)
@@ -43,7 +43,7 @@ def place() -> OneQueue:
     return OneQueue(exclusive_consumer=True)
 
 
-def test_the_first_that_came_has_all(place: OneQueue) -> None:
+def test_first_consumer_is_exclusive(place: OneQueue) -> None:
     first, second = place.taker(2), place.taker(10)
     place.send(*"123")
     place.run()
@@ -54,7 +54,7 @@ def test_the_first_that_came_has_all(place: OneQueue) -> None:
     assert (first.bodies(), second.bodies()) == ("3", "")
 
 
-def test_it_passes_on_close_to_the_next_that_came(place: OneQueue) -> None:
+def test_next_consumer_takes_over_on_close(place: OneQueue) -> None:
     first, second, third = (place.taker(2) for _ in range(3))
     first.leave()
     place.send(*"123")
@@ -62,8 +62,8 @@ def test_it_passes_on_close_to_the_next_that_came(place: OneQueue) -> None:
     assert (second.bodies(), third.bodies()) == ("1 2", "")
 
 
-def test_it_passes_when_all_is_settled(place: OneQueue) -> None:
-    """What the one before holds precedes: the next gets nothing later meanwhile."""
+def test_takeover_waits_for_settlement(place: OneQueue) -> None:
+    """This preserves order if the previous consumer's messages are requeued."""
     first, second = place.taker(3), place.taker(10)
     place.send(*"12345")
     place.run()
@@ -77,7 +77,7 @@ def test_it_passes_when_all_is_settled(place: OneQueue) -> None:
     assert second.bodies() == "1 2 4 5"
 
 
-def test_it_passes_when_the_last_is_accepted(place: OneQueue) -> None:
+def test_takeover_after_last_accept(place: OneQueue) -> None:
     first, second = place.taker(1), place.taker(10)
     place.send(*"12")
     place.run()
@@ -88,7 +88,7 @@ def test_it_passes_when_the_last_is_accepted(place: OneQueue) -> None:
     assert second.bodies() == "2"
 
 
-def test_within_a_session_it_passes_at_once(place: OneQueue) -> None:
+def test_takeover_within_session_is_immediate(place: OneQueue) -> None:
     session = object()
     first = place.taker(1, session=session)
     place.send(*"123")
@@ -97,8 +97,7 @@ def test_within_a_session_it_passes_at_once(place: OneQueue) -> None:
     assert place.taker(1, session=session).bodies() == "2"
 
 
-def test_the_only_one_of_a_session_may_be_followed_by_another_later(place: OneQueue) -> None:
-    """The queue remembers who held what, though nobody consumes from it for a while."""
+def test_session_resumes_after_gap_without_consumers(place: OneQueue) -> None:
     session = object()
     first = place.taker(1, session=session)
     place.send(*"123")
@@ -110,7 +109,7 @@ def test_the_only_one_of_a_session_may_be_followed_by_another_later(place: OneQu
     assert place.taker(10, session=session).bodies() == "2 3"
 
 
-def test_a_higher_priority_takes_over(place: OneQueue) -> None:
+def test_higher_priority_takes_over(place: OneQueue) -> None:
     first = place.taker(2)
     place.send(*"1234")
     place.run()
@@ -118,7 +117,7 @@ def test_a_higher_priority_takes_over(place: OneQueue) -> None:
     assert (first.bodies(), high.bodies()) == ("1 2", "")
     first.flow(5)
     place.run()
-    assert first.bodies() == "1 2", "it stands by"
+    assert first.bodies() == "1 2", "the first consumer is on standby"
     first.accept("1", "2")
     place.run()
     assert high.bodies() == "3 4"
@@ -129,7 +128,7 @@ def test_a_higher_priority_takes_over(place: OneQueue) -> None:
     assert first.bodies() == "5"
 
 
-def test_a_drain_of_one_that_stands_by_is_answered(place: OneQueue) -> None:
+def test_standby_consumer_drain_completes(place: OneQueue) -> None:
     place.taker(0)
     place.send("1")
     second = place.taker()
@@ -138,13 +137,13 @@ def test_a_drain_of_one_that_stands_by_is_answered(place: OneQueue) -> None:
     assert (second.bodies(), second.answers) == ("", 1)
 
 
-def test_browsers_are_not_asked_to_stand_by(place: OneQueue) -> None:
+def test_browsers_ignore_exclusivity(place: OneQueue) -> None:
     place.taker(0)
     place.send("1")
     assert place.taker(5, copies=True).shown == ["1"]
 
 
-def test_a_queue_may_become_exclusive_and_cease_to_be() -> None:
+def test_exclusivity_can_be_toggled() -> None:
     place = OneQueue()
     first, second = place.taker(10), place.taker(10)
     place.send(*"12")
@@ -152,7 +151,7 @@ def test_a_queue_may_become_exclusive_and_cease_to_be() -> None:
     place.queue.change(QueueSettings(exclusive_consumer=True))
     place.send("3")
     place.run()
-    assert (first.bodies(), second.bodies()) == ("1", "2"), "what was held before precedes"
+    assert (first.bodies(), second.bodies()) == ("1", "2"), "earlier deliveries must settle first"
     second.accept("2")
     first.accept("1")
     place.run()
@@ -165,7 +164,7 @@ def test_a_queue_may_become_exclusive_and_cease_to_be() -> None:
     assert sorted((first.bodies(), second.bodies())) in (["3 4 5", "6"], ["3 4 6", "5"])
 
 
-def test_a_queue_that_is_no_more_exclusive_waits_for_nobody(place: OneQueue) -> None:
+def test_disabling_exclusivity_ends_takeover_wait(place: OneQueue) -> None:
     first, second = place.taker(1), place.taker(10)
     place.send(*"123")
     place.run()
