@@ -72,7 +72,7 @@ def sasl_client(target: ConnectionTarget, token: str | None, given: ssl.SSLConte
         return None
     layered, exposed = target.is_secure or target.is_websocket, _is_exposed(target)
     if options.cbs:  # who we are is said at the node $cbs
-        return SaslClient(("ANONYMOUS",), exposed=exposed, promised=True, layered=layered)
+        return SaslClient(("ANONYMOUS",), exposed=exposed, uses_cbs=True, layered=layered)
     mechanisms = options.sasl_mechanisms
     certified = target.is_secure and (options.tls_certificate is not None or given is not None)
     alone = target.username is None and target.password is None and token is None

@@ -235,7 +235,7 @@ class ClientConsumer:
             return
         complete(self.attached)
         if not self.browsing:
-            link.stream_from = self.session.connection.options.stream_threshold or 0
+            link.stream_threshold = self.session.connection.options.stream_threshold or 0
         self.replenish()
 
     def cancel_attach(self) -> Procedure[None]:

@@ -47,7 +47,7 @@ class LinkDrain:
         return future
 
     def _request(self, link: Link) -> None:
-        link.credit_heard = None
+        link.remote_credit = None
         if self._connection.profile.has(DRAIN):
             link.flow(max(link.credit, 1), drain=True)
         else:  # A drain would end the session on RabbitMQ 3, so withdraw the credit and request confirmation.
@@ -79,12 +79,12 @@ class LinkDrain:
         if link is not None:
             if link.credit > 0:
                 return
-            if link.credit_heard != 0 and not self._connection.profile.has(DRAIN):
+            if link.remote_credit != 0 and not self._connection.profile.has(DRAIN):
                 return  # The broker has not confirmed the withdrawal, so messages may still be in flight.
             if _has_partial_delivery(link):
                 link.flow(1, drain=True)  # Artemis can respond mid-delivery, and sends the rest only for new credit.
                 return
-        self.used_all_credit = link is not None and link.credit_heard is None
+        self.used_all_credit = link is not None and link.remote_credit is None
         complete(self.future)
 
     def end(self) -> None:

@@ -264,7 +264,7 @@ class ClientProducer:
                 desired_capabilities=(links.DELAYED_DELIVERY,),
                 context=self,
             )
-        link.overtakes = True  # Sends may pass earlier acknowledgements, which can then share one frame.
+        link.overtakes_dispositions = True  # Sends may pass earlier acknowledgements, which can then share one frame.
         if self.resend_queue:
             self._resend_link = link
         else:

@@ -43,7 +43,7 @@ class StreamedSend:
     @property
     def room(self) -> int:
         """The maximum size of a part, in bytes."""
-        return _BUFFERED_PART_SIZE if self.stream is None else self.stream.room
+        return _BUFFERED_PART_SIZE if self.stream is None else self.stream.max_part_size
 
     def check_size(self, size: int) -> None:
         """Raise `SendRejectedError` if `size` bytes exceed the broker's limit."""

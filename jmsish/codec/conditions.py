@@ -40,7 +40,7 @@ class PeerLimitError(EngineStateError):
         self.description = description
 
 
-class Fault(Exception):
+class ProtocolError(Exception):
     """An error caused by the peer. The engine catches it and closes the connection with its condition."""
 
     def __init__(self, condition: str, description: str) -> None:
@@ -49,5 +49,5 @@ class Fault(Exception):
         self.description = description
 
 
-class SessionFault(Fault):
+class SessionError(ProtocolError):
     """A protocol violation that ends only the session."""

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Any
 
 from jmsish.codec import DecodeError, decode
-from jmsish.codec.conditions import FRAMING_ERROR, Fault
+from jmsish.codec.conditions import FRAMING_ERROR, ProtocolError
 from jmsish.codec.states import decode_state
 
 __all__ = [
@@ -154,11 +154,11 @@ def check_frame(size: int, offset: int, frame_type: int, limit: int, opened: boo
     """Raise ProtocolError unless a frame header has a valid size, data offset and type."""
     if size > limit:
         when = "" if opened else " before open"
-        raise Fault(FRAMING_ERROR, f"frame of {size} bytes exceeds the limit of {limit}{when}")
+        raise ProtocolError(FRAMING_ERROR, f"frame of {size} bytes exceeds the limit of {limit}{when}")
     if size < 8 or offset < 2 or offset * 4 > size:
-        raise Fault(FRAMING_ERROR, f"invalid frame of {size} bytes with a data offset of {offset} words")
+        raise ProtocolError(FRAMING_ERROR, f"invalid frame of {size} bytes with a data offset of {offset} words")
     if frame_type != AMQP_FRAME:
-        raise Fault(FRAMING_ERROR, f"unexpected frame of type {frame_type}, expected type 0 (AMQP)")
+        raise ProtocolError(FRAMING_ERROR, f"unexpected frame of type {frame_type}, expected type 0 (AMQP)")
 
 
 def serial_difference(later: int, earlier: int) -> int:

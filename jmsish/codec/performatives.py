@@ -30,11 +30,11 @@ from jmsish.codec.states import (
     DeliveryState,
     composite,
     encode_fields,
-    error_of,
     number_field,
+    to_error,
     typed_field,
 )
-from jmsish.codec.termini import Terminus, names_of, terminus_of
+from jmsish.codec.termini import Terminus, to_symbols, to_terminus
 from jmsish.types import Symbol
 
 OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x10, 0x19)
@@ -303,7 +303,7 @@ def _text(fields: list[Any], index: int, name: str, mandatory: bool = False) -> 
 
 
 def _symbols(fields: list[Any], index: int, name: str) -> tuple[str, ...]:
-    return names_of(fields[index] if index < len(fields) else None, name)
+    return to_symbols(fields[index] if index < len(fields) else None, name)
 
 
 def _map(fields: list[Any], index: int, name: str) -> Mapping[Any, Any] | None:
@@ -344,8 +344,8 @@ def read_attach(fields: list[Any]) -> Attach:
         is_receiver=typed_field(fields, 2, bool, "attach.role", mandatory=True),
         snd_settle_mode=_or_default(number_field(fields, 3, "attach.snd-settle-mode", 2), 2),
         rcv_settle_mode=_or_default(number_field(fields, 4, "attach.rcv-settle-mode", 1), 0),
-        source=terminus_of(fields[5] if len(fields) > 5 else None),
-        target=terminus_of(fields[6] if len(fields) > 6 else None),
+        source=to_terminus(fields[5] if len(fields) > 5 else None),
+        target=to_terminus(fields[6] if len(fields) > 6 else None),
         unsettled=_map(fields, 7, "attach.unsettled"),
         incomplete_unsettled=bool(typed_field(fields, 8, bool, "attach.incomplete-unsettled")),
         initial_delivery_count=number_field(fields, 9, "attach.initial-delivery-count"),
@@ -360,9 +360,9 @@ def read_detach(fields: list[Any]) -> tuple[int, bool, AmqpError | None]:
     """Return the handle, closed flag and error of a detach."""
     handle = _required_number(fields, 0, "detach.handle")
     closed = bool(typed_field(fields, 1, bool, "detach.closed"))
-    return handle, closed, error_of(fields[2] if len(fields) > 2 else None)
+    return handle, closed, to_error(fields[2] if len(fields) > 2 else None)
 
 
 def read_error(fields: list[Any]) -> AmqpError | None:
     """Return the error of an end or close."""
-    return error_of(fields[0] if fields else None)
+    return to_error(fields[0] if fields else None)

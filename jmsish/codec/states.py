@@ -47,10 +47,10 @@ __all__ = [
     "composite",
     "decode_state",
     "encode_fields",
-    "error_of",
-    "list_of",
+    "to_error",
+    "described_fields",
     "number_field",
-    "state_of",
+    "to_state",
     "typed_field",
 ]
 
@@ -91,7 +91,7 @@ class AmqpError:
     def __str__(self) -> str:
         return f"{self.condition}: {self.description}" if self.description else self.condition
 
-    def cut(self, max_size: int) -> AmqpError:
+    def truncate(self, max_size: int) -> AmqpError:
         """Shorten the error to ``max_size`` encoded bytes by dropping its info, then the end of its description."""
         if len(self.encoded) <= max_size:
             return self
@@ -253,13 +253,13 @@ def number_field(
     return int(value)
 
 
-def error_of(value: Any) -> AmqpError | None:
+def to_error(value: Any) -> AmqpError | None:
     """Convert a decoded error field. Raise DecodeError if it is neither an error nor null."""
     if value is None:
         return None
     if not isinstance(value, Described) or value.descriptor not in (0x1D, "amqp:error:list"):
         raise DecodeError("the error field does not hold an AMQP error", 0)
-    fields = list_of(value, "error")
+    fields = described_fields(value, "error")
     condition = typed_field(fields, 0, str, "error.condition", mandatory=True)
     try:
         return AmqpError(
@@ -269,7 +269,7 @@ def error_of(value: Any) -> AmqpError | None:
         raise DecodeError("the field error.condition is not a valid symbol", 0) from None
 
 
-def list_of(value: Described, name: str) -> list[Any]:
+def described_fields(value: Described, name: str) -> list[Any]:
     fields = value.value
     if not isinstance(fields, list):
         raise DecodeError(f"{name} is not a described list", 0)
@@ -277,7 +277,7 @@ def list_of(value: Described, name: str) -> list[Any]:
 
 
 def _rejected(fields: list[Any]) -> DeliveryState:
-    return Rejected(error_of(fields[0] if fields else None))
+    return Rejected(to_error(fields[0] if fields else None))
 
 
 def _modified(fields: list[Any]) -> DeliveryState:
@@ -299,7 +299,7 @@ def _received(fields: list[Any]) -> DeliveryState:
 def _transactional(fields: list[Any]) -> DeliveryState:
     txn_id = typed_field(fields, 0, bytes, "transactional-state.txn-id", mandatory=True)
     outcome = fields[1] if len(fields) > 1 else None
-    return TransactionalState(txn_id, None if outcome is None else state_of(outcome))
+    return TransactionalState(txn_id, None if outcome is None else to_state(outcome))
 
 
 def _declared(fields: list[Any]) -> DeliveryState:
@@ -325,7 +325,7 @@ _STATES: dict[Any, Callable[[list[Any]], DeliveryState]] = {
 }
 
 
-def state_of(value: Any) -> DeliveryState:
+def to_state(value: Any) -> DeliveryState:
     """Convert a decoded, non-null value to a delivery state."""
     if not isinstance(value, Described):
         return UnknownState(None, value)
@@ -333,7 +333,7 @@ def state_of(value: Any) -> DeliveryState:
     build = _STATES.get(descriptor) if isinstance(descriptor, (int, str)) else None
     if build is None:
         return UnknownState(descriptor, value.value)
-    return build(list_of(value, "a delivery state"))
+    return build(described_fields(value, "a delivery state"))
 
 
 # Cached by encoding, because nearly every frame carries accepted or the current transaction's state.
@@ -347,12 +347,12 @@ def decode_state(buf: bytes, pos: int) -> tuple[DeliveryState, int]:
     end = pos + 4 if code == 0x45 else pos + 5 + buf[pos + 4]
     if buf[pos + 1] != 0x53 or (code != 0x45 and code != 0xC0):
         value, end = decode(buf, pos)
-        return state_of(value), end
+        return to_state(value), end
     encoded = buf[pos:end]
     state = _STATE_CACHE.get(encoded)
     if state is None:
         value, end = decode(buf, pos)
-        state = state_of(value)
+        state = to_state(value)
         if len(_STATE_CACHE) >= _STATE_CACHE_SIZE:
             _STATE_CACHE.clear()
         if len(encoded) <= 80:

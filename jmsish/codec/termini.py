@@ -16,10 +16,18 @@ from jmsish.codec import (
     encode_symbols,
     encode_uint,
 )
-from jmsish.codec.states import DeliveryState, composite, encode_fields, list_of, number_field, state_of, typed_field
+from jmsish.codec.states import (
+    DeliveryState,
+    composite,
+    described_fields,
+    encode_fields,
+    number_field,
+    to_state,
+    typed_field,
+)
 from jmsish.types import Array, Described, Symbol
 
-__all__ = ["Coordinator", "Source", "Target", "Terminus", "names_of", "terminus_of"]
+__all__ = ["Coordinator", "Source", "Target", "Terminus", "to_symbols", "to_terminus"]
 
 NONE, CONFIGURATION, UNSETTLED_STATE = 0, 1, 2
 """Terminus durability (Part 3, 3.5.5)."""
@@ -111,7 +119,7 @@ def _common_fields(terminus: Source | Target) -> tuple[bytes, ...]:
     )
 
 
-def names_of(value: Any, name: str) -> tuple[str, ...]:
+def to_symbols(value: Any, name: str) -> tuple[str, ...]:
     """Read a ``multiple`` symbol field, which may be null, one symbol or an array (Part 1, 1.4)."""
     if value is None:
         return ()
@@ -152,21 +160,21 @@ def _read_source(fields: list[Any]) -> Source:
         **_read_common_fields(fields, "source"),
         distribution_mode=None if mode is None else str(mode),
         filter=typed_field(fields, 7, dict, "source.filter"),
-        default_outcome=None if outcome is None else state_of(outcome),
-        outcomes=None if outcomes is None else names_of(outcomes, "source.outcomes"),
-        capabilities=names_of(_optional_field(fields, 10), "source.capabilities"),
+        default_outcome=None if outcome is None else to_state(outcome),
+        outcomes=None if outcomes is None else to_symbols(outcomes, "source.outcomes"),
+        capabilities=to_symbols(_optional_field(fields, 10), "source.capabilities"),
     )
 
 
 def _read_target(fields: list[Any]) -> Target:
     return Target(
         **_read_common_fields(fields, "target"),
-        capabilities=names_of(_optional_field(fields, 6), "target.capabilities"),
+        capabilities=to_symbols(_optional_field(fields, 6), "target.capabilities"),
     )
 
 
 def _read_coordinator(fields: list[Any]) -> Coordinator:
-    return Coordinator(names_of(_optional_field(fields, 0), "coordinator.capabilities"))
+    return Coordinator(to_symbols(_optional_field(fields, 0), "coordinator.capabilities"))
 
 
 _TERMINI: dict[Any, Any] = {
@@ -179,7 +187,7 @@ _TERMINI: dict[Any, Any] = {
 }
 
 
-def terminus_of(value: Any) -> Terminus | None:
+def to_terminus(value: Any) -> Terminus | None:
     """Convert a decoded source or target field."""
     if value is None:
         return None
@@ -188,5 +196,5 @@ def terminus_of(value: Any) -> Terminus | None:
     build = _TERMINI.get(value.descriptor) if isinstance(value.descriptor, (int, str)) else None
     if build is None:
         return UnknownTerminus(value.descriptor, value.value)
-    terminus: Terminus = build(list_of(value, "a terminus"))
+    terminus: Terminus = build(described_fields(value, "a terminus"))
     return terminus

@@ -25,7 +25,7 @@ from jmsish.codec.states import (
     TransactionalState,
     UnknownState,
     composite,
-    list_of,
+    described_fields,
     typed_field,
 )
 from jmsish.codec.termini import Coordinator, Source, Target
@@ -125,10 +125,10 @@ def decode_control(payload: bytes) -> Declare | Discharge:
 def _read_control(body: Any) -> Declare | Discharge:
     if isinstance(body, Described):
         if body.descriptor in (0x31, "amqp:declare:list"):
-            fields = list_of(body, "declare")
+            fields = described_fields(body, "declare")
             return Declare(fields[0] if fields else None)
         if body.descriptor in (0x32, "amqp:discharge:list"):
-            fields = list_of(body, "discharge")
+            fields = described_fields(body, "discharge")
             txn_id = typed_field(fields, 0, bytes, "discharge.txn-id", mandatory=True)
             return Discharge(txn_id, bool(typed_field(fields, 1, bool, "discharge.fail")))
     raise DecodeError("control message is neither a declare nor a discharge", 0)

@@ -20,7 +20,7 @@ from time import time
 from typing import Any
 
 from jmsish.drivers.threads import Mailbox, start_daemon
-from jmsish.engine.trace import FrameLine, FrameReader, Saw, watch
+from jmsish.engine.trace import FrameLine, FrameReader, Tracer, set_tracer_factory
 
 __all__ = ["MODES", "begin", "end", "flush", "follow_environment"]
 
@@ -59,7 +59,7 @@ class _Trace:
         self._pid = 0
         """The process in which the logging thread runs, or 0."""
 
-    def create_observer(self, name: str) -> Saw:
+    def create_observer(self, name: str) -> Tracer:
         """Return the callback that captures one connection's bytes."""
         readers = {"->": FrameReader(), "<-": FrameReader()}
 
@@ -139,7 +139,7 @@ def log_frame(name: str, direction: str, line: FrameLine, at: float, raw: bool) 
     extra = {"connection": name, "direction": direction, "channel": line.channel, "performative": line.performative}
     text = f"{name} {direction} {line}"
     if raw:
-        text += "".join("\n" + row for row in hex_dump(line.octets))
+        text += "".join("\n" + row for row in hex_dump(line.raw))
     record = log.makeRecord(log.name, logging.DEBUG, "", 0, text, (), None, "", extra)
     record.created, record.msecs = at, (at - int(at)) * 1000
     log.handle(record)
@@ -195,12 +195,12 @@ def begin(mode: str = "frm") -> None:
         terminal.setFormatter(logging.Formatter("%(asctime)s.%(msecs)03d %(message)s", "%H:%M:%S"))
         log.addHandler(terminal)
     _current = _Trace(mode == "raw")
-    watch(_current.create_observer)
+    set_tracer_factory(_current.create_observer)
 
 
 def end() -> None:
     """Stop tracing new connections, and wait until the queued frames have been logged."""
-    watch(None)
+    set_tracer_factory(None)
     if _current is not None:
         _current.stop(FLUSH_TIMEOUT)
 

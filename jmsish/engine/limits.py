@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from sys import maxsize
 
-__all__ = ["DEFAULT_LIMITS", "SHORTEST_IDLE_TIME_OUT", "Limits"]
+__all__ = ["DEFAULT_LIMITS", "MIN_IDLE_TIMEOUT", "Limits"]
 
-SHORTEST_IDLE_TIME_OUT = 100
+MIN_IDLE_TIMEOUT = 100
 """Milliseconds. A shorter timeout would demand more than twenty heartbeats a second."""
 
 
@@ -21,7 +21,7 @@ class Limits:
     """
     max_links: int = 20_000
     """Links attached by the peer, including refused ones that it has not detached. Each uses about 2 KiB."""
-    max_answers: int = 4 << 20
+    max_reply_bytes: int = 4 << 20
     """Bytes of automatic replies, such as echoed flows, that the peer has not read."""
 
     max_unfinished: int = 0

@@ -175,7 +175,7 @@ class FrameLine:
     channel: int | None
     performative: str
     fields: str
-    octets: bytes
+    raw: bytes
     """The original bytes, cut off before any secret."""
 
     def __str__(self) -> str:
@@ -257,14 +257,14 @@ def _format_payload(payload: bytes, hidden: bool) -> str:
     return f" payload=({len(payload)} bytes{', ' + control if control else ''})"
 
 
-Saw = Callable[[str, bytes], None]
+Tracer = Callable[[str, bytes], None]
 """Called with a direction and the bytes transferred."""
 
-_tracer_factory: Callable[[str], Saw] | None = None
+_tracer_factory: Callable[[str], Tracer] | None = None
 _numbers = count(1)
 
 
-def watch(factory: Callable[[str], Saw] | None) -> None:
+def set_tracer_factory(factory: Callable[[str], Tracer] | None) -> None:
     """Trace engines created from now on, or stop doing so if ``factory`` is None.
 
     ``factory`` receives each engine's name and returns its tracer. Both run on the engine's thread and must not

@@ -7,16 +7,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
-from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, Fault
+from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
 
 __all__ = [
-    "CONTROL",
-    "REFUSED",
+    "CONTROL_CHARACTERS",
+    "AUTH_FAILED",
     "SYSTEM_ERROR",
-    "TRY_LATER",
+    "TEMPORARY_ERROR",
     "AnonymousClient",
     "AnonymousServer",
-    "Answer",
+    "StepResult",
     "Authenticate",
     "ClientMechanism",
     "Credentials",
@@ -29,10 +29,10 @@ __all__ = [
     "Verdict",
 ]
 
-CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Characters forbidden in any identity. They could truncate the name elsewhere, or forge log and terminal output."""
 
-REFUSED, SYSTEM_ERROR, TRY_LATER = 1, 2, 4
+AUTH_FAILED, SYSTEM_ERROR, TEMPORARY_ERROR = 1, 2, 4
 """The SASL failure codes ``auth``, ``sys`` and ``sys-temp`` (Part 5, 5.3.3)."""
 
 
@@ -57,9 +57,9 @@ class ClientMechanism:
     """The client side of one SASL exchange."""
 
     name: ClassVar[str]
-    reveals = False
+    sends_secret = False
     """Whether the password or token is sent as is, and so needs TLS."""
-    complaint = ""
+    failure_detail = ""
     """The reason for a rejection, if the server gave one before the outcome."""
 
     def __init__(self, credentials: Credentials) -> None:
@@ -76,7 +76,7 @@ class ClientMechanism:
 
     def respond(self, challenge: bytes) -> bytes:
         """Return the response to a challenge."""
-        raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server sent an unexpected challenge")
+        raise ProtocolError(UNAUTHORIZED_ACCESS, f"{self.name}: the server sent an unexpected challenge")
 
     def finish(self, additional: bytes | None) -> None:
         """Handle a successful outcome. Raise ProtocolError if the server failed to authenticate itself."""
@@ -102,7 +102,7 @@ class PlainClient(ClientMechanism):
     """User name and password in the clear (RFC 4616)."""
 
     name = "PLAIN"
-    reveals = True
+    sends_secret = True
 
     @classmethod
     def usable(cls, credentials: Credentials) -> bool:
@@ -141,9 +141,9 @@ class Verdict:
     identity: str | None
     additional: bytes | None = field(default=None, repr=False)
     """Additional data for a successful outcome, such as the SCRAM server signature."""
-    parting: bytes | None = field(default=None, repr=False)
+    error_challenge: bytes | None = field(default=None, repr=False)
     """A final challenge that explains a rejection. Its response is ignored (RFC 7628, 3.2.3)."""
-    code: int = REFUSED
+    code: int = AUTH_FAILED
     """The SASL code of a rejection."""
     reason: str = "the credentials were refused"
     """The reason for a rejection, for the local log. The peer receives only the code."""
@@ -152,7 +152,7 @@ class Verdict:
 Question = Callable[[], "bytes | Verdict"]
 """A step that is slow or runs application code, and must be called without a lock. Returns a challenge or verdict."""
 
-Answer = bytes | Verdict | Question
+StepResult = bytes | Verdict | Question
 
 Authenticate = Callable[[str, "str | None", "str | None"], "str | Callable[[], str | None] | None"]
 """Takes the mechanism, user name and password. Returns the identity, None to reject, or, if the check is slow, a
@@ -172,7 +172,7 @@ class ServerMechanism:
     def __init__(self, authenticate: Authenticate) -> None:
         self.authenticate = authenticate
 
-    def step(self, response: bytes | None) -> Answer:
+    def step(self, response: bytes | None) -> StepResult:
         """Return a challenge, verdict or deferred step. ``response`` is None if the client sent no initial one."""
         raise NotImplementedError
 
@@ -182,7 +182,7 @@ class PlainServer(ServerMechanism):
 
     name = "PLAIN"
 
-    def step(self, response: bytes | None) -> Answer:
+    def step(self, response: bytes | None) -> StepResult:
         if response is None:
             return b""
         parts = response.split(b"\0")
@@ -202,7 +202,7 @@ class AnonymousServer(ServerMechanism):
 
     name = "ANONYMOUS"
 
-    def step(self, response: bytes | None) -> Answer:
+    def step(self, response: bytes | None) -> StepResult:
         return _to_verdict(self.authenticate(self.name, None, None))
 
 
@@ -211,7 +211,7 @@ class ExternalServer(ServerMechanism):
 
     name = "EXTERNAL"
 
-    def step(self, response: bytes | None) -> Answer:
+    def step(self, response: bytes | None) -> StepResult:
         if response is None:
             return b""
         return _to_verdict(self.authenticate(self.name, response.decode("utf-8", "replace") or None, None))

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, Fault
+from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
 from jmsish.sasl.mechanisms import (
     AnonymousClient,
     AnonymousServer,
-    Answer,
     Authenticate,
     ClientMechanism,
     Credentials,
@@ -23,15 +22,23 @@ from jmsish.sasl.mechanisms import (
     PlainServer,
     Question,
     ServerMechanism,
+    StepResult,
     Verdict,
 )
-from jmsish.sasl.oauth import AskToken, OAuthBearerClient, TokenServer, XOAuth2Client
-from jmsish.sasl.scram import SCRAM_MECHANISMS, FindKey, Prepare, ScramServer, ScramSha256Client, ScramSha512Client
+from jmsish.sasl.oauth import OAuthBearerClient, TokenAuthenticator, TokenServer, XOAuth2Client
+from jmsish.sasl.scram import (
+    SCRAM_MECHANISMS,
+    KeyLookup,
+    KeyPreparation,
+    ScramServer,
+    ScramSha256Client,
+    ScramSha512Client,
+)
 
 __all__ = [
     "CLIENT_MECHANISMS",
     "SERVER_MECHANISMS",
-    "Answer",
+    "StepResult",
     "ClientMechanism",
     "Credentials",
     "Question",
@@ -61,7 +68,7 @@ class SaslClient:
     Args:
         mechanisms: Allowed mechanisms, in order of preference. Unknown names are ignored.
         exposed: The connection can be overheard, so mechanisms that send the secret are not used.
-        promised: A token will be sent to ``$cbs`` later, so an exposed connection fails immediately.
+        uses_cbs: A token will be sent to ``$cbs`` later, so an exposed connection fails immediately.
         layered: The connection runs over TLS or WebSocket.
 
     Raises:
@@ -79,12 +86,12 @@ class SaslClient:
         host: str | None = None,
         port: int | None = None,
         exposed: bool = False,
-        promised: bool = False,
+        uses_cbs: bool = False,
         layered: bool = False,
     ) -> None:
         self.credentials = Credentials(username, password, external, token, host, port)
         self.exposed = exposed
-        self.promised = promised
+        self.uses_cbs = uses_cbs
         self.layered = layered
         self._explicit = mechanisms is not None
         self._candidates = CLIENT_MECHANISMS
@@ -100,7 +107,7 @@ class SaslClient:
         return [
             mechanism
             for mechanism in self._candidates
-            if self._has_credentials(mechanism) and not (self.exposed and mechanism.reveals)
+            if self._has_credentials(mechanism) and not (self.exposed and mechanism.sends_secret)
         ]
 
     def _has_credentials(self, mechanism: type[ClientMechanism]) -> bool:
@@ -116,7 +123,7 @@ class SaslClient:
 
     def choose(self, offered: Sequence[str]) -> ClientMechanism:
         """Select the best of the offered mechanisms, or raise a ProtocolError that explains why none is usable."""
-        if self.exposed and self.promised:
+        if self.exposed and self.uses_cbs:
             raise _cleartext_error("cbs")
         for mechanism in self.usable():
             if mechanism.name in offered:
@@ -125,12 +132,12 @@ class SaslClient:
         unsafe = [
             mechanism.name
             for mechanism in self._candidates
-            if mechanism.name in offered and mechanism.reveals and self._has_credentials(mechanism)
+            if mechanism.name in offered and mechanism.sends_secret and self._has_credentials(mechanism)
         ]
         if unsafe:
             raise _cleartext_error(" and ".join(unsafe))
         usable = ", ".join(mechanism.name for mechanism in self.usable()) or "none"
-        raise Fault(
+        raise ProtocolError(
             UNAUTHORIZED_ACCESS,
             f"no SASL mechanism in common: the server offers {', '.join(offered) or 'none'}; "
             f"usable with the credentials given: {usable}{self._password_hint(offered)}",
@@ -155,8 +162,8 @@ class SaslClient:
         return f" (the server needs a username and a password, and no {missing} was given)"
 
 
-def _cleartext_error(mechanism: str) -> Fault:
-    return Fault(
+def _cleartext_error(mechanism: str) -> ProtocolError:
+    return ProtocolError(
         UNAUTHORIZED_ACCESS,
         f"{mechanism} would send the password or token in the clear to a remote broker, so it was not sent; "
         "use amqps://, or set allow_cleartext=True to send it without TLS",
@@ -178,7 +185,7 @@ class SaslServer:
         scram: Looks up a user's SCRAM key.
         prepare: Derives SCRAM keys that are not available yet.
         allow_no_sasl: Accept clients that skip SASL.
-        judged: Report each verdict to the engine's owner, which decides when to send it.
+        defer_verdict: Report each verdict to the engine's owner, which decides when to send it.
     """
 
     def __init__(
@@ -186,12 +193,12 @@ class SaslServer:
         mechanisms: Sequence[str],
         authenticate: Authenticate,
         *,
-        token: AskToken | None = None,
+        token: TokenAuthenticator | None = None,
         token_plain: bool = False,
-        scram: FindKey | None = None,
-        prepare: Prepare | None = None,
+        scram: KeyLookup | None = None,
+        prepare: KeyPreparation | None = None,
         allow_no_sasl: bool = False,
-        judged: bool = False,
+        defer_verdict: bool = False,
     ) -> None:
         self.mechanisms = tuple(mechanisms)
         self.authenticate = authenticate
@@ -200,7 +207,7 @@ class SaslServer:
         self.scram = scram
         self.prepare = prepare
         self.allow_no_sasl = allow_no_sasl
-        self.judged = judged
+        self.defer_verdict = defer_verdict
         unknown = [name for name in self.mechanisms if name not in SERVER_MECHANISMS and not self._supports_scram(name)]
         if unknown and token is None:
             raise ValueError(f"no such SASL mechanism: {', '.join(unknown)}")

@@ -11,20 +11,20 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, Fault
+from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
 from jmsish.sasl.mechanisms import (
-    CONTROL,
+    CONTROL_CHARACTERS,
     SYSTEM_ERROR,
-    Answer,
     ClientMechanism,
     Credentials,
     ServerMechanism,
+    StepResult,
     Verdict,
 )
 
 __all__ = [
     "TOKEN_MECHANISMS",
-    "AskToken",
+    "TokenAuthenticator",
     "Bearer",
     "OAuthBearerClient",
     "TokenServer",
@@ -108,7 +108,7 @@ def _unescape(name: str) -> str | None:
 class _TokenClient(ClientMechanism):
     """Sends a token and records the server's reason if it is rejected."""
 
-    reveals = True
+    sends_secret = True
     _dummy_response = b""
 
     def __init__(self, credentials: Credentials) -> None:
@@ -123,11 +123,11 @@ class _TokenClient(ClientMechanism):
         if not challenge and not self._rejected:
             return self.start()
         if self._rejected:
-            raise Fault(
+            raise ProtocolError(
                 UNAUTHORIZED_ACCESS, f"{self.name}: the server sent another challenge after rejecting the token"
             )
         self._rejected = True
-        self.complaint = _status(challenge)
+        self.failure_detail = _status(challenge)
         return self._dummy_response
 
     def start(self) -> bytes:
@@ -168,7 +168,7 @@ class XOAuth2Client(_TokenClient):
         return f"user={credentials.username or ''}{_KVSEP}auth=Bearer {credentials.token}{_KVSEP}{_KVSEP}".encode()
 
 
-AskToken = Callable[[str, "bytes | None"], Any]
+TokenAuthenticator = Callable[[str, "bytes | None"], Any]
 """Takes the mechanism and initial response. Returns the identity, or None to reject; anything else is an error."""
 
 _ERROR_CHALLENGES = {
@@ -180,12 +180,12 @@ _ERROR_CHALLENGES = {
 class TokenServer(ServerMechanism):
     """A single-response mechanism that is verified by the application's authenticator."""
 
-    def __init__(self, mechanism: str, authenticator: AskToken) -> None:
+    def __init__(self, mechanism: str, authenticator: TokenAuthenticator) -> None:
         super().__init__(lambda mechanism, username, password: None)
         self.mechanism = mechanism
         self._authenticator = authenticator
 
-    def step(self, response: bytes | None) -> Answer:
+    def step(self, response: bytes | None) -> StepResult:
         if response is None:
             return b""  # An empty challenge requests the missing initial response (RFC 4422, 5).
         if self.mechanism in TOKEN_MECHANISMS:
@@ -199,7 +199,9 @@ class TokenServer(ServerMechanism):
         identity = self._authenticator(self.mechanism, response)
         if (error := _describe_invalid(identity)) is not None:
             return Verdict(None, code=SYSTEM_ERROR, reason=f"the authenticator returned {error}, not a name or None")
-        return Verdict(identity, parting=None if identity is not None else _ERROR_CHALLENGES.get(self.mechanism))
+        return Verdict(
+            identity, error_challenge=None if identity is not None else _ERROR_CHALLENGES.get(self.mechanism)
+        )
 
 
 def _describe_invalid(identity: Any) -> str | None:
@@ -210,4 +212,4 @@ def _describe_invalid(identity: Any) -> str | None:
         return type(identity).__name__
     if not identity:
         return "an empty name"
-    return "a name with control characters" if CONTROL.search(identity) else None
+    return "a name with control characters" if CONTROL_CHARACTERS.search(identity) else None

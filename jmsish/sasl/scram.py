@@ -14,15 +14,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, Fault
-from jmsish.sasl.mechanisms import Answer, ClientMechanism, Credentials, ServerMechanism, Verdict
+from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
+from jmsish.sasl.mechanisms import ClientMechanism, Credentials, ServerMechanism, StepResult, Verdict
 
 __all__ = [
     "DEFAULT_ITERATIONS",
-    "MOST_ITERATIONS",
+    "MAX_ITERATIONS",
     "SCRAM_MECHANISMS",
-    "FindKey",
-    "Prepare",
+    "KeyLookup",
+    "KeyPreparation",
     "ScramKey",
     "ScramServer",
     "ScramSha256Client",
@@ -35,12 +35,12 @@ SCRAM_MECHANISMS: Final = {"SCRAM-SHA-512": 64, "SCRAM-SHA-256": 32}
 
 DEFAULT_ITERATIONS: Final = 4096
 """The minimum in RFC 7677. Precomputed keys may use more."""
-MOST_ITERATIONS: Final = 1_000_000
+MAX_ITERATIONS: Final = 1_000_000
 """The most that a server may request. This already blocks the client's event loop for about a second."""
-SHORTEST_SALT: Final = 12
-LONGEST_TEXT: Final = 512
+MIN_SALT_SIZE: Final = 12
+MAX_TEXT_LENGTH: Final = 512
 """Characters in a user name or password. SASLprep can expand each to eighteen."""
-LONGEST_MESSAGE: Final = 2048
+MAX_MESSAGE_SIZE: Final = 2048
 """Bytes in a client message."""
 
 
@@ -51,7 +51,7 @@ def normalise(name: str) -> str | None:
     """
     import scramp.core
 
-    if len(name) > LONGEST_TEXT:
+    if len(name) > MAX_TEXT_LENGTH:
         return None
     try:
         return str(scramp.core.saslprep(name))
@@ -73,9 +73,9 @@ class ScramKey:
         """Derive a key. Raise ValueError if the password is too long or has forbidden characters."""
         import scramp
 
-        if len(password) > LONGEST_TEXT:
+        if len(password) > MAX_TEXT_LENGTH:
             raise ValueError(
-                f"cannot derive a {mechanism} key from {len(password)} characters; the limit is {LONGEST_TEXT}"
+                f"cannot derive a {mechanism} key from {len(password)} characters; the limit is {MAX_TEXT_LENGTH}"
             )
         try:
             info = scramp.ScramMechanism(mechanism).make_auth_info(password, iteration_count=iterations, salt=salt)
@@ -93,14 +93,14 @@ class ScramKey:
         if not (parts[0].isascii() and parts[0].isdigit()) or len(parts[0]) > 8:
             raise ValueError("must begin with the number of iterations")
         iterations = int(parts[0])
-        if not DEFAULT_ITERATIONS <= iterations <= MOST_ITERATIONS:
-            raise ValueError(f"must have {DEFAULT_ITERATIONS} to {MOST_ITERATIONS} iterations")
+        if not DEFAULT_ITERATIONS <= iterations <= MAX_ITERATIONS:
+            raise ValueError(f"must have {DEFAULT_ITERATIONS} to {MAX_ITERATIONS} iterations")
         try:
             salt, stored_key, server_key = (b64decode(part, validate=True) for part in parts[1:])
         except ValueError:
             raise ValueError("must have salt, stored key and server key in base64") from None
-        if len(salt) < SHORTEST_SALT:
-            raise ValueError(f"must have a salt of {SHORTEST_SALT} bytes or more")
+        if len(salt) < MIN_SALT_SIZE:
+            raise ValueError(f"must have a salt of {MIN_SALT_SIZE} bytes or more")
         length = SCRAM_MECHANISMS[mechanism]
         if len(stored_key) != length or len(server_key) != length:
             raise ValueError(f"must have keys of {length} bytes for {mechanism}")
@@ -139,8 +139,8 @@ class _ScramClient(ClientMechanism):
             return b""
         self._process(self._exchange.set_server_first, challenge)
         iterations = int(self._exchange.iterations)
-        if iterations > MOST_ITERATIONS:
-            raise Fault(
+        if iterations > MAX_ITERATIONS:
+            raise ProtocolError(
                 UNAUTHORIZED_ACCESS, f"{self.name}: the server asks for {iterations} iterations, which is too many"
             )
         self._proof_sent = True
@@ -151,7 +151,7 @@ class _ScramClient(ClientMechanism):
         if self._server_verified and not additional:
             return
         if not additional:
-            raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server did not prove that it knows the user")
+            raise ProtocolError(UNAUTHORIZED_ACCESS, f"{self.name}: the server did not prove that it knows the user")
         self._verify_server(additional)
 
     def _verify_server(self, proof: bytes) -> None:
@@ -164,9 +164,9 @@ class _ScramClient(ClientMechanism):
         try:
             step(data.decode())
         except UnicodeDecodeError:
-            raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message is not UTF-8") from None
+            raise ProtocolError(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message is not UTF-8") from None
         except scramp.ScramException as error:
-            raise Fault(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message is invalid: {error}") from None
+            raise ProtocolError(UNAUTHORIZED_ACCESS, f"{self.name}: the server's message is invalid: {error}") from None
 
 
 class ScramSha256Client(_ScramClient):
@@ -181,19 +181,19 @@ class ScramSha512Client(_ScramClient):
     name = "SCRAM-SHA-512"
 
 
-FindKey = Callable[[str, str], "tuple[ScramKey, str | None]"]
+KeyLookup = Callable[[str, str], "tuple[ScramKey, str | None]"]
 """Takes the mechanism and normalized user name, and returns the key and identity. To prevent user enumeration, an
 unknown user gets a stable fake key and no identity.
 """
 
-Prepare = Callable[[str], "Callable[[], None] | None"]
+KeyPreparation = Callable[[str], "Callable[[], None] | None"]
 """Takes the mechanism. Returns the slow work that must run before keys can be looked up, if any."""
 
 
 class _UserLookup:
     """The key lookup callback for scramp. It is separate from ScramServer to avoid a reference cycle."""
 
-    def __init__(self, mechanism: str, find: FindKey) -> None:
+    def __init__(self, mechanism: str, find: KeyLookup) -> None:
         self._mechanism = mechanism
         self._find = find
         self.identity: str | None = None
@@ -206,7 +206,7 @@ class _UserLookup:
 class ScramServer(ServerMechanism):
     """The server side of a SCRAM exchange. An unknown user is indistinguishable from a wrong password."""
 
-    def __init__(self, mechanism: str, find: FindKey, prepare: Prepare | None = None) -> None:
+    def __init__(self, mechanism: str, find: KeyLookup, prepare: KeyPreparation | None = None) -> None:
         import scramp
 
         super().__init__(lambda mechanism, username, password: None)
@@ -217,7 +217,7 @@ class ScramServer(ServerMechanism):
         self._started = False
         self._scram_error = scramp.ScramException
 
-    def step(self, response: bytes | None) -> Answer:
+    def step(self, response: bytes | None) -> StepResult:
         if response is None:
             return b""  # SCRAM begins with the client; an empty challenge asks for its first message.
         prepare, self._prepare = self._prepare, None
@@ -232,7 +232,7 @@ class ScramServer(ServerMechanism):
         return deferred
 
     def _process(self, response: bytes) -> bytes | Verdict:
-        if len(response) > LONGEST_MESSAGE:
+        if len(response) > MAX_MESSAGE_SIZE:
             return Verdict(None)
         try:
             return (self._final if self._started else self._first)(response.decode())

@@ -79,7 +79,7 @@ def check_gone(arena: Arena) -> None:
     named = {each for same in broker._containers.values() for each in same}
     must(named <= mine and all(broker._containers.values()), "containers left")
     must(not broker.transactions(), "transactions left")
-    must(not broker.freezes._of, "freezes left")
+    must(not broker.freezes._by_owner, "freezes left")
     must(not broker.freezes.unfinished and not broker.unfinished, "work left undone")
     for exchange in broker.nodes.exchanges:
         gate = exchange.gate

@@ -18,7 +18,7 @@ from jmsish.broker.management.operations import process_request
 from jmsish.broker.queues.parser import address_of, read, subject_of
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.codec import encode
-from jmsish.codec.conditions import INTERNAL_ERROR, Fault
+from jmsish.codec.conditions import INTERNAL_ERROR, ProtocolError
 from jmsish.codec.decoder import DecodeError, decode, decode_plain
 from jmsish.codec.message import AMQP_VALUE, Header, ReceivedMessage, bare_offset, encode_message, split_header
 from jmsish.codec.message.selectors import predicate
@@ -148,7 +148,7 @@ def scram(data: bytes) -> None:
     try:
         for line in data.split(b"\n")[:3]:
             client.respond(line)
-    except Fault:
+    except ProtocolError:
         pass
 
 

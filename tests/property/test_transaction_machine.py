@@ -161,7 +161,7 @@ class Transactions(RuleBasedStateMachine):
         picky: bool = False,
     ) -> None:
         wire = self.wires[who % len(self.wires)]
-        if sum(self._lives(end) for end in self.ends) >= 5 or wire.sessions[session].mute:
+        if sum(self._lives(end) for end in self.ends) >= 5 or wire.sessions[session].muted:
             return
         wire.say(None)
         options = {"default_outcome": default, "snd_settle_mode": int(presettled), "filter": HIGH if picky else None}
@@ -184,7 +184,7 @@ class Transactions(RuleBasedStateMachine):
             return self._join()
         wire = self.wires[who % len(self.wires)]
         wire.say(None)
-        if wire.sessions[session].mute:
+        if wire.sessions[session].muted:
             wire.sessions[session] = wire.engine.begin()
         place = wire.sessions[session]
         if not any(self._lives(post) and post.session is place for post in self.posts):

@@ -18,7 +18,7 @@ from typing import Final
 from jmsish.broker.config.credentials import SALT_LENGTH, User
 from jmsish.broker.config.reader import ConfigTable, ErrorCollector
 from jmsish.broker.config.users import SCRAM_KEYS, read_users
-from jmsish.sasl.scram import DEFAULT_ITERATIONS, LONGEST_TEXT, MOST_ITERATIONS, ScramKey, normalise
+from jmsish.sasl.scram import DEFAULT_ITERATIONS, MAX_ITERATIONS, MAX_TEXT_LENGTH, ScramKey, normalise
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -79,12 +79,12 @@ def create_user(name: str, password: str, *, iterations: int = ITERATIONS) -> Us
         raise ValueError(f"invalid user name {name!r}: expected printable characters that SASLprep allows")
     if not password:
         raise ValueError("the password is empty")
-    if len(password) > LONGEST_TEXT:
-        raise ValueError(f"the password has {len(password)} characters; the limit is {LONGEST_TEXT}")
+    if len(password) > MAX_TEXT_LENGTH:
+        raise ValueError(f"the password has {len(password)} characters; the limit is {MAX_TEXT_LENGTH}")
     if not normalise(password):
         raise ValueError("the password has characters that SCRAM forbids (SASLprep), such as control characters")
-    if not DEFAULT_ITERATIONS <= iterations <= MOST_ITERATIONS:
-        raise ValueError(f"iterations must be from {DEFAULT_ITERATIONS} to {MOST_ITERATIONS}, not {iterations}")
+    if not DEFAULT_ITERATIONS <= iterations <= MAX_ITERATIONS:
+        raise ValueError(f"iterations must be from {DEFAULT_ITERATIONS} to {MAX_ITERATIONS}, not {iterations}")
     return User(
         None,
         {

@@ -178,7 +178,7 @@ class ControlLink:
         # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because
         # some clients take the next disposition for it regardless of its delivery id.
         for posted, outcome in transaction.deliveries:
-            if not posted.remote_settled and not posted.link.mute:
+            if not posted.remote_settled and not posted.link.muted:
                 posted.link.session.disposition(posted, outcome, settled=False)
 
     def _answer(self, delivery: Delivery, outcome: DeliveryState) -> None:

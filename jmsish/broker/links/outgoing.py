@@ -161,7 +161,7 @@ class OutgoingLink(Consumer):
         self.connection.output_space -= size + FRAME_OVERHEAD
         transaction = self.transaction
         state = None if transaction is None else TransactionalState(transaction.id)
-        delivery = self.link.send_anew(head, payload, start, state=state, settled=self.presettled, context=entry)
+        delivery = self.link.send_with_prefix(head, payload, start, state=state, settled=self.presettled, context=entry)
         if transaction is not None:
             transaction.acquire(self, delivery, entry)
             transaction.record_activity()
@@ -292,7 +292,7 @@ class OutgoingLink(Consumer):
     def detached(self, closed: bool) -> None:
         """Handle the receiver's detach. Deliveries stay with the session, only briefly if the link was closed."""
         # A stolen link was ended by the engine, not closed by its receiver, so its subscription stays.
-        unsubscribes = closed and self.link.fault is None and not self.by_name
+        unsubscribes = closed and self.link.error is None and not self.by_name
         error = self.subscription.close_error() if unsubscribes and self.subscription is not None else None
         self.leave_queue()
         self.link.detach(closed=closed, error=error)

@@ -390,7 +390,7 @@ class LookupLink:
         self.over = True
         error = None
         # A stolen link was not closed by the peer, which may be about to consume from this subscription.
-        if closed and self._link.fault is None and not self._subscription.queue.deleted:
+        if closed and self._link.error is None and not self._subscription.queue.deleted:
             try:
                 self._subscription.registry.unsubscribe(self._subscription)
             except Refusal as refusal:

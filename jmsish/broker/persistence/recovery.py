@@ -27,7 +27,7 @@ from jmsish.broker.queues.redirects import Redirects
 from jmsish.broker.queues.settlement import REJECTED, Settlement
 from jmsish.broker.store import MessageRecord, StoredState, StoreError
 from jmsish.codec.decoder import decode
-from jmsish.codec.termini import terminus_of
+from jmsish.codec.termini import to_terminus
 from jmsish.codec.transactions import Source
 
 _log = logging.getLogger("jmsish.broker")
@@ -104,7 +104,7 @@ class Recovery:
                 bindings.append(SubscriptionBinding(key, criteria, arguments))
             exchange = self._exchange(stored["exchange"], stored["exchange_type"])
             spec = SubscriptionSpec(exchange, tuple(bindings), stored["selector"], stored["no_local"])
-            source = terminus_of(_from_hex(stored["source"]))
+            source = to_terminus(_from_hex(stored["source"]))
             assert isinstance(source, Source)
             subscriptions = self._nodes.subscriptions
             queue = subscriptions.restore(name, stored["name"], stored["client_id"], spec, source, stored["shared"])

@@ -100,7 +100,7 @@ def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Contr
     link.snd_settle_mode = link.remote_snd_settle_mode
     if _is_management(connection, target, connection.grant.targets):
         return RequestLink(connection, link)
-    link.stream_from = STREAM_FROM
+    link.stream_threshold = STREAM_FROM
     if target.address is None and not target.dynamic:
         if connection.is_neighbour:
             raise Refusal(INVALID_FIELD, "a link from a neighbour requires a target address", {"field": "target"})

@@ -37,8 +37,6 @@ from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, 
 from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.native.endpoint import LOCAL_CLOSE
-from jmsish.engine.native.link import limit_messages
-from jmsish.engine.native.session import narrow_window
 
 if TYPE_CHECKING:
     from jmsish.broker.links.transactions import Transaction
@@ -160,7 +158,7 @@ class RouterConnection(BaseConnection):
         self._handle_open()
         if self.connector is None and not self.is_neighbour:
             self.max_unsettled = self.node.config.caps.max_unsettled or maxsize
-        limit_messages(self.engine, self.max_message_size, self._batch)
+        self.engine.limit_message_size(self.max_message_size, self._batch)
 
     def _handle_open(self) -> None:
         """Identify the peer from its open frame, and accept or reject it."""
@@ -172,7 +170,7 @@ class RouterConnection(BaseConnection):
         if not engine.shares_windows:
             engine.incoming_window = FOREIGN_WINDOW
             for session in engine.remote_sessions.values():
-                narrow_window(session, FOREIGN_WINDOW)
+                session.narrow_window(FOREIGN_WINDOW)
         if connector is not None and any(event[0] == events.CLOSED for event in self._batch):
             return  # The peer rejected the connection; its close frame carries the reason.
         try:

@@ -160,7 +160,7 @@ class ForwardedMessage:
                     copy.egress.connection.after_output(self.pump)
                     return
             try:
-                part = self._next_chunk(min(copy.stream.room for copy in copies if copy.stream is not None))
+                part = self._next_chunk(min(copy.stream.max_part_size for copy in copies if copy.stream is not None))
             except DecodeError as error:
                 self.sender.reject_malformed(
                     self.delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}")

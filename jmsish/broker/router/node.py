@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from jmsish.broker.config import BrokerConfig
     from jmsish.broker.router.interfaces import LinkHost
     from jmsish.sasl.mechanisms import Question
-    from jmsish.sasl.oauth import AskToken
+    from jmsish.sasl.oauth import TokenAuthenticator
 
 MAX_FRAME_SIZE = 1 << 14
 """Also limits the length of a link-routed selector, because an attach must fit into one frame."""
@@ -78,7 +78,7 @@ class RouterNode:
         config: BrokerConfig,
         *,
         clock: Callable[[], float],
-        authenticator: AskToken | None = None,
+        authenticator: TokenAuthenticator | None = None,
         engine: str | None = None,
     ) -> None:
         self.name = name

@@ -23,7 +23,6 @@ from jmsish.broker.router.ingress import STREAM_FROM, discard_stream
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
 from jmsish.codec.transactions import AmqpError, Coordinator, DeliveryState, Rejected, TransactionalState
 from jmsish.engine.native.endpoint import LOCAL_OPEN
-from jmsish.engine.native.transfers import flush_dispositions
 from jmsish.types import Symbol
 
 if TYPE_CHECKING:
@@ -63,7 +62,7 @@ class RelayIn:
         self.drain_pending = False
         self.partial: ForwardedMessage | None = None
         self.waiting: deque[ForwardedMessage] = deque()
-        link.stream_from = STREAM_FROM
+        link.stream_threshold = STREAM_FROM
         self._checks_user_id = checks_user_id(connection) and not relay.is_control
 
     @property
@@ -92,8 +91,8 @@ class RelayIn:
             return
         if out.link.drain and self.link.credit <= 0:
             self.drain_pending = True
-        if self.link.echo_asked:
-            self.link.echo_asked = False
+        if self.link.echo_requested:
+            self.link.echo_requested = False
             out.echo_pending = True
             out.link.session.write_link_flow(out.link, echo=True)
             out.connection.touched()
@@ -117,8 +116,8 @@ class RelayIn:
         link, outgoing = self.link, out.link
         if self.over or not link.attached:
             return
-        if outgoing.echo_asked:
-            outgoing.echo_asked = False
+        if outgoing.echo_requested:
+            outgoing.echo_requested = False
             self.echo_pending = True
         link.flow(
             max(outgoing.credit - len(self.waiting), 0),
@@ -196,7 +195,7 @@ class RelayIn:
                 if self.relay.session.path.is_busy:
                     out.connection.after_input(self.relay.wake)
                     return
-                flush_dispositions(out.connection.engine)
+                out.connection.engine.flush_dispositions()
             self.waiting.popleft().start((out,))
             out.connection.touched()
         if not self.waiting and (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
@@ -275,7 +274,7 @@ class RelayIn:
             return
         if relay.is_control:
             # The outcomes of a transaction's sends must precede the outcome of its discharge.
-            flush_dispositions(connection.engine)
+            connection.engine.flush_dispositions()
         delivery.link.session.disposition(delivery, state, settled)
         connection.touched()
 
@@ -352,7 +351,7 @@ class RelayOut(Egress):
         Otherwise no flow may be relayed: brokers reject a subscription lookup that is followed by one.
         """
         link = self.link
-        return link.credit > 0 or link.drain or link.echo_asked
+        return link.credit > 0 or link.drain or link.echo_requested
 
     def flowed(self) -> None:
         """Relay the receiver's flow frame."""
@@ -598,7 +597,7 @@ class RelayLink:
             self.fail(AmqpError("amqp:resource-limit-exceeded", str(error)))
             return
         far.relays_echo = True
-        far.stream_from = 0 if far.is_sender else STREAM_FROM
+        far.stream_threshold = 0 if far.is_sender else STREAM_FROM
         session.context.append(self._end(connection, far))
         connection.touched()
 

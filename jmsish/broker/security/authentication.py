@@ -22,9 +22,9 @@ from typing import Any, Final
 from jmsish.broker.config.authentication import AuthenticationConfig
 from jmsish.broker.config.credentials import User, UserDirectory
 from jmsish.broker.security.certificates import identity_of
-from jmsish.sasl.mechanisms import CONTROL
+from jmsish.sasl.mechanisms import CONTROL_CHARACTERS
 from jmsish.sasl.negotiation import SaslServer
-from jmsish.sasl.oauth import TOKEN_MECHANISMS, AskToken
+from jmsish.sasl.oauth import TOKEN_MECHANISMS, TokenAuthenticator
 
 ANONYMOUS: Final = "anonymous"
 """The user name of unauthenticated connections."""
@@ -34,7 +34,7 @@ class Authentication:
     """Holds a broker's users and creates the SASL server for each connection."""
 
     def __init__(
-        self, config: AuthenticationConfig, users: Mapping[str, User], authenticator: AskToken | None = None
+        self, config: AuthenticationConfig, users: Mapping[str, User], authenticator: TokenAuthenticator | None = None
     ) -> None:
         self.config = config
         self._configured = users
@@ -89,7 +89,7 @@ class Authentication:
             scram=users.find,
             prepare=users.prepare,
             allow_no_sasl=open_to_all and (self.config.mechanisms is None or trusted),
-            judged=True,
+            defer_verdict=True,
         )
 
     def _credential_mechanisms(self, users: UserDirectory) -> list[str]:
@@ -125,5 +125,5 @@ class _CredentialChecker:
             return ANONYMOUS if self.open_to_all else None
         if self.open_to_all:
             # Accept any name that is safe to print to logs and terminals.
-            return None if CONTROL.search(username or "") else username or ANONYMOUS
+            return None if CONTROL_CHARACTERS.search(username or "") else username or ANONYMOUS
         return self.users.check(username or "", password or "")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from jmsish.broker.config.authentication import COMMON_NAME, SUBJECT
-from jmsish.sasl.mechanisms import CONTROL
+from jmsish.sasl.mechanisms import CONTROL_CHARACTERS
 
 _ALT_NAME_TYPES: Final = {"email": "email", "dns": "DNS", "uri": "URI"}
 
@@ -37,7 +37,7 @@ def identity_of(certificate: Mapping[str, Any], field: str) -> str | None:
     else:
         name_type = _ALT_NAME_TYPES[field]
         identity = next((value for key, value in certificate.get("subjectAltName", ()) if key == name_type), "")
-    return identity if identity and not CONTROL.search(identity) else None
+    return identity if identity and not CONTROL_CHARACTERS.search(identity) else None
 
 
 def subject_text(certificate: Mapping[str, Any]) -> str:

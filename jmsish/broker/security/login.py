@@ -8,11 +8,11 @@ from typing import Final, Protocol
 from jmsish.broker.security.interfaces import SecurityContext
 from jmsish.broker.security.throttle import throttle_key
 from jmsish.engine.native.connection import Engine
-from jmsish.sasl.mechanisms import REFUSED, TRY_LATER, Question, Verdict
+from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, Question, Verdict
 
 _log = logging.getLogger("jmsish.broker")
 
-THROTTLED: Final = Verdict(None, code=TRY_LATER, reason="too many attempts from this host are pending")
+THROTTLED: Final = Verdict(None, code=TEMPORARY_ERROR, reason="too many attempts from this host are pending")
 
 
 class LoginConnection(Protocol):
@@ -70,7 +70,7 @@ class Login:
         due = now = broker.now()
         if self._is_blocked():
             verdict = THROTTLED
-        elif not connection.is_trusted and verdict.code == REFUSED:
+        elif not connection.is_trusted and verdict.code == AUTH_FAILED:
             due = broker.login_throttle.record_attempt(self.host_key, verdict.identity is not None, now)
         if verdict.identity is None:
             # Do not log the user name: people type passwords there by mistake.
@@ -88,7 +88,7 @@ class Login:
         return not connection.is_trusted and broker.login_throttle.is_blocked(self.host_key, broker.now())
 
     def _send(self, result: bytes | Verdict) -> None:
-        self._connection.engine.decide(result)
+        self._connection.engine.resume_sasl(result)
         self._connection.process_events()
 
 

@@ -18,7 +18,7 @@ from jmsish.broker.security.login import Login
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 from jmsish.codec.conditions import CONNECTION_FORCED
 from jmsish.codec.transactions import AmqpError
-from jmsish.engine.native.cleanup import Parting
+from jmsish.engine.native.cleanup import DeferredCleanup
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.session import EngineSession
 
@@ -62,7 +62,7 @@ class BaseConnection:
         self._graces: list[tuple[float | None, Any]] = []
         """Links closed by their receivers, each with the deadline for late dispositions."""
         self._oversize = OversizeTracker()
-        self._cleanup = Parting()
+        self._cleanup = DeferredCleanup()
         self._batch: list[tuple[Any, ...]] = []
         """The batch being processed."""
         self._is_authenticated = False
@@ -138,7 +138,7 @@ class BaseConnection:
     def _free_ended(self) -> None:
         """Break the reference cycles of ended endpoints, so that they are freed without the garbage collector."""
         if self.ended:
-            self._cleanup.all_over(self.engine)
+            self._cleanup.connection_closed(self.engine)
         else:
             self._cleanup.batch_done(self.still_sending())
 
@@ -232,7 +232,7 @@ class BaseConnection:
         if self._close_deadline > now and not self.engine.closed:
             return self._close_deadline
         self._close_deadline = None
-        self.engine.stop_reading()
+        self.engine._stop_reading()
         self._free_ended()
         self.broker.touch(self)
         return None

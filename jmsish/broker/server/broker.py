@@ -51,7 +51,7 @@ from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
 from jmsish.errors import InvalidDestinationError
 from jmsish.sasl.negotiation import Question
-from jmsish.sasl.oauth import AskToken
+from jmsish.sasl.oauth import TokenAuthenticator
 
 HIGH_WATER = 1 << 20
 """Bytes of unwritten output above which the driver takes no more from a connection."""
@@ -82,7 +82,7 @@ class Broker:
         config: Mapping[str, Any] | BrokerConfig | None = None,
         *,
         clock: Callable[[], float],
-        authenticator: AskToken | None = None,
+        authenticator: TokenAuthenticator | None = None,
         engine: str | None = None,
         available_memory: int = 0,
         stored: StoredState | None = None,

@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection
 from jmsish.drivers.threads import log_exception, start_daemon
-from jmsish.engine.native.handshake import trouble
+from jmsish.engine.native.handshake import error_verdict
 from jmsish.sasl.negotiation import Question
 
 _log = logging.getLogger("jmsish.broker")
@@ -140,7 +140,7 @@ class BlockingTasks:
         except BaseException as error:  # even SystemExit fails only this login
             # The error's text may contain credentials, so log only its type and location.
             _log.error("the authenticator raised an exception: %s", _error_location(error))
-            result = trouble(error)
+            result = error_verdict(error)
         self._call(lambda: connection.login.resume(result))
 
 

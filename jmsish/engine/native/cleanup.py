@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
 
 
-class Parting:
+class DeferredCleanup:
     """The closed links and sessions of one connection that have not been freed yet."""
 
     __slots__ = ("_links", "_sessions", "_sweep_at")
@@ -58,7 +58,7 @@ class Parting:
                 link.dispose()
         self._links = [link for link in self._links if link in needed]
 
-    def all_over(self, engine: Engine) -> None:
+    def connection_closed(self, engine: Engine) -> None:
         """Free everything after the connection has closed and its deliveries were released."""
         self.batch_done(())
         for link in self._links:

@@ -29,9 +29,9 @@ from jmsish.codec.conditions import (
     NOT_ALLOWED,
     RESOURCE_LIMIT_EXCEEDED,
     EngineStateError,
-    Fault,
     PeerLimitError,
-    SessionFault,
+    ProtocolError,
+    SessionError,
 )
 from jmsish.codec.frames import (
     AMQP_FRAME,
@@ -61,16 +61,16 @@ from jmsish.codec.performatives import (
 )
 from jmsish.codec.states import AmqpError, DeliveryState
 from jmsish.engine.events import ABORTED, BEGUN, CLOSED, DELIVERED, ENDED, FAILED, OPENED, Event
-from jmsish.engine.limits import DEFAULT_LIMITS, SHORTEST_IDLE_TIME_OUT, Limits
+from jmsish.engine.limits import DEFAULT_LIMITS, MIN_IDLE_TIMEOUT, Limits
 from jmsish.engine.native.backend import BackendFactory, NativeBackend
 from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.dispositions import Rest
+from jmsish.engine.native.dispositions import PendingDisposition
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.native.handshake import Handshake
 from jmsish.engine.native.heartbeat import Heartbeat
 from jmsish.engine.native.link import FAST_LAYOUT_SIZE, Link, LinkError
 from jmsish.engine.native.session import FRAME_HANDLERS, INCOMING_WINDOW, EngineSession
-from jmsish.engine.native.transfers import SHARED_WINDOWS, UNREAD_LIMIT, Share
+from jmsish.engine.native.transfers import SHARED_WINDOWS, UNREAD_LIMIT, WindowShare
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 
 __all__ = ["Engine"]
@@ -122,9 +122,9 @@ class Engine(Endpoint):
     """One AMQP connection."""
 
     # Defaults are class attributes to keep the instance dictionary small.
-    deaf = False
+    input_closed = False
     mute = False
-    rest: Rest | None = None
+    rest: PendingDisposition | None = None
     """A large disposition that is being reported in batches. Input is buffered until it is finished."""
 
     def __init__(
@@ -171,7 +171,7 @@ class Engine(Endpoint):
         self.remote_sessions: dict[int, EngineSession] = {}
         self.awaiting_begin: list[tuple[int, EngineSession]] = []  # Unanswered begins and their channels, oldest first.
         self.link_names: dict[tuple[str, bool], Link] = {}
-        self.fast: dict[bytes, Link] = {}
+        self.fast_links: dict[bytes, Link] = {}
         self.out: list[bytes] = []
         self.backend = backend(self.out)
         self.out_size = self.remote_link_count = self._unchecked_bytes = 0
@@ -205,7 +205,9 @@ class Engine(Endpoint):
     @property
     def closed(self) -> bool:
         """Whether both directions are closed and all output has been taken."""
-        return self.deaf and self.mute and not self._handshake.output and not (self.out and self._handshake.ready)
+        return (
+            self.input_closed and self.mute and not self._handshake.output and not (self.out and self._handshake.ready)
+        )
 
     @property
     def has_events(self) -> bool:
@@ -244,7 +246,7 @@ class Engine(Endpoint):
             # Rotate, so that no session is always first.
             sessions, self.throttled = self.throttled, []
             for session in (*sessions[1:], *sessions[:1]):
-                session.pump()
+                session.write_backlog()
         return encoded
 
     def _flush(self) -> None:
@@ -253,7 +255,7 @@ class Engine(Endpoint):
         for session in sessions:
             if session.batch_state is not None:
                 session.flush_dispositions()
-            if session.low_mark < 0 and not (session.held_back and session.share is None):
+            if session.low_mark < 0 and not (session.window_paused and session.share is None):
                 session.write_flow()
 
     def flush_dispositions(self) -> None:
@@ -272,7 +274,7 @@ class Engine(Endpoint):
             if not self.local_open:
                 return heartbeat.check_open(now)
             due, deadline = heartbeat.tick(now, self.remote.idle_time_out if self.remote else None, partial)
-        except Fault as error:
+        except ProtocolError as error:
             self.fail(error.condition, error.description)
             return None
         if due and not self.out and not self.unflushed:
@@ -280,7 +282,7 @@ class Engine(Endpoint):
             self.out_size += len(EMPTY_FRAME)
         return deadline
 
-    def why_mute(self, default: str) -> str:
+    def closed_reason(self, default: str) -> str:
         """Explain why nothing can be written, or return ``default`` if the connection is not the cause."""
         if self.error is not None:
             return f"the connection has failed: {self.error}"
@@ -292,7 +294,7 @@ class Engine(Endpoint):
         """Send the open frame. Raise PeerLimitError if it exceeds 512 bytes."""
         if self.mute:
             if self.error is not None and not self.local_open:
-                raise EngineStateError(self.why_mute("closed"))
+                raise EngineStateError(self.closed_reason("closed"))
             return
         if not self.allows(LOCAL_OPEN):
             raise EngineStateError("the connection is already open")
@@ -332,31 +334,31 @@ class Engine(Endpoint):
     def _write_close(self, error: AmqpError | None) -> None:
         if self.unflushed:
             self._flush()
-        self.out_size += self.backend.write_close(self.fit(error))
+        self.out_size += self.backend.write_close(self.truncate_error(error))
         self.advance(LOCAL_CLOSE)
         self._stop_writing()
 
     def _stop_writing(self) -> None:
         self.mute = True
-        self.fast.clear()
+        self.fast_links.clear()
         for session in {*self.sessions.values(), *self.remote_sessions.values()}:
-            session.mute_all()
-        if self.deaf:
+            session.stop_writing()
+        if self.input_closed:
             self.backend.close()
 
     def _shut_down(self) -> None:
         self._stop_writing()
-        self.stop_reading()
+        self._stop_reading()
 
-    def stop_reading(self) -> None:
-        self.deaf = True
+    def _stop_reading(self) -> None:
+        self.input_closed = True
         self._chunks = []
         if self.mute:
             self.backend.close()
 
     def dispose(self) -> None:
         """Break the reference cycles of a closed connection. Do nothing while either direction is open."""
-        if not (self.deaf and self.mute):
+        if not (self.input_closed and self.mute):
             return
         for session in {*self.sessions.values(), *self.remote_sessions.values()}:
             session.dispose()
@@ -368,7 +370,7 @@ class Engine(Endpoint):
     def begin(self, context: Any = None, *, next_outgoing_id: int = 0) -> EngineSession:
         """Begin a session."""
         if self.mute:
-            raise EngineStateError(self.why_mute("closed"))
+            raise EngineStateError(self.closed_reason("closed"))
         session = EngineSession(self, context, next_outgoing_id)
         session.open_local()
         return session
@@ -382,7 +384,7 @@ class Engine(Endpoint):
         self.shares_windows = True
         for session in {*self.sessions.values(), *self.remote_sessions.values()}:
             if session.share is None:
-                session.share = Share(session.remote_left)
+                session.share = WindowShare(session.remote_left)
 
     def limit_message_size(self, limit: int, events: list[Event]) -> None:
         """Limit incoming messages to ``limit`` bytes; 0 means unlimited.
@@ -403,7 +405,7 @@ class Engine(Endpoint):
                 if link.is_sender:
                     continue
                 link.max_message_size = limit
-                link.arm()
+                link.enable_fast_path()
                 partial = link.current
                 if partial is not None and partial.size > limit and not partial.oversize:
                     events.append(partial.mark_oversize())
@@ -414,7 +416,7 @@ class Engine(Endpoint):
             self.rest.report(self.limits.most_disposed)
         else:
             self.rest = None
-            self.read_on()
+            self._resume_reading()
 
     def finish_disposition(self) -> list[Event]:
         """Return the events for all that remains of the pending disposition. Reading stays paused."""
@@ -453,7 +455,7 @@ class Engine(Endpoint):
         total = sum(sizes) - max(sizes, default=0)
         if total > limit:
             text = f"{len(sizes)} incomplete messages hold {total} bytes besides the largest; the limit is {limit}"
-            raise Fault(RESOURCE_LIMIT_EXCEEDED, text)
+            raise ProtocolError(RESOURCE_LIMIT_EXCEEDED, text)
 
     def check_size(self, name: str, body: bytes) -> None:
         """Raise PeerLimitError if a frame with this body is too large for the peer."""
@@ -463,11 +465,11 @@ class Engine(Endpoint):
             text = f"{name} frame of {size} bytes exceeds the peer's limit of {self.max_frame_out}{when}"
             raise PeerLimitError(FRAME_SIZE_TOO_SMALL, text)
 
-    def fit(self, error: AmqpError | None) -> AmqpError | None:
+    def truncate_error(self, error: AmqpError | None) -> AmqpError | None:
         """Shorten an error if necessary to fit the peer's maximum frame size."""
-        return None if error is None else error.cut(self.max_frame_out - 40)
+        return None if error is None else error.truncate(self.max_frame_out - 40)
 
-    def free_channel(self) -> int:
+    def allocate_channel(self) -> int:
         """Return an unused channel number."""
         channel = len(self.sessions)
         if channel in self.sessions:
@@ -490,7 +492,7 @@ class Engine(Endpoint):
 
     def receive(self, data: bytes) -> None:
         """Process bytes from the peer, split at any point. Errors are reported as events, never raised."""
-        if self.deaf or not data:
+        if self.input_closed or not data:
             return
         self._heartbeat.read = True
         if type(data) is not bytes:
@@ -510,19 +512,19 @@ class Engine(Endpoint):
                 pos = self._advance_handshake(data)
             if self._handshake.done:
                 pos = self._read_frames(data, pos)
-        except Fault as error:
+        except ProtocolError as error:
             self.fail(error.condition, error.description)
             return
         except Exception as error:  # A bug in the engine must affect only this connection.
             self.fail(INTERNAL_ERROR, f"{type(error).__name__}: {error}")
             return
-        if (pos < len(data) or self.rest is not None) and not self.deaf:
+        if (pos < len(data) or self.rest is not None) and not self.input_closed:
             if pos or not continues_frame:
                 self._heartbeat.begin_frame()
             self._buffer(data[pos:])
         self._reply_bytes += self.out_size - size_before
-        if self._reply_bytes > self.limits.max_answers:
-            text = f"the peer requested more than {self.limits.max_answers} bytes of replies without reading them"
+        if self._reply_bytes > self.limits.max_reply_bytes:
+            text = f"the peer requested more than {self.limits.max_reply_bytes} bytes of replies without reading them"
             self.fail(RESOURCE_LIMIT_EXCEEDED, text)
 
     def _buffer(self, data: bytes) -> None:
@@ -539,18 +541,18 @@ class Engine(Endpoint):
         finally:
             self._events += self._handshake.take_events()
 
-    def decide(self, result: bytes | Verdict) -> None:
+    def resume_sasl(self, result: bytes | Verdict) -> None:
         """Continue a SASL exchange after a ``SASL_DEFERRED`` or ``SASL_DECIDED`` event."""
-        if self.deaf:
+        if self.input_closed:
             return  # The connection closed during authentication.
         try:
-            self._handshake.decide(result)
-        except Fault as error:
+            self._handshake.resume(result)
+        except ProtocolError as error:
             self.fail(error.condition, error.description)
         self._events += self._handshake.take_events()
-        self.read_on()
+        self._resume_reading()
 
-    def read_on(self) -> None:
+    def _resume_reading(self) -> None:
         """Process the input that was buffered while reading was paused."""
         encoded, self._chunks = b"".join(self._chunks), []
         Engine.receive(self, encoded)  # Bypass TracedEngine, which has already logged these bytes.
@@ -559,7 +561,7 @@ class Engine(Endpoint):
     def _read_frames(self, data: bytes, pos: int) -> int:
         """Process the complete frames from ``pos`` and return the offset of the first incomplete one."""
         end = len(data)
-        fast = self.fast
+        fast = self.fast_links
         report = self.report
         inline = self.backend.inline
         run_start, first_event = pos, len(self._events)
@@ -614,7 +616,7 @@ class Engine(Endpoint):
             pos += size
             if body != pos:
                 self._on_frame(channel, data, body, pos)
-                if self.deaf or self.rest is not None:
+                if self.input_closed or self.rest is not None:
                     return int(pos)
             if not inline:
                 run_start, first_event = pos, len(self._events)
@@ -693,45 +695,47 @@ class Engine(Endpoint):
             handler = FRAME_HANDLERS.get(code)
             if handler is None:
                 if code not in _CONNECTION_HANDLERS:
-                    raise Fault(DECODE_ERROR, f"unknown performative {descriptor!r}")
+                    raise ProtocolError(DECODE_ERROR, f"unknown performative {descriptor!r}")
                 _CONNECTION_HANDLERS[code](self, channel, decode_list(data, pos, end, NAMES[code]), data[pos:end])
                 return
             session = self.remote_sessions.get(channel)
             if session is None or self.mute:
                 self._on_stray_frame(NAMES[code], channel)
-            elif not session.discarding and (not session.mute or code == DISPOSITION):
+            elif not session.discarding and (not session.muted or code == DISPOSITION):
                 # Dispositions still apply between our end and the peer's (Part 2, 2.5.5).
                 handler(session, data, pos, end)
             else:
                 session.discard_frame(code, data, pos, end)
         except LinkError as error:
             error.link.fail(AmqpError(error.condition, error.description))
-        except SessionFault as error:
+        except SessionError as error:
             self.remote_sessions[channel].fail(AmqpError(error.condition, error.description))
         except (IndexError, ValueError, StructError) as error:
             text = str(error) if isinstance(error, ValueError) else "truncated value"
             name = NAMES.get(code, "a frame")
-            raise Fault(DECODE_ERROR, f"{name} on channel {channel} cannot be decoded: {text}") from None
+            raise ProtocolError(DECODE_ERROR, f"{name} on channel {channel} cannot be decoded: {text}") from None
 
     def _on_stray_frame(self, name: str, channel: int) -> None:
         if self.local_closed:
             return  # After our close, only the peer's close matters (Part 2, 2.4.6).
         if self.remote is None:
-            raise Fault(NOT_ALLOWED, f"received {name} before open")
-        raise Fault(NOT_ALLOWED, f"received {name} on channel {channel}, which has no session")
+            raise ProtocolError(NOT_ALLOWED, f"received {name} before open")
+        raise ProtocolError(NOT_ALLOWED, f"received {name} on channel {channel}, which has no session")
 
     def _on_open(self, channel: int, fields: list[Any], encoded: bytes) -> None:
         if channel != 0:
-            raise Fault(FRAMING_ERROR, f"received open on channel {channel}, expected channel 0")
+            raise ProtocolError(FRAMING_ERROR, f"received open on channel {channel}, expected channel 0")
         if not self.allows(REMOTE_OPEN):
-            raise Fault(NOT_ALLOWED, "received open a second time")
+            raise ProtocolError(NOT_ALLOWED, "received open a second time")
         remote = read_open(fields)
         # Qpid Broker-J rejects a connection with an all-zero open. Accept that, to read the reason in its close.
         if remote.max_frame_size < MIN_MAX_FRAME_SIZE and (remote.max_frame_size or self.is_server):
-            raise Fault(FRAMING_ERROR, f"open.max-frame-size {remote.max_frame_size} is below {MIN_MAX_FRAME_SIZE}")
-        if remote.idle_time_out and remote.idle_time_out < SHORTEST_IDLE_TIME_OUT:  # Allowed by Part 2, 2.4.5.
-            text = f"idle-time-out of {remote.idle_time_out} ms is below the minimum of {SHORTEST_IDLE_TIME_OUT} ms"
-            raise Fault(NOT_ALLOWED, text)
+            raise ProtocolError(
+                FRAMING_ERROR, f"open.max-frame-size {remote.max_frame_size} is below {MIN_MAX_FRAME_SIZE}"
+            )
+        if remote.idle_time_out and remote.idle_time_out < MIN_IDLE_TIMEOUT:  # Allowed by Part 2, 2.4.5.
+            text = f"idle-time-out of {remote.idle_time_out} ms is below the minimum of {MIN_IDLE_TIMEOUT} ms"
+            raise ProtocolError(NOT_ALLOWED, text)
         self.advance(REMOTE_OPEN)
         self.remote = remote
         self.max_frame_out = max(min(remote.max_frame_size, MAX_OUTGOING_FRAME), MIN_MAX_FRAME_SIZE)
@@ -747,12 +751,14 @@ class Engine(Endpoint):
             return
         begin = read_begin(fields)
         if channel > self.channel_max:  # A connection error by Part 2, 2.7.1.
-            raise Fault(FRAMING_ERROR, f"begin on channel {channel} exceeds the channel-max of {self.channel_max}")
+            raise ProtocolError(
+                FRAMING_ERROR, f"begin on channel {channel} exceeds the channel-max of {self.channel_max}"
+            )
         existing = self.remote_sessions.get(channel)
         if existing is not None:
             if existing.discarding:
                 return
-            raise SessionFault(NOT_ALLOWED, f"received begin on channel {channel}, which already has a session")
+            raise SessionError(NOT_ALLOWED, f"received begin on channel {channel}, which already has a session")
         session = self._session_for(begin)
         session.advance(REMOTE_OPEN)
         session.remote_channel = channel
@@ -771,7 +777,9 @@ class Engine(Endpoint):
             if channel == begin.remote_channel:
                 del self.awaiting_begin[index]
                 return session
-        raise Fault(NOT_ALLOWED, f"begin responds to channel {begin.remote_channel}, which has no pending session")
+        raise ProtocolError(
+            NOT_ALLOWED, f"begin responds to channel {begin.remote_channel}, which has no pending session"
+        )
 
     def _on_end(self, channel: int, fields: list[Any], encoded: bytes) -> None:
         session = self.remote_sessions.get(channel)
@@ -782,35 +790,35 @@ class Engine(Endpoint):
         session.advance(REMOTE_CLOSE)
         del self.remote_sessions[channel]
         self.remote_link_count -= len(session.remote_links)
-        session.silence_remote()
+        session.stop_receiving()
         self.session_closed(session)
         self.backend.on_end(session, encoded)
-        if session.fault is None:
+        if session.error is None:
             self.report((ENDED, session, error))
 
     def _on_close(self, channel: int, fields: list[Any], encoded: bytes) -> None:
         """Stop reading. Writing may continue until our own close (Part 2, 2.4.6)."""
         error = read_error(fields)
         if not self.allows(REMOTE_CLOSE):
-            raise Fault(NOT_ALLOWED, "received close before open")
+            raise ProtocolError(NOT_ALLOWED, "received close before open")
         self.advance(REMOTE_CLOSE)
         self.backend.on_close(encoded)
         self.report((CLOSED, error))
-        self.stop_reading()
+        self._stop_reading()
 
     def receive_eof(self) -> None:
         """Handle the end of the input stream."""
-        if self.deaf:
+        if self.input_closed:
             return
         if not self._handshake.done:
-            self.fail(*self._handshake.cut_off(b"".join(self._chunks)))
+            self.fail(*self._handshake.eof_error(b"".join(self._chunks)))
             return
         missing = "answering our close" if self.local_closed else "an AMQP close"
         self.fail(CONNECTION_FORCED, f"the peer closed the socket without {missing}")
 
     def fail(self, condition: str, description: str) -> None:
         """Close the connection with an error, and report it once to the owner and, if possible, to the peer."""
-        if self.deaf:
+        if self.input_closed:
             return
         error = AmqpError(condition, description)
         self.error = self.error or error

@@ -60,11 +60,11 @@ class Delivery:
     mixed_states: bool = False
     """Whether its frames carried different states, which Part 4, 4.4.1 forbids in a transaction."""
     parts: list[bytes] | None = None
-    gathered: BytesIO | None = None
+    buffer: BytesIO | None = None
     """Collects a large message, and becomes the payload without another copy."""
     stream: IncomingStream | None = None
     """Set by an owner that reads the delivery while it arrives."""
-    announced: bool = False
+    partial_reported: bool = False
     """Whether PARTIAL was reported."""
     size: int = 0
 
@@ -102,16 +102,16 @@ class Delivery:
         if not payload:
             return
         self.parts.append(payload)
-        if (self.size > _MAX_PARTS_SIZE or len(self.parts) > _MAX_PARTS) and not self.link.stream_from:
-            if self.gathered is None:
-                self.gathered = BytesIO()
-            self.gathered.writelines(self.parts)
+        if (self.size > _MAX_PARTS_SIZE or len(self.parts) > _MAX_PARTS) and not self.link.stream_threshold:
+            if self.buffer is None:
+                self.buffer = BytesIO()
+            self.buffer.writelines(self.parts)
             self.parts.clear()
 
     def join_parts(self) -> bytes:
         """Return the complete payload and free the buffered parts."""
-        parts, gathered = self.parts or [], self.gathered
-        self.parts = self.gathered = None
+        parts, gathered = self.parts or [], self.buffer
+        self.parts = self.buffer = None
         if gathered is None:
             return parts[0] if len(parts) == 1 else b"".join(parts)
         gathered.writelines(parts)
@@ -121,7 +121,7 @@ class Delivery:
         """Discard the data received so far and return the OVERSIZE event."""
         self.oversize = True
         self.payload = b""
-        self.parts = self.gathered = None
+        self.parts = self.buffer = None
         if self.stream is not None:
             self.stream.drop()
         return (OVERSIZE, self.link, self)

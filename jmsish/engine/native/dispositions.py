@@ -5,11 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from jmsish.codec.frames import serial_difference
-from jmsish.engine.events import Event
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
-    from jmsish.engine.native.connection import Engine
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.session import EngineSession
 
@@ -50,7 +48,7 @@ def _scan_in_order(unsettled: dict[int, Delivery], first: int, span: int) -> tup
     return found, lookups
 
 
-class Rest:
+class PendingDisposition:
     """The unreported part of a disposition that covers very many deliveries.
 
     The engine reads no further frame until it is finished, which preserves frame order. Its deliveries are fixed
@@ -80,11 +78,3 @@ class Rest:
         batch = [delivery for delivery in batch if unsettled.get(delivery.id) is delivery]
         if batch and not session.discarding:
             session.apply_disposition(batch, self._state, self._settled)
-
-
-def go_on(engine: Engine) -> None:
-    engine.continue_disposition()
-
-
-def take_rest(engine: Engine) -> list[Event]:
-    return engine.finish_disposition()

@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish.codec import NULL, DecodeError, encode_binary, encode_string, encode_symbol, encode_symbols, encode_ubyte
-from jmsish.codec.conditions import CONNECTION_FORCED, DECODE_ERROR, FRAMING_ERROR, UNAUTHORIZED_ACCESS, Fault
+from jmsish.codec.conditions import CONNECTION_FORCED, DECODE_ERROR, FRAMING_ERROR, UNAUTHORIZED_ACCESS, ProtocolError
 from jmsish.codec.frames import (
     AMQP_HEADER,
     HEADER,
@@ -30,13 +30,13 @@ from jmsish.codec.frames import (
 )
 from jmsish.codec.performatives import decode_list
 from jmsish.codec.states import composite, typed_field
-from jmsish.codec.termini import names_of
+from jmsish.codec.termini import to_symbols
 from jmsish.engine.events import ASKED, AUTHENTICATED, JUDGED, Event
 from jmsish.sasl.mechanisms import SYSTEM_ERROR
-from jmsish.sasl.negotiation import Answer, ClientMechanism, SaslClient, SaslServer, ServerMechanism, Verdict
+from jmsish.sasl.negotiation import ClientMechanism, SaslClient, SaslServer, ServerMechanism, StepResult, Verdict
 from jmsish.types import Symbol
 
-__all__ = ["SASL_FRAME_LIMIT", "Handshake", "trouble"]
+__all__ = ["SASL_FRAME_LIMIT", "Handshake", "error_verdict"]
 
 SASL_FRAME_LIMIT = 16 * 1024
 """Larger than the 512 bytes of Part 5, 5.3.1, because access tokens need more."""
@@ -109,7 +109,9 @@ class Handshake:
                 end = self._read_sasl_frame(data, pos)
             elif self.phase == WAITING:
                 if len(data) - pos > WAITING_LIMIT:
-                    raise Fault(FRAMING_ERROR, f"the peer sent more than {WAITING_LIMIT} bytes during authentication")
+                    raise ProtocolError(
+                        FRAMING_ERROR, f"the peer sent more than {WAITING_LIMIT} bytes during authentication"
+                    )
                 return pos
             else:
                 end = self._read_header(data, pos)
@@ -122,7 +124,7 @@ class Handshake:
         events, self._events = self._events, []
         return events
 
-    def cut_off(self, unread: bytes) -> tuple[str, str]:
+    def eof_error(self, unread: bytes) -> tuple[str, str]:
         """Return the error condition and description for an end of input in the current phase."""
         if self.phase == WAITING:
             return CONNECTION_FORCED, "the peer closed the socket while it was being authenticated"
@@ -163,7 +165,7 @@ class Handshake:
             self._first_header(header)
         elif self.phase == SASL_HEADER_AWAITED:
             if header == AMQP_HEADER:
-                raise Fault(
+                raise ProtocolError(
                     CONNECTION_FORCED, "the peer answered the SASL header with a plain AMQP one: it has no SASL"
                 )
             if header != SASL_HEADER:
@@ -171,7 +173,9 @@ class Handshake:
             self.phase = MECHANISMS
         else:
             if header == SASL_HEADER and not self._is_server:
-                raise Fault(UNAUTHORIZED_ACCESS, "the peer requires SASL, but it is disabled for this connection")
+                raise ProtocolError(
+                    UNAUTHORIZED_ACCESS, "the peer requires SASL, but it is disabled for this connection"
+                )
             if header != AMQP_HEADER:
                 self._reject_header(header)
             if self._is_server:
@@ -200,8 +204,10 @@ class Handshake:
             if header in (SASL_HEADER, AMQP_HEADER):
                 requested = "AMQP 1.0 with SASL" if header == SASL_HEADER else "AMQP 1.0 without SASL"
                 expected = "AMQP 1.0 with SASL" if wants_sasl else "AMQP 1.0 without SASL"
-                raise Fault(FRAMING_ERROR, f"protocol mismatch: the peer requested {requested}, expected {expected}")
-        raise Fault(
+                raise ProtocolError(
+                    FRAMING_ERROR, f"protocol mismatch: the peer requested {requested}, expected {expected}"
+                )
+        raise ProtocolError(
             FRAMING_ERROR, f"protocol mismatch: the peer speaks {name_foreign_protocol(header)}, not {expected}"
         )
 
@@ -216,23 +222,25 @@ class Handshake:
         size: int
         size, offset, frame_type, _ = HEADER.unpack_from(data, pos)
         if size > SASL_FRAME_LIMIT:
-            raise Fault(FRAMING_ERROR, f"SASL frame of {size} bytes exceeds the limit of {SASL_FRAME_LIMIT}")
+            raise ProtocolError(FRAMING_ERROR, f"SASL frame of {size} bytes exceeds the limit of {SASL_FRAME_LIMIT}")
         if size < 8 or offset < 2 or offset * 4 > size:
-            raise Fault(FRAMING_ERROR, f"invalid SASL frame of {size} bytes with a data offset of {offset} words")
+            raise ProtocolError(
+                FRAMING_ERROR, f"invalid SASL frame of {size} bytes with a data offset of {offset} words"
+            )
         if frame_type != SASL_FRAME:
-            raise Fault(FRAMING_ERROR, f"unexpected frame of type {frame_type} during the SASL exchange")
+            raise ProtocolError(FRAMING_ERROR, f"unexpected frame of type {frame_type} during the SASL exchange")
         end: int = pos + size
         if end > len(data):
             return pos
         try:
             self._on_frame(data, pos + offset * 4, end)
         except (DecodeError, IndexError) as error:
-            raise Fault(DECODE_ERROR, f"SASL frame cannot be decoded: {error}") from None
+            raise ProtocolError(DECODE_ERROR, f"SASL frame cannot be decoded: {error}") from None
         return end
 
     def _on_frame(self, data: bytes, pos: int, end: int) -> None:
         if pos == end:
-            raise Fault(FRAMING_ERROR, "received an empty SASL frame")
+            raise ProtocolError(FRAMING_ERROR, "received an empty SASL frame")
         descriptor, pos = read_descriptor(data, pos)
         if isinstance(descriptor, str):
             code = _SYMBOLS.get(descriptor, -1)
@@ -242,7 +250,7 @@ class Handshake:
         expected = {MECHANISMS: (_MECHANISMS,), OUTCOME: (_CHALLENGE, _OUTCOME), INIT: (_INIT,), RESPONSE: (_RESPONSE,)}
         if name is None or code not in expected[self.phase]:
             names = " or ".join(_NAMES[allowed] for allowed in expected[self.phase])
-            raise Fault(FRAMING_ERROR, f"unexpected SASL frame {name or repr(descriptor)}, expected {names}")
+            raise ProtocolError(FRAMING_ERROR, f"unexpected SASL frame {name or repr(descriptor)}, expected {names}")
         fields = decode_list(data, pos, end, f"sasl-{name}")
         if self._is_server:
             self._on_response(fields)
@@ -260,7 +268,7 @@ class Handshake:
 
     def _on_mechanisms(self, fields: list[Any]) -> None:
         assert self.client is not None
-        self.offered = names_of(fields[0] if fields else None, "sasl-mechanisms.sasl-server-mechanisms")
+        self.offered = to_symbols(fields[0] if fields else None, "sasl-mechanisms.sasl-server-mechanisms")
         self._chosen = self.client.choose(self.offered)
         initial = self._chosen.start()
         self._send(
@@ -279,9 +287,9 @@ class Handshake:
             user = self.client.credentials.username
             subject = f"user {user!r}" if user is not None else "the connection"
             reason = _FAILURE_REASONS.get(code, f"code {code}")
-            if self._chosen.complaint:
-                reason += f" ({self._chosen.complaint})"
-            raise Fault(
+            if self._chosen.failure_detail:
+                reason += f" ({self._chosen.failure_detail})"
+            raise ProtocolError(
                 UNAUTHORIZED_ACCESS if code == _AUTH else CONNECTION_FORCED,
                 f"SASL {self._chosen.name} failed for {subject}: {reason}",
             )
@@ -309,16 +317,16 @@ class Handshake:
         assert self._exchange is not None
         try:
             result = self._exchange.step(response)
-        except Fault:
+        except ProtocolError:
             raise
         except Exception as error:  # Raised by the application's authenticator. The peer gets no details.
-            result = trouble(error)
+            result = error_verdict(error)
         self._handle_result(result)
 
-    def _handle_result(self, result: Answer) -> None:
+    def _handle_result(self, result: StepResult) -> None:
         """Send the result of a step, or hand it to the owner if it is deferred or needs approval."""
         assert self.server is not None
-        if isinstance(result, Verdict) and self.server.judged:
+        if isinstance(result, Verdict) and self.server.defer_verdict:
             self.phase = WAITING
             self._events.append((JUDGED, result))
         elif isinstance(result, (bytes, Verdict)):
@@ -327,7 +335,7 @@ class Handshake:
             self.phase = WAITING
             self._events.append((ASKED, result))
 
-    def decide(self, result: bytes | Verdict) -> None:
+    def resume(self, result: bytes | Verdict) -> None:
         """Send the challenge or outcome that the exchange is waiting for. Raises ProtocolError."""
         if self.phase == WAITING:
             self._send_result(result)
@@ -341,9 +349,9 @@ class Handshake:
             self._send(_OUTCOME, encode_ubyte(_OK), NULL if additional is None else encode_binary(additional))
             self._events.append((AUTHENTICATED, result.identity, self._mechanism))
             self.phase = AMQP_HEADER_AWAITED
-        elif result.parting is not None:
+        elif result.error_challenge is not None:
             self._pending_rejection = result
-            self._send(_CHALLENGE, encode_binary(result.parting))
+            self._send(_CHALLENGE, encode_binary(result.error_challenge))
             self.phase = RESPONSE
         else:
             self._deny(result)
@@ -351,14 +359,14 @@ class Handshake:
     def _count_round(self) -> None:
         self._rounds += 1
         if self._rounds > MAX_ROUNDS:
-            raise Fault(UNAUTHORIZED_ACCESS, f"the SASL exchange needs more than {MAX_ROUNDS} challenges")
+            raise ProtocolError(UNAUTHORIZED_ACCESS, f"the SASL exchange needs more than {MAX_ROUNDS} challenges")
 
     def _deny(self, verdict: Verdict) -> None:
         """Send a failed outcome and close. Pipelined frames get no response."""
         self._send(_OUTCOME, encode_ubyte(verdict.code))
-        raise Fault(UNAUTHORIZED_ACCESS, f"SASL {self._mechanism}: {verdict.reason}")
+        raise ProtocolError(UNAUTHORIZED_ACCESS, f"SASL {self._mechanism}: {verdict.reason}")
 
 
-def trouble(error: BaseException) -> Verdict:
+def error_verdict(error: BaseException) -> Verdict:
     """Return the verdict for an authenticator that raised. The message is omitted because it may hold secrets."""
     return Verdict(None, code=SYSTEM_ERROR, reason=f"the authenticator raised {type(error).__name__}")

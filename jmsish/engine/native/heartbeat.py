@@ -6,7 +6,7 @@ early.
 
 from __future__ import annotations
 
-from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, Fault
+from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, ProtocolError
 from jmsish.codec.states import UINT_MAX
 
 
@@ -37,7 +37,9 @@ class Heartbeat:
         if self._open_deadline is None:
             self._open_deadline = now + self._open_timeout
         if now >= self._open_deadline:
-            raise Fault(CONNECTION_FORCED, f"the peer did not open the connection within {self._open_timeout:g} s")
+            raise ProtocolError(
+                CONNECTION_FORCED, f"the peer did not open the connection within {self._open_timeout:g} s"
+            )
         return self._open_deadline
 
     def begin_frame(self) -> None:
@@ -50,14 +52,14 @@ class Heartbeat:
             self._idle_deadline = now + self._idle_timeout
         if self._idle_deadline is not None and now >= self._idle_deadline:
             text = f"local-idle-timeout expired: nothing received for {self._idle_timeout:g} s"
-            raise Fault(RESOURCE_LIMIT_EXCEEDED, text)
+            raise ProtocolError(RESOURCE_LIMIT_EXCEEDED, text)
 
         if not partial_frame or self._frame_timeout is None:
             self._frame_deadline = None
         elif self._frame_deadline is None:
             self._frame_deadline = now + self._frame_timeout
         if self._frame_deadline is not None and now >= self._frame_deadline:
-            raise Fault(RESOURCE_LIMIT_EXCEEDED, f"a frame was not completed within {self._frame_timeout:g} s")
+            raise ProtocolError(RESOURCE_LIMIT_EXCEEDED, f"a frame was not completed within {self._frame_timeout:g} s")
 
         due = False
         if remote_timeout_ms:

@@ -20,18 +20,18 @@ from jmsish.codec.conditions import (
     FRAME_SIZE_TOO_SMALL,
     RESOURCE_LIMIT_EXCEEDED,
     EngineStateError,
-    Fault,
     PeerLimitError,
+    ProtocolError,
 )
 from jmsish.codec.frames import serial_difference
 from jmsish.codec.performatives import Attach, encode_attach
 from jmsish.codec.states import AmqpError, DeliveryState
 from jmsish.codec.termini import Terminus
-from jmsish.engine.events import ABORTED, ARRIVED, DELIVERED, DETACHED, OVERSIZE_ENDED, PARTIAL, Event
+from jmsish.engine.events import ABORTED, ARRIVED, DELIVERED, DETACHED, OVERSIZE_ENDED, PARTIAL
 from jmsish.engine.native import endpoint
 from jmsish.engine.native.delivery import UNSENT, Delivery
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTELY_OPEN, Endpoint
-from jmsish.engine.native.transfers import Outgoing
+from jmsish.engine.native.transfers import OutgoingTransfer
 
 if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
@@ -58,7 +58,7 @@ def fast_key(channel: int, handle: int) -> bytes:
     return b"\x02\x00%c%c\x00\x53\x14\xc0\x10\x05\x52%c\x70" % (channel >> 8, channel & 0xFF, handle)
 
 
-class LinkError(Fault):
+class LinkError(ProtocolError):
     """A protocol violation that detaches one link."""
 
     def __init__(self, condition: str, description: str, link: Link) -> None:
@@ -74,20 +74,20 @@ class Link(Endpoint):
         "awaiting_drain",
         "context",
         "credit",
-        "credit_heard",
+        "remote_credit",
         "current",
         "desired_capabilities",
         "discarded",
         "discarding",
         "drain",
-        "echo_asked",
+        "echo_requested",
         "fast_key",
         "fast_limit",
         "fast_size",
         "fast_state",
         "fast_state_key",
         "fast_state_tail",
-        "fault",
+        "error",
         "flow_properties",
         "granted",
         "handle",
@@ -97,10 +97,10 @@ class Link(Endpoint):
         "is_sender",
         "limit",
         "max_message_size",
-        "mute",
+        "muted",
         "name",
         "offered_capabilities",
-        "overtakes",
+        "overtakes_dispositions",
         "payload_limit",
         "properties",
         "queued",
@@ -119,7 +119,7 @@ class Link(Endpoint):
         "session",
         "snd_settle_mode",
         "source",
-        "stream_from",
+        "stream_threshold",
         "target",
         "unsent",
     )
@@ -137,15 +137,15 @@ class Link(Endpoint):
         self.initial_delivery_count = 0
         self.drain = False
         self.relays_echo = False  # The owner, not the engine, responds to echo requests.
-        self.echo_asked = False
-        self.mute = False
+        self.echo_requested = False
+        self.muted = False
         # Sender: transfers may be written before earlier dispositions, which lets those form longer ranges.
-        self.overtakes = False
+        self.overtakes_dispositions = False
         # Why the engine detached the link. If our attach is still to be sent, the detach follows it.
-        self.fault: AmqpError | None = None
+        self.error: AmqpError | None = None
         # Sender: `held` deliveries wait for revoked credit; `unsent` ones were abandoned when the link closed.
         self.queued = 0
-        self.held: deque[Outgoing] = deque()
+        self.held: deque[OutgoingTransfer] = deque()
         self.unsent: list[Delivery] = []
         self.awaiting_drain = False
         self.fast_size = -1
@@ -160,12 +160,12 @@ class Link(Endpoint):
         self.discarding = False
         self.discarded = 0
         # Receiver: report PARTIAL when an incomplete delivery exceeds this many bytes; 0 disables it.
-        self.stream_from = 0
+        self.stream_threshold = 0
         self.fast_limit = 0
         self.payload_limit = -1
         # From the peer's latest flow.
         self.available: int | None = None
-        self.credit_heard: int | None = None
+        self.remote_credit: int | None = None
         self.flow_properties: Mapping[Any, Any] | None = None
         # From the local and remote attach frames.
         self.source: Terminus | None = None
@@ -241,9 +241,9 @@ class Link(Endpoint):
                 self.open_local()
             except PeerLimitError as error:
                 self._refuse_over_limit(error)
-            if self.fault is not None and self.local_open:
-                self._close_local(True, self.fault)
-        elif not self.mute:
+            if self.error is not None and self.local_open:
+                self._close_local(True, self.error)
+        elif not self.muted:
             raise EngineStateError(f"the link {self.name!r} is already attached")
 
     def _refuse_over_limit(self, limit: PeerLimitError) -> None:
@@ -259,9 +259,9 @@ class Link(Endpoint):
         except PeerLimitError:
             self.session.fail(error)
             return
-        if self.fault is None:
+        if self.error is None:
             self._close_local(True, error)
-            self.fault = error
+            self.error = error
             self.session.engine.report((DETACHED, self, True, error))
 
     def open_local(self, initial_delivery_count: int = 0) -> None:
@@ -269,7 +269,7 @@ class Link(Endpoint):
         session = self.session
         if not session.local_open:
             raise EngineStateError("a link needs a session that has begun and not ended")
-        handle = session.free_handle()
+        handle = session.allocate_handle()
         if self.is_sender:
             # Keep any credit from a flow that was pipelined behind the peer's attach.
             self.initial_delivery_count = initial_delivery_count
@@ -295,11 +295,11 @@ class Link(Endpoint):
         session.links[handle] = self
         session.flush_dispositions()
         session.engine.out_size += session.engine.backend.write_attach(self, body)
-        self.arm()
+        self.enable_fast_path()
 
-    def arm(self) -> None:
+    def enable_fast_path(self) -> None:
         """Enable the fast paths for transfers if the link's state allows them."""
-        if self.state != endpoint.OPENED or self.mute or self.session.mute:
+        if self.state != endpoint.OPENED or self.muted or self.session.muted:
             return
         engine, session = self.session.engine, self.session
         if self.is_sender:
@@ -310,13 +310,13 @@ class Link(Endpoint):
             self.payload_limit = self.max_message_size or engine.max_frame_size
             self.fast_limit = min(engine.max_frame_size, self.payload_limit + FAST_LAYOUT_SIZE)
             self.fast_key = fast_key(session.remote_channel, self.remote_handle)
-            engine.fast[self.fast_key] = self
+            engine.fast_links[self.fast_key] = self
 
-    def disarm(self) -> None:
+    def disable_fast_path(self) -> None:
         self.fast_size = -1
         self.payload_limit = -1
         if not self.is_sender:
-            self.session.engine.fast.pop(self.fast_key, None)
+            self.session.engine.fast_links.pop(self.fast_key, None)
 
     def detach(self, *, closed: bool = True, error: AmqpError | None = None) -> None:
         """Send the detach frame, unless already detached. Queued deliveries move to ``unsent``."""
@@ -328,13 +328,13 @@ class Link(Endpoint):
     def _close_local(self, closed: bool, error: AmqpError | None) -> None:
         silent = self.session.silent
         self.advance(LOCAL_CLOSE)
-        self.silence()
+        self.stop_writing()
         self.discarding = True
         self.session.link_closed(self)
         if not silent:
             engine = self.session.engine
             self.session.flush_dispositions()
-            engine.out_size += engine.backend.write_detach(self, closed, engine.fit(error))
+            engine.out_size += engine.backend.write_detach(self, closed, engine.truncate_error(error))
 
     def forget_current(self) -> None:
         """Stop waiting for the rest of the delivery that is arriving."""
@@ -342,10 +342,10 @@ class Link(Endpoint):
             self.session.forget(self.current)
             self.current = None
 
-    def silence(self) -> None:
+    def stop_writing(self) -> None:
         """Stop writing frames other than the detach, and move queued deliveries to ``unsent``."""
-        self.mute = True
-        self.disarm()
+        self.muted = True
+        self.disable_fast_path()
         session = self.session
         if not self.is_sender or not (session.backlog or self.held):
             return
@@ -371,11 +371,11 @@ class Link(Endpoint):
         if self.allows(LOCAL_CLOSE):
             self._close_local(True, error)
         else:
-            self.fault = error
-            self.silence()
+            self.error = error
+            self.stop_writing()
             self.session.link_closed(self)
         self.session.engine.report((DETACHED, self, True, error))
-        self.fault = error
+        self.error = error
 
     # Credit
 
@@ -385,7 +385,7 @@ class Link(Endpoint):
         """Set a receiver's credit to the absolute value ``credit``."""
         if self.is_sender:
             raise EngineStateError("only a receiver grants credit")
-        if not self.attached and not (self.mute or self.session.silent):
+        if not self.attached and not (self.muted or self.session.silent):
             raise EngineStateError(f"the link {self.name!r} is not attached")
         self.limit = (self.delivery_count + credit) & _MASK
         if serial_difference(self.limit, self.granted) > 0:
@@ -396,7 +396,7 @@ class Link(Endpoint):
 
     def drained(self) -> None:
         """Complete a requested drain: give up the sender's remaining credit and notify the peer."""
-        if not self.drain or self.mute:
+        if not self.drain or self.muted:
             return
         if self.queued > len(self.held):
             self.awaiting_drain = True
@@ -438,7 +438,7 @@ class Link(Endpoint):
             session.next_delivery_id = (delivery_id + 1) & _MASK
             session.remote_left = window - 1
             self.credit = credit - 1
-            if session.batch_state is not None and not self.overtakes:
+            if session.batch_state is not None and not self.overtakes_dispositions:
                 session.flush_dispositions()
             engine = session.engine
             delivery = Delivery(self, delivery_id, None, payload, settled, False, context)
@@ -460,7 +460,7 @@ class Link(Endpoint):
             return delivery
         return self._enqueue(payload, state, settled, context, tag, message_format)
 
-    def send_anew(
+    def send_with_prefix(
         self, head: bytes, payload: bytes, start: int, *, state: DeliveryState | None, settled: bool, context: Any
     ) -> Delivery:
         """Send ``head + payload[start:]`` without copying a large payload to join them."""
@@ -494,8 +494,8 @@ class Link(Endpoint):
         delivery.state = state
         if message_format:
             delivery.message_format = message_format
-        if self.mute or self.session.silent:
-            if self.local_closed and self.fault is None and not self.session.silent and not self.remote_closed:
+        if self.muted or self.session.silent:
+            if self.local_closed and self.error is None and not self.session.silent and not self.remote_closed:
                 raise EngineStateError(f"the link {self.name!r} is detached")
             self.unsent.append(delivery)
             return delivery
@@ -505,8 +505,8 @@ class Link(Endpoint):
             raise ValueError(f"no credit on the link {self.name!r}")
         self.credit -= 1
         self.queued += 1
-        self.session.backlog.append(Outgoing(delivery, head, start))
-        self.session.pump()
+        self.session.backlog.append(OutgoingTransfer(delivery, head, start))
+        self.session.write_backlog()
         return delivery
 
     def abort(self, delivery: Delivery) -> None:
@@ -573,10 +573,10 @@ class Link(Endpoint):
             # An aborted delivery is implicitly settled and its data is discarded (Part 2, 2.6.14).
             delivery.aborted = delivery.complete = True
             delivery.settled = delivery.remote_settled = True
-            delivery.parts = delivery.gathered = None
+            delivery.parts = delivery.buffer = None
             self.session.forget(delivery)
             self.current = None
-            self.arm()
+            self.enable_fast_path()
             report((ABORTED, self, delivery))
             return
         delivery.size += len(payload)
@@ -587,7 +587,7 @@ class Link(Endpoint):
             delivery.stream.add(payload)
             if not more:
                 self.current = None
-                self.arm()
+                self.enable_fast_path()
                 delivery.complete = True
                 report((ARRIVED, self, delivery))
             return
@@ -596,13 +596,13 @@ class Link(Endpoint):
             self.session.engine.count_unfinished(len(payload))
             if self.current is None:
                 self.current = delivery
-                self.disarm()
-            if self.stream_from and delivery.size > self.stream_from and not delivery.announced:
-                delivery.announced = True
+                self.disable_fast_path()
+            if self.stream_threshold and delivery.size > self.stream_threshold and not delivery.partial_reported:
+                delivery.partial_reported = True
                 report((PARTIAL, self, delivery))
             return
         self.current = None
-        self.arm()
+        self.enable_fast_path()
         delivery.payload = delivery.join_parts()
         delivery.complete = True
         report((DELIVERED, self, delivery))
@@ -615,10 +615,10 @@ class Link(Endpoint):
         """
         if not more:
             self.current = None
-            self.arm()
+            self.enable_fast_path()
         elif self.current is None:
             self.current = delivery
-            self.disarm()
+            self.disable_fast_path()
         engine = self.session.engine
         if not delivery.oversize:
             delivery.complete = not more
@@ -637,11 +637,7 @@ class Link(Endpoint):
         self.discarded += size
         limit = self.session.engine.discard_limit
         if self.discarded > limit:
-            raise Fault(
+            raise ProtocolError(
                 RESOURCE_LIMIT_EXCEEDED,
                 f"received more than {limit} bytes on the link {self.name!r} after it was detached",
             )
-
-
-def limit_messages(engine: Any, limit: int, events: list[Event]) -> None:
-    engine.limit_message_size(limit, events)

@@ -34,9 +34,9 @@ from jmsish.codec.conditions import (
     UNATTACHED_HANDLE,
     WINDOW_VIOLATION,
     EngineStateError,
-    Fault,
     PeerLimitError,
-    SessionFault,
+    ProtocolError,
+    SessionError,
 )
 from jmsish.codec.frames import read_fields, serial_difference
 from jmsish.codec.performatives import (
@@ -60,11 +60,11 @@ from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState, de
 from jmsish.codec.termini import Terminus
 from jmsish.engine.events import ATTACHED, DETACHED, DISPOSED, ENDED, FLOWED, MISSED
 from jmsish.engine.native.delivery import UNSENT, Delivery
-from jmsish.engine.native.dispositions import Rest, find_range
+from jmsish.engine.native.dispositions import PendingDisposition, find_range
 from jmsish.engine.native.endpoint import ENDED as ENDED_STATE
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.native.link import Link, LinkError
-from jmsish.engine.native.transfers import Outgoing, Share
+from jmsish.engine.native.transfers import OutgoingTransfer, WindowShare
 
 if TYPE_CHECKING:
     from jmsish.engine.native.connection import Engine
@@ -109,7 +109,7 @@ class EngineSession(Endpoint):
     """A session, created by :meth:`Engine.begin` or by the peer's begin frame."""
 
     __slots__ = (
-        "awaiting",
+        "awaiting_attach",
         "backlog",
         "batch_first",
         "batch_is_receiver",
@@ -120,19 +120,19 @@ class EngineSession(Endpoint):
         "context",
         "discarding",
         "engine",
-        "fault",
+        "error",
         "first_incoming_id",
         "has_received",
-        "held_back",
+        "window_paused",
         "incoming",
         "incoming_end",
         "incoming_left",
         "incoming_window",
         "initial_outgoing_id",
         "links",
-        "looked_in_vain",
+        "wasted_lookups",
         "low_mark",
-        "mute",
+        "muted",
         "next_delivery_id",
         "outgoing",
         "remote_channel",
@@ -142,7 +142,7 @@ class EngineSession(Endpoint):
         "remote_links",
         "share",
         "unread",
-        "wanted",
+        "waiters",
     )
 
     def __init__(self, engine: Engine, context: Any = None, next_outgoing_id: int = 0) -> None:
@@ -158,24 +158,24 @@ class EngineSession(Endpoint):
         self.has_received = False
         self.links: dict[int, Link] = {}
         self.remote_links: dict[int, Link] = {}
-        self.awaiting: dict[tuple[str, bool], list[Link]] = {}
-        self.mute = False
+        self.awaiting_attach: dict[tuple[str, bool], list[Link]] = {}
+        self.muted = False
         self.discarding = False
-        self.fault: AmqpError | None = None
+        self.error: AmqpError | None = None
         self.incoming_window = engine.incoming_window
         self.incoming_left = self.incoming_window
         self.incoming_end = self.incoming_window
         self.low_mark = self.incoming_window // 2  # Reopen the window at this many frames left; -1 if a flow is due.
         self.unread = 0  # Bytes buffered in incoming streams.
-        self.wanted = 0
-        self.held_back = False
-        self.share = Share() if engine.shares_windows else None
+        self.waiters = 0
+        self.window_paused = False
+        self.share = WindowShare() if engine.shares_windows else None
         self.remote_left = 0
         self.remote_end = self.initial_outgoing_id = next_outgoing_id
         self.remote_handle_max = _MASK
         self.next_delivery_id = next_outgoing_id
-        self.looked_in_vain = 0
-        self.backlog: deque[Outgoing] = deque()
+        self.wasted_lookups = 0
+        self.backlog: deque[OutgoingTransfer] = deque()
         self.batch_state: DeliveryState | None = None
         self.batch_first = 0
         self.batch_next = _NO_RANGE
@@ -188,7 +188,7 @@ class EngineSession(Endpoint):
     @property
     def silent(self) -> bool:
         """Whether the session has ended locally or the connection has closed."""
-        return self.mute or self.engine.mute
+        return self.muted or self.engine.mute
 
     @property
     def next_incoming_id(self) -> int:
@@ -206,12 +206,12 @@ class EngineSession(Endpoint):
         self.remote_left = serial_difference(next_id, sent) + window
         self.remote_end = (sent + self.remote_left) & _MASK
         if self.share is not None:
-            self.share.heard(next_id, window)
+            self.share.on_flow_received(next_id, window)
 
     def blocks(self, link: Link) -> bool:
         """Return whether a message sent on ``link`` now would have to wait behind the backlog."""
         share, waiting = self.share, len(self.backlog)
-        return waiting > 0 and (share is None or waiting > len(share.passed) or link in share.passed)
+        return waiting > 0 and (share is None or waiting > len(share.skipped) or link in share.skipped)
 
     def narrow_window(self, frames: int) -> None:
         """Reduce the incoming window to ``frames``, at least 1. Call this before sending the begin."""
@@ -222,16 +222,16 @@ class EngineSession(Endpoint):
 
     def set_waiting(self, waiting: bool) -> None:
         """Register or unregister a caller that waits for input. The window stays open while there is one."""
-        self.wanted += 1 if waiting else -1
+        self.waiters += 1 if waiting else -1
         self.update_backpressure()
 
     def update_backpressure(self) -> None:
         """Pause the incoming window while streams hold too much unread data and no caller waits for input."""
-        paused = self.unread >= self.engine.unread_limit and not self.wanted
-        if paused is self.held_back:
+        paused = self.unread >= self.engine.unread_limit and not self.waiters
+        if paused is self.window_paused:
             return
-        self.held_back = paused
-        if not paused and (self.low_mark < 0 or (self.share is not None and self.share.wants_flow)):
+        self.window_paused = paused
+        if not paused and (self.low_mark < 0 or (self.share is not None and self.share.needs_flow)):
             self._schedule_flow()
 
     def _schedule_flow(self) -> None:
@@ -242,13 +242,13 @@ class EngineSession(Endpoint):
 
     def accept_begin(self) -> None:
         """Respond to the peer's begin."""
-        if self.mute or self.engine.mute:
+        if self.muted or self.engine.mute:
             return
         try:
             self.open_local(self.remote_channel)
         except PeerLimitError as error:
             # The peer's own channel-max leaves no channel for the response, so only the connection can report it.
-            self.mute_all()
+            self.stop_writing()
             self.engine.fail(error.condition, error.description)
 
     def open_local(self, remote_channel: int | None = None) -> None:
@@ -258,7 +258,7 @@ class EngineSession(Endpoint):
             raise EngineStateError("a session needs an open connection")
         if not self.allows(LOCAL_OPEN):
             raise EngineStateError("the session has already begun")
-        self.channel = engine.free_channel()
+        self.channel = engine.allocate_channel()
         begin = Begin(remote_channel, self.next_outgoing_id, self.incoming_left, OUTGOING_WINDOW, HANDLE_MAX)
         size, channel = engine.backend.write_begin(self, begin)
         engine.out_size += size
@@ -268,19 +268,19 @@ class EngineSession(Endpoint):
             engine.awaiting_begin.append((channel, self))
         if self.low_mark < 0:
             engine.unflushed.append(self)
-        if self.fault is not None:
-            self._close_local(self.fault)
+        if self.error is not None:
+            self._close_local(self.error)
 
     def end(self, error: AmqpError | None = None) -> None:
         """Send the end frame, unless already ended."""
         if self.allows(LOCAL_CLOSE) and not self.engine.mute:
             self._close_local(error)
-        self.mute_all()
+        self.stop_writing()
 
     def _close_local(self, error: AmqpError | None) -> None:
         self.flush_dispositions()
-        self.engine.out_size += self.engine.backend.write_end(self, self.engine.fit(error))
-        self.mute_all()
+        self.engine.out_size += self.engine.backend.write_end(self, self.engine.truncate_error(error))
+        self.stop_writing()
         self.advance(LOCAL_CLOSE)
         self.engine.session_closed(self)
 
@@ -291,24 +291,24 @@ class EngineSession(Endpoint):
             self._close_local(error)
         else:
             self.mute_links()
-        self.fault = error
+        self.error = error
         self.engine.report((ENDED, self, error))
 
-    def mute_all(self) -> None:
+    def stop_writing(self) -> None:
         """Stop writing frames for the session and its links."""
-        self.mute = True
+        self.muted = True
         self.batch_state = None
         self.batch_next = _NO_RANGE
         self.mute_links()
 
     def mute_links(self) -> None:
         for link in (*self.links.values(), *self.remote_links.values()):
-            link.silence()
+            link.stop_writing()
 
-    def silence_remote(self) -> None:
+    def stop_receiving(self) -> None:
         """Drop incomplete deliveries after the peer has ended the session."""
         for link in self.remote_links.values():
-            link.disarm()
+            link.disable_fast_path()
             link.forget_current()
 
     def dispose(self) -> None:
@@ -318,7 +318,7 @@ class EngineSession(Endpoint):
             link.dispose()
         for delivery in (*self.incoming.values(), *self.outgoing.values()):
             delivery.context = None
-        for table in (self.links, self.remote_links, self.awaiting, self.incoming, self.outgoing):
+        for table in (self.links, self.remote_links, self.awaiting_attach, self.incoming, self.outgoing):
             table.clear()
         self.backlog.clear()
         self.context = self.share = None
@@ -371,28 +371,28 @@ class EngineSession(Endpoint):
         return self._attach(link, 0)
 
     def _attach(self, link: Link, initial_delivery_count: int) -> Link:
-        if self.mute or self.engine.mute:
-            raise EngineStateError(self.engine.why_mute("the session has ended"))
+        if self.muted or self.engine.mute:
+            raise EngineStateError(self.engine.closed_reason("the session has ended"))
         key = (link.name, link.is_sender)
         other = self.engine.link_names.get(key)
         if other is not None and other.local_open:
             raise EngineStateError(f"a link named {link.name!r} is already attached in the same direction")
         link.open_local(initial_delivery_count)
         self.engine.link_names[key] = link
-        self.awaiting.setdefault(key, []).append(link)
+        self.awaiting_attach.setdefault(key, []).append(link)
         return link
 
     def _pop_awaiting(self, name: str, is_sender: bool) -> Link | None:
         """Remove and return the oldest link with this name and role that awaits the peer's attach."""
-        waiting = self.awaiting.get((name, is_sender))
+        waiting = self.awaiting_attach.get((name, is_sender))
         if not waiting:
             return None
         link = waiting.pop(0)
         if not waiting:
-            del self.awaiting[name, is_sender]
+            del self.awaiting_attach[name, is_sender]
         return link
 
-    def free_handle(self) -> int:
+    def allocate_handle(self) -> int:
         """Return an unused handle."""
         handle = len(self.links)
         if handle in self.links:
@@ -416,7 +416,7 @@ class EngineSession(Endpoint):
 
     def write_flow(self, *, echo: bool | None = None) -> None:
         """Send the session's flow state."""
-        if self.local_open and not self.mute:
+        if self.local_open and not self.muted:
             self._write_flow(None, Flow(*self._advertise_windows(), echo=echo))
 
     def _write_flow(self, link: Link | None, flow: Flow) -> None:
@@ -427,7 +427,7 @@ class EngineSession(Endpoint):
         self, link: Link, *, echo: bool | None = None, properties: Mapping[Any, Any] | None = None
     ) -> None:
         """Send the flow state of a link and its session."""
-        if link.mute or self.mute or not link.local_open:
+        if link.muted or self.muted or not link.local_open:
             return
         count: int | None = link.delivery_count
         credit, available = link.credit, None
@@ -447,12 +447,12 @@ class EngineSession(Endpoint):
         next_id = self.next_incoming_id
         share, window = self.share, self.incoming_window
         if share is not None:
-            share.told(self.held_back)
-        if self.held_back:
+            share.on_flow_sent(self.window_paused)
+        if self.window_paused:
             if share is None:
                 return next_id if known else None, self.incoming_left, self.next_outgoing_id, OUTGOING_WINDOW
             window //= 2  # A half window pauses large messages only; see WindowShare.
-        if self.incoming_left < window or not self.held_back:
+        if self.incoming_left < window or not self.window_paused:
             self.incoming_left = window
             self.incoming_end = (next_id + window) & _MASK
         # Use half of the advertised window. Frames allowed earlier may make incoming_left larger than that.
@@ -496,7 +496,7 @@ class EngineSession(Endpoint):
             if settled:
                 self.abort(delivery)
             return
-        if self.mute or self.engine.mute:
+        if self.muted or self.engine.mute:
             return
         if state is not None and len(state.encoded) + _DISPOSITION_OVERHEAD > self.engine.max_frame_out:
             raise EngineStateError(
@@ -562,13 +562,13 @@ class EngineSession(Endpoint):
 
     # Outgoing transfers
 
-    def pump(self) -> None:
+    def write_backlog(self) -> None:
         """Write queued transfers in order, as far as the window and link credit allow.
 
         A large message that has used up its share of the window is skipped, along with later messages on its link.
         """
         backlog, share = self.backlog, self.share
-        skipped: list[Outgoing] = []
+        skipped: list[OutgoingTransfer] = []
         blocked: set[Link] = set()
         while backlog and self.remote_left > 0 and not self.silent:
             item = backlog[0]
@@ -581,14 +581,14 @@ class EngineSession(Endpoint):
                 backlog.popleft()
                 if link.awaiting_drain:
                     link.drained()
-            elif share is not None and share.is_used_up and self.remote_left > 0:
+            elif share is not None and share.is_exhausted and self.remote_left > 0:
                 blocked.add(link)
                 skipped.append(backlog.popleft())
             else:
                 break
         if share is not None:
             backlog.extendleft(reversed(skipped))
-            share.passed = [item.delivery.link for item in skipped]
+            share.skipped = [item.delivery.link for item in skipped]
 
     def abort(self, delivery: Delivery) -> None:
         """Abort an outgoing delivery that has not been written completely."""
@@ -604,7 +604,7 @@ class EngineSession(Endpoint):
         if item.started:
             # The aborting transfer needs window too, so it keeps the delivery's place in the backlog.
             self.forget(delivery)
-            self.pump()
+            self.write_backlog()
         else:
             (self.backlog if item in self.backlog else link.held).remove(item)
             link.queued -= 1
@@ -617,16 +617,16 @@ class EngineSession(Endpoint):
         attach = read_attach(decode_list(data, pos, end, "attach"))
         if attach.handle > HANDLE_MAX:
             # A connection error by Part 2, 2.7.2.
-            raise Fault(FRAMING_ERROR, f"handle {attach.handle} exceeds the handle-max of {HANDLE_MAX}")
+            raise ProtocolError(FRAMING_ERROR, f"handle {attach.handle} exceeds the handle-max of {HANDLE_MAX}")
         if attach.handle in self.remote_links:
             name = self.remote_links[attach.handle].name
-            raise SessionFault(HANDLE_IN_USE, f"handle {attach.handle} is in use by the link {name!r}")
+            raise SessionError(HANDLE_IN_USE, f"handle {attach.handle} is in use by the link {name!r}")
         if not attach.is_receiver and attach.initial_delivery_count is None:
             # Part 2, 2.7.3: "This MUST NOT be null if role is sender".
-            raise SessionFault(INVALID_FIELD, f"the attach of {attach.name!r} as sender has no initial-delivery-count")
+            raise SessionError(INVALID_FIELD, f"the attach of {attach.name!r} as sender has no initial-delivery-count")
         engine = self.engine
         if engine.remote_link_count >= engine.limits.max_links:
-            raise Fault(RESOURCE_LIMIT_EXCEEDED, f"more than {engine.limits.max_links} links are attached")
+            raise ProtocolError(RESOURCE_LIMIT_EXCEEDED, f"more than {engine.limits.max_links} links are attached")
         link = self._pop_awaiting(attach.name, attach.is_receiver)
         if link is None:
             link = self._create_link(attach)
@@ -636,7 +636,7 @@ class EngineSession(Endpoint):
         engine.remote_link_count += 1
         engine.backend.on_attach(link, data[pos:end])
         if not link.local_closed:
-            link.arm()
+            link.enable_fast_path()
             self.engine.report((ATTACHED, link))
 
     def _create_link(self, attach: Attach) -> Link:
@@ -660,10 +660,10 @@ class EngineSession(Endpoint):
         link = self._remote_link(handle, "detach")
         del self.remote_links[handle]
         self.engine.remote_link_count -= 1
-        reported = link.fault is not None
+        reported = link.error is not None
         link.forget_current()
         link.advance(REMOTE_CLOSE)
-        link.silence()
+        link.stop_writing()
         self.link_closed(link)
         self.engine.backend.on_detach(link, data[pos:end])
         if not reported:
@@ -672,7 +672,7 @@ class EngineSession(Endpoint):
     def _remote_link(self, handle: int, frame: str) -> Link:
         link = self.remote_links.get(handle)
         if link is None:
-            raise SessionFault(UNATTACHED_HANDLE, f"received {frame} for unattached handle {handle}")
+            raise SessionError(UNATTACHED_HANDLE, f"received {frame} for unattached handle {handle}")
         return link
 
     def _on_flow(self, data: bytes, pos: int, end: int) -> None:
@@ -687,28 +687,28 @@ class EngineSession(Endpoint):
         # The local count is always right on an ordered connection.
         if handle is None and serial_difference(peer_outgoing_id, self.next_incoming_id) < 0:
             text = f"flow.next-outgoing-id {peer_outgoing_id} is behind the expected {self.next_incoming_id}"
-            raise SessionFault(WINDOW_VIOLATION, text)
+            raise SessionError(WINDOW_VIOLATION, text)
         link = None if handle is None else self._remote_link(handle, "flow")
         sent = self.next_outgoing_id
         if next_id is None:
             # The peer has not seen our begin yet, so its window starts at our first transfer-id.
             next_id = self.initial_outgoing_id
         if serial_difference(next_id, sent) > 0:
-            raise SessionFault(INVALID_FIELD, f"flow.next-incoming-id {next_id} is beyond the {sent} frames sent")
+            raise SessionError(INVALID_FIELD, f"flow.next-incoming-id {next_id} is beyond the {sent} frames sent")
         self.set_remote_window(next_id, window)
         if link is not None and not link.discarding:
             link.flow_properties = properties
-            link.echo_asked = bool(echo)
+            link.echo_requested = bool(echo)
             if link.is_sender:
                 link.on_receiver_flow(count, credit, bool(drain))
             else:
-                link.available, link.credit_heard = available, credit
+                link.available, link.remote_credit = available, credit
                 link.on_sender_flow(count)
             self.engine.report((FLOWED, link, properties))
         if not self.engine.backend.inline:
             self.engine.backend.on_flow(self, link, Flow(*fields))
         if self.backlog:
-            self.pump()
+            self.write_backlog()
         if echo:
             if link is None:
                 self.write_flow(echo=False)
@@ -720,7 +720,7 @@ class EngineSession(Endpoint):
         # Even an invalid transfer counts against the window (Part 2, 2.5.6).
         left = self.incoming_left - 1
         if left < 0:
-            raise SessionFault(WINDOW_VIOLATION, f"transfer exceeds the incoming window of {self.incoming_window}")
+            raise SessionError(WINDOW_VIOLATION, f"transfer exceeds the incoming window of {self.incoming_window}")
         self.incoming_left = left
         if left <= self.low_mark:
             self._schedule_flow()
@@ -731,11 +731,11 @@ class EngineSession(Endpoint):
         link = self._remote_link(handle, "transfer")
         share, backend = self.share, self.engine.backend
         if share is not None and (more or link.current is not None):
-            share.came += 1
-            if share.wants_flow and not self.held_back and self.low_mark >= 0:
+            share.received += 1
+            if share.needs_flow and not self.window_paused and self.low_mark >= 0:
                 self._schedule_flow()
         if link.is_sender:
-            raise SessionFault(NOT_ALLOWED, f"received a transfer on handle {handle}, but the peer is its receiver")
+            raise SessionError(NOT_ALLOWED, f"received a transfer on handle {handle}, but the peer is its receiver")
         if link.discarding:
             self._report_missed(f"the link {link.name!r}", state, aborted)
             link.count_discarded(end - pos)
@@ -749,7 +749,7 @@ class EngineSession(Endpoint):
                 delivery = self._start_delivery(link, fields)
             else:
                 self._continue_delivery(delivery, fields)
-        except (LinkError, SessionFault):
+        except (LinkError, SessionError):
             if delivery is not None and state is None:
                 state = delivery.remote_state
             self._report_missed(f"the link {link.name!r}", state, aborted)
@@ -760,11 +760,11 @@ class EngineSession(Endpoint):
         _, delivery_id, tag, message_format, settled, _, mode, state, _, _, _ = fields
         if delivery_id is None or tag is None:
             missing = "delivery-id" if delivery_id is None else "delivery-tag"
-            raise SessionFault(INVALID_FIELD, f"the first transfer of a delivery has no {missing}")
+            raise SessionError(INVALID_FIELD, f"the first transfer of a delivery has no {missing}")
         if len(tag) > _MAX_TAG_SIZE:
-            raise SessionFault(INVALID_FIELD, f"delivery-tag of {len(tag)} bytes exceeds the limit of {_MAX_TAG_SIZE}")
+            raise SessionError(INVALID_FIELD, f"delivery-tag of {len(tag)} bytes exceeds the limit of {_MAX_TAG_SIZE}")
         if delivery_id in self.incoming:
-            raise SessionFault(INVALID_FIELD, f"delivery-id {delivery_id} is in use by an unsettled delivery")
+            raise SessionError(INVALID_FIELD, f"delivery-id {delivery_id} is in use by an unsettled delivery")
         if mode is not None and mode > link.rcv_settle_mode:
             # Part 2, 2.7.5: "if the negotiated link value is first, then it is illegal to set this field to second".
             raise LinkError(
@@ -781,7 +781,7 @@ class EngineSession(Endpoint):
             # A session's first delivery always takes the general path, which spares the fast paths this check.
             self.has_received, self.first_incoming_id = True, delivery_id
             for other in self.remote_links.values():
-                other.arm()
+                other.enable_fast_path()
         delivery = Delivery(link, delivery_id, tag, b"", bool(settled), bool(settled))
         delivery.complete = False
         delivery.remote_state = state
@@ -798,12 +798,12 @@ class EngineSession(Endpoint):
         _, delivery_id, tag, message_format, settled, _, _, state, _, _, _ = fields
         link = delivery.link
         if delivery_id is not None and delivery_id != delivery.id:
-            raise SessionFault(
+            raise SessionError(
                 INVALID_FIELD,
                 f"delivery-id {delivery_id} in the middle of delivery {delivery.id} on the link {link.name!r}",
             )
         if tag is not None and tag != delivery.tag:
-            raise SessionFault(INVALID_FIELD, f"the delivery-tag changed in the middle of delivery {delivery.id}")
+            raise SessionError(INVALID_FIELD, f"the delivery-tag changed in the middle of delivery {delivery.id}")
         if message_format is not None and message_format != delivery.message_format:
             raise LinkError(INVALID_FIELD, f"the message-format changed in the middle of delivery {delivery.id}", link)
         if state != delivery.remote_state:
@@ -852,7 +852,7 @@ class EngineSession(Endpoint):
         if not engine.backend.inline:
             engine.backend.on_disposition(self, deliveries, bool(settled), state)
         if len(deliveries) > engine.limits.most_disposed:
-            engine.rest = Rest(self, deliveries, state, bool(settled))
+            engine.rest = PendingDisposition(self, deliveries, state, bool(settled))
             engine.rest.report(engine.limits.most_disposed)
         else:
             self.apply_disposition(deliveries, state, bool(settled))
@@ -864,15 +864,15 @@ class EngineSession(Endpoint):
         """
         span = (last - first) & _MASK
         if span >= 0x80000000 and last < first:
-            raise SessionFault(INVALID_FIELD, f"the disposition range from {first} to {last} is backwards")
+            raise SessionError(INVALID_FIELD, f"the disposition range from {first} to {last} is backwards")
         found, lookups = find_range(self.outgoing if is_outgoing else self.incoming, first, span, is_outgoing)
         wasted = lookups - len(found) if settled else lookups
         if wasted > FREE_LOOKUPS_PER_FRAME:
-            self.looked_in_vain += wasted - FREE_LOOKUPS_PER_FRAME
+            self.wasted_lookups += wasted - FREE_LOOKUPS_PER_FRAME
             sent = (self.next_delivery_id - self.initial_outgoing_id) & _MASK
-            if self.looked_in_vain > FREE_LOOKUPS_PER_DELIVERY * (sent + len(self.incoming)):
-                text = f"dispositions covered too many deliveries ({self.looked_in_vain}) without settling them"
-                raise SessionFault(RESOURCE_LIMIT_EXCEEDED, text)
+            if self.wasted_lookups > FREE_LOOKUPS_PER_DELIVERY * (sent + len(self.incoming)):
+                text = f"dispositions covered too many deliveries ({self.wasted_lookups}) without settling them"
+                raise SessionError(RESOURCE_LIMIT_EXCEEDED, text)
         return found
 
     def discard_frame(self, code: int, data: bytes, pos: int, end: int) -> None:
@@ -888,10 +888,6 @@ class EngineSession(Endpoint):
         """Report discarded transactional work, because its transaction must not commit without it."""
         if isinstance(state, TransactionalState) and not aborted:
             self.engine.report((MISSED, self, where, state))
-
-
-def narrow_window(session: EngineSession, frames: int) -> None:
-    session.narrow_window(frames)
 
 
 FRAME_HANDLERS: dict[int, Callable[[EngineSession, bytes, int, int], None]] = {

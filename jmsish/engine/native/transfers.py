@@ -15,7 +15,6 @@ from jmsish.types import Symbol
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
-    from jmsish.engine.native.connection import Engine
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
 
@@ -28,7 +27,7 @@ OUTPUT_LIMIT = 1 << 20
 """Segmentation pauses at this many bytes of pending output, so that a large message is not held in memory twice."""
 
 
-class Outgoing:
+class OutgoingTransfer:
     """A delivery in a session's backlog, with its write position."""
 
     __slots__ = ("_head", "_start", "delivery", "offset", "started")
@@ -53,7 +52,7 @@ class Outgoing:
             if self.delivery.aborted:
                 self._emit(session, b"", more=False)
                 return True
-            if session.share is not None and session.share.is_used_up and self._is_large(size):
+            if session.share is not None and session.share.is_exhausted and self._is_large(size):
                 return False
             if self._write_frame(session, size):
                 return True
@@ -113,13 +112,13 @@ class Outgoing:
 SHARED_WINDOWS: Final = Symbol("shared-windows")
 """The connection property that requests window sharing."""
 
-SHARE: Final = 24
+MAX_LARGE_FRAMES: Final = 24
 """Most large-message frames in flight per session. At a router's frame size this is 384 KiB, which keeps its input
 and output buffers together under 1 MB.
 """
 
 
-class Share:
+class WindowShare:
     """Keeps large messages from filling a session window that small messages also need.
 
     A window counts frames of any size. A narrow one slows small messages, a wide one buffers too much of an unread
@@ -132,29 +131,29 @@ class Share:
       of its widest window.
     """
 
-    __slots__ = ("came", "is_narrow", "passed", "told_narrow", "in_flight", "widest")
+    __slots__ = ("received", "is_narrow", "skipped", "sent_narrow", "in_flight", "widest")
 
     def __init__(self, window: int = 0) -> None:
         self.in_flight: deque[int] = deque()  # Transfer-ids that the peer has not counted yet.
         self.widest = window
         self.is_narrow = False
-        self.passed: list[Link] = []
+        self.skipped: list[Link] = []
         """The links of the skipped transfers at the front of the backlog."""
         # Large-message frames received since our last flow, and whether that flow paused them.
-        self.came = 0
-        self.told_narrow = False
+        self.received = 0
+        self.sent_narrow = False
 
     @property
-    def is_used_up(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether another frame of a large message has to wait."""
-        return self.is_narrow or len(self.in_flight) >= SHARE
+        return self.is_narrow or len(self.in_flight) >= MAX_LARGE_FRAMES
 
     @property
-    def wants_flow(self) -> bool:
+    def needs_flow(self) -> bool:
         """Whether the peer needs a flow to continue sending large messages."""
-        return self.told_narrow or self.came >= SHARE // 2
+        return self.sent_narrow or self.received >= MAX_LARGE_FRAMES // 2
 
-    def heard(self, next_id: int, window: int) -> None:
+    def on_flow_received(self, next_id: int, window: int) -> None:
         """Record the next-incoming-id and incoming-window of the peer's flow."""
         in_flight = self.in_flight
         while in_flight and serial_difference(next_id, in_flight[0]) > 0:
@@ -162,9 +161,9 @@ class Share:
         self.widest = max(self.widest, window)
         self.is_narrow = 2 * window <= self.widest
 
-    def told(self, narrow: bool) -> None:
-        self.came = 0
-        self.told_narrow = narrow
+    def on_flow_sent(self, narrow: bool) -> None:
+        self.received = 0
+        self.sent_narrow = narrow
 
 
 UNREAD_LIMIT = 1 << 20
@@ -175,7 +174,7 @@ STREAM_WINDOW = 128
 """Frame size and session window for streaming. At most their product, 4 MiB, arrives after the window is paused."""
 
 
-class OutgoingStream(Outgoing):
+class OutgoingStream(OutgoingTransfer):
     """A delivery whose payload is supplied one frame at a time. Uses one credit.
 
     Only one part is held: if :meth:`put` returns False, wait for SENT before supplying the next.
@@ -185,7 +184,7 @@ class OutgoingStream(Outgoing):
 
     def __init__(self, link: Link, *, state: DeliveryState | None, settled: bool, context: Any) -> None:
         session = self.session = link.session
-        if link.mute or session.mute:
+        if link.muted or session.muted:
             raise EngineStateError(f"the link {link.name!r} is detached")
         if link.credit <= 0:
             raise ValueError(f"no credit on the link {link.name!r}")
@@ -200,7 +199,7 @@ class OutgoingStream(Outgoing):
         """Whether the latest part is still queued."""
 
     @property
-    def room(self) -> int:
+    def max_part_size(self) -> int:
         """The largest part that fits one frame, in bytes."""
         state = self.delivery.state
         extra = 0 if state is None else len(state.encoded)
@@ -211,7 +210,7 @@ class OutgoingStream(Outgoing):
         self._pending = part
         self._last = last
         self.session.backlog.append(self)
-        self.session.pump()
+        self.session.write_backlog()
         self.waiting = self in self.session.backlog or self in self.delivery.link.held
         return not self.waiting
 
@@ -220,7 +219,7 @@ class OutgoingStream(Outgoing):
             return False
         aborted = self.delivery.aborted
         more = not (self._last or aborted)
-        if session.share is not None and session.share.is_used_up and not aborted and (more or self.started):
+        if session.share is not None and session.share.is_exhausted and not aborted and (more or self.started):
             return False
         if not self.started:
             self._assign_id(session)
@@ -235,7 +234,7 @@ class OutgoingStream(Outgoing):
         """Abort the delivery, unless its last part has been written (Part 2, 2.6.14)."""
         session, delivery = self.session, self.delivery
         link = delivery.link
-        if delivery.aborted or link.mute or session.mute or (self._last and not self.waiting):
+        if delivery.aborted or link.muted or session.muted or (self._last and not self.waiting):
             return
         delivery.aborted = True
         delivery.context = None
@@ -245,7 +244,7 @@ class OutgoingStream(Outgoing):
             session.forget(delivery)
             if not queued:
                 session.backlog.append(self)
-            session.pump()
+            session.write_backlog()
             return
         if queued:
             session.backlog.remove(self)
@@ -311,15 +310,3 @@ class IncomingStream:
         self._size += size
         self._session.unread += size
         self._session.update_backpressure()
-
-
-def want(session: EngineSession, waiting: bool) -> None:
-    session.set_waiting(waiting)
-
-
-def agree(engine: Engine) -> None:
-    engine.negotiate_shared_windows()
-
-
-def flush_dispositions(engine: Engine) -> None:
-    engine.flush_dispositions()

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import NoReturn
 
 from jmsish.codec import NULL, TRUE, encode_binary, encode_boolean, encode_string, encode_uint, encode_ushort
-from jmsish.codec.conditions import FRAMING_ERROR, EngineStateError, Fault
+from jmsish.codec.conditions import FRAMING_ERROR, EngineStateError, ProtocolError
 from jmsish.codec.frames import HEADER, MIN_MAX_FRAME_SIZE, frame
 from jmsish.codec.performatives import (
     ATTACH,
@@ -202,7 +202,9 @@ class ProtonBackend(Backend):
             last = next(reversed(self._sessions.values()), None)
             pointer = pn.session_next(last.pointer, 0) if last else pn.session_head(self._transport.connection, 0)
             if not pointer:
-                raise Fault(FRAMING_ERROR, f"Proton did not accept the begin on channel {session.remote_channel}")
+                raise ProtocolError(
+                    FRAMING_ERROR, f"Proton did not accept the begin on channel {session.remote_channel}"
+                )
             self._sessions[session] = _Session(pointer)
 
     def write_end(self, session: EngineSession, error: AmqpError | None) -> int:
@@ -273,7 +275,7 @@ class ProtonBackend(Backend):
         }
         self._feed(link.session.remote_channel, patch_list(ATTACH, fields, 0, identity))
         if not pn.link_state(pn_link.pointer) & pn.REMOTE_ACTIVE:
-            raise Fault(FRAMING_ERROR, f"Proton did not accept the attach of {link.name!r}")
+            raise ProtocolError(FRAMING_ERROR, f"Proton did not accept the attach of {link.name!r}")
 
     def write_detach(self, link: Link, closed: bool, error: AmqpError | None) -> int:
         self.flush()
@@ -572,7 +574,7 @@ class ProtonBackend(Backend):
 
 
 def _reject_transfer() -> NoReturn:
-    raise Fault(FRAMING_ERROR, "Proton did not accept a transfer")
+    raise ProtocolError(FRAMING_ERROR, "Proton did not accept a transfer")
 
 
 def _missing_fields(body: bytes, exact: dict[int, bool]) -> dict[int, bytes]:

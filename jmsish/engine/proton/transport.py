@@ -6,7 +6,7 @@ import ctypes
 import weakref
 from typing import Any
 
-from jmsish.codec.conditions import FRAMING_ERROR, INTERNAL_ERROR, Fault
+from jmsish.codec.conditions import FRAMING_ERROR, INTERNAL_ERROR, ProtocolError
 from jmsish.codec.frames import AMQP_HEADER, HEADER
 from jmsish.codec.performatives import NAMES
 from jmsish.engine.proton import bindings as pn
@@ -52,7 +52,7 @@ class ProtonTransport:
             self.failed = True
             condition = pn.transport_condition(self.pointer)
             reason = f"{_text(pn.condition_get_name(condition))} {_text(pn.condition_get_description(condition))}"
-            raise Fault(FRAMING_ERROR, f"Proton rejected a frame: {reason}")
+            raise ProtocolError(FRAMING_ERROR, f"Proton rejected a frame: {reason}")
 
     def take_output(self) -> bytes:
         """Return all frames that Proton has to write."""
@@ -75,7 +75,7 @@ class ProtonTransport:
                 return data[pos:end]
             pos = end
         self.failed = True
-        raise Fault(INTERNAL_ERROR, f"Proton did not write the expected {NAMES[code]} frame")
+        raise ProtocolError(INTERNAL_ERROR, f"Proton did not write the expected {NAMES[code]} frame")
 
     def read_payload(self, link: Pointer, size: int) -> bytes:
         """Read ``size`` bytes from a link's current delivery."""
@@ -87,7 +87,7 @@ class ProtonTransport:
             buffer = bytearray(size)
             if pn.link_recv(link, Pointer(ctypes.addressof(ctypes.c_char.from_buffer(buffer))), size) == size:
                 return bytes(buffer)
-        raise Fault(FRAMING_ERROR, f"Proton did not accept a transfer with a payload of {size} bytes")
+        raise ProtocolError(FRAMING_ERROR, f"Proton did not accept a transfer with a payload of {size} bytes")
 
 
 def _free(transport: Pointer, connection: Pointer) -> None:

@@ -19,7 +19,6 @@ from jmsish.codec.transactions import (
     Target,
     TransactionalState,
 )
-from jmsish.engine.native.transfers import flush_dispositions
 from tests.integration.router.test_mobile import bodies
 from tests.support.broker.world import in_transaction
 from tests.support.protocol.frames import read
@@ -184,7 +183,7 @@ def test_a_discharge_never_overtakes_what_was_taken(net: Network, own: bool) -> 
     txn = controller.declare()
     for delivery in receiver.take():
         peer.session.disposition(delivery, TransactionalState(txn, ACCEPTED), True)
-    flush_dispositions(peer.engine)  # as a client does that has them in another session
+    peer.engine.flush_dispositions()  # as a client does that has them in another session
     assert controller.command(Discharge(txn, False)) == [ACCEPTED]
     assert depth(net) == 0
 

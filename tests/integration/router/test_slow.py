@@ -31,7 +31,7 @@ def without_credit(network: Network) -> None:
 def amid_a_message(network: Network) -> None:
     """It has begun to take a large one, and takes no more: its window is full, and so is every one on the way."""
     receiver = network.connect("INT.B", incoming_window=2).receiver("slow", credit=10)
-    receiver.session.held_back = True
+    receiver.session.window_paused = True
     sender = network.connect("INT.A").sender("slow")
     told = sender.send(LARGE)
     assert receiver.link.current is not None and told == [[]]
@@ -96,12 +96,12 @@ def test_a_session_shared_with_a_stalled_large_message_goes_on() -> None:
     """Of one client, that shares windows as those of this library do: one link stands still, the other does not."""
     network = Network("EA1-INT.A-INT.B-EB1")
     slow = network.connect("EB1", incoming_window=2).receiver("slow", credit=10)
-    slow.session.held_back = True
+    slow.session.window_paused = True
     near = network.connect("EA1", **SHARES)
     far = network.connect("EB1")
     told = near.sender("slow").send(LARGE)
     stream(near.sender("quick"), far.receiver("quick", credit=200))
-    slow.session.held_back = False
+    slow.session.window_paused = False
     slow.session.write_flow()
     network.run()
     slow.accept(slow.take())
@@ -132,7 +132,7 @@ def test_over_a_link_route_a_stalled_receiver_holds_up_no_other_client(reads: st
     """Each session of a client has one of its own between the routers."""
     network = Network(LINE, routes={"work.": ("INT.B", "store")})
     slow = network.connect("INT.A", incoming_window=2).receiver("work.slow", credit=0 if reads == "no credit" else 10)
-    slow.session.held_back = True
+    slow.session.window_paused = True
     network.connect("INT.A").sender("work.slow").send(LARGE)
     assert (slow.link.current is not None) is (reads == "amid")
     client = network.connect("INT.A")
@@ -146,7 +146,7 @@ def test_over_a_link_route_a_stalled_large_message_holds_up_no_other_link_of_its
     client.engine.unread_limit = 1 << 16
     slow = client.receiver("work.slow", credit=10)
     slow.session.unread = 1 << 16  # as if it had come, and nobody had read it
-    slow.session.held_back = True
+    slow.session.window_paused = True
     network.connect("INT.A").sender("work.slow").send(LARGE)
     assert slow.link.current is not None
     quick = client.receiver("work.quick", credit=200)

@@ -339,7 +339,7 @@ def shut(peer: Posts) -> ClientProducer:
     peer.core.engine.max_frame_out = 512
     session = peer.auto()
     for far in peer.engine.remote_sessions.values():
-        far.held_back = True
+        far.window_paused = True
     return peer.to(session, Queue("q"))
 
 
@@ -419,7 +419,7 @@ def test_a_stream_waits_for_the_window_part_by_part() -> None:
     waiting = peer.begin(sending.wait())
     peer.pump()
     far = peer.receiver().session
-    far.held_back = False
+    far.window_paused = False
     far.write_flow()
     peer.run(waiting)
     assert not producer.session.engine_session.backlog and sending.put(bytes(5), last=True)
@@ -437,7 +437,7 @@ def test_a_stream_that_waits_for_the_window_ends_by_its_timeout() -> None:
         peer.run(sending.wait())
     sending.abort()
     far = peer.receiver().session
-    far.held_back = False
+    far.window_paused = False
     far.write_flow()
     assert send(peer, producer, 2) is None
     assert [delivery.payload for delivery in peer.posted] == [message(2)]

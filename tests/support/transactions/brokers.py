@@ -48,7 +48,7 @@ class Broker(Peer):
         else:
             self.commands.append("rollback" if command.fail else "commit")
             answer = self.discharge_answer
-        if answer is not None and not link.mute:
+        if answer is not None and not link.muted:
             link.session.disposition(delivery, answer, self.settles)
         if self.detach_after_discharge and not isinstance(command, Declare):
             link.detach(closed=True, error=AmqpError("amqp:internal-error", "tired"))

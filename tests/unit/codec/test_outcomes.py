@@ -6,7 +6,7 @@ import pytest
 
 from jmsish.codec import decode, encode
 from jmsish.codec.states import decode_state
-from jmsish.codec.termini import terminus_of
+from jmsish.codec.termini import to_terminus
 from jmsish.codec.transactions import (
     ACCEPTED,
     MODIFIED_FAILED,
@@ -102,7 +102,7 @@ def test_values_are_frozen_and_compare() -> None:
     ids=repr,
 )
 def test_termini_round_trip(terminus: Source | Target | Coordinator) -> None:
-    found = terminus_of(decode(terminus.encoded, 0)[0])
+    found = to_terminus(decode(terminus.encoded, 0)[0])
     if isinstance(terminus, Source) and terminus.outcomes == ():
         # An empty array of symbols travels as null: no outcomes are named either way.
         assert isinstance(found, Source) and found.outcomes is None and found.filter == terminus.filter

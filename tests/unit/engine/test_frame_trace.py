@@ -12,7 +12,7 @@ from jmsish.codec.performatives import Flow, encode_attach, encode_close, encode
 from jmsish.codec.states import AmqpError, composite
 from jmsish.codec.transactions import ACCEPTED, Modified, Source, Target, TransactionalState
 from jmsish.engine.native.connection import Engine
-from jmsish.engine.trace import IN, OUT, FrameReader, TracedEngine, engine_kind, watch
+from jmsish.engine.trace import IN, OUT, FrameReader, TracedEngine, engine_kind, set_tracer_factory
 from jmsish.sasl.negotiation import SaslClient
 
 
@@ -93,22 +93,22 @@ def test_sasl_secrets_are_not_shown() -> None:
     init = composite(0x41, encode_symbol("PLAIN"), encode_binary(b"\0user\0secret"), encode_string("h"))
     (line,) = FrameReader().feed(frame(0, init, SASL_FRAME))
     assert str(line) == 'sasl-init mechanism=PLAIN initial-response=(12 bytes, not shown) hostname="h"'
-    assert b"secret" not in line.octets
+    assert b"secret" not in line.raw
     for code in (0x42, 0x43):
         (line,) = FrameReader().feed(frame(0, composite(code, encode_binary(b"secret")), SASL_FRAME))
-        assert "secret" not in str(line) and b"secret" not in line.octets
+        assert "secret" not in str(line) and b"secret" not in line.raw
 
 
 def test_tokens_sent_to_cbs_are_not_shown() -> None:
     data = attach("tokens", 1, "$cbs") + attach("others", 0, "q") + transfer(1, b"SharedAccessSignature")
     reader = FrameReader()
     *_, traced = reader.feed(data)
-    assert str(traced).endswith("payload=(21 bytes, not shown)") and b"Shared" not in traced.octets
+    assert str(traced).endswith("payload=(21 bytes, not shown)") and b"Shared" not in traced.raw
     (other,) = reader.feed(transfer(0, b"a message"))
-    assert b"a message" in other.octets
+    assert b"a message" in other.raw
     detach = frame(3, composite(0x16, encode_uint(1)))
     *_, after = reader.feed(detach + transfer(1, b"a message"))
-    assert b"a message" in after.octets
+    assert b"a message" in after.raw
 
 
 def test_symbolic_descriptors_are_resolved() -> None:
@@ -156,11 +156,11 @@ def test_tracing_is_off_by_default() -> None:
 
 def test_traced_engine_reports_both_directions() -> None:
     seen: list[tuple[str, str, bytes]] = []
-    watch(lambda name: lambda direction, data: seen.append((name, direction, data)))
+    set_tracer_factory(lambda name: lambda direction, data: seen.append((name, direction, data)))
     try:
         engine = engine_kind()(server=False, container_id="c", sasl=SaslClient())
     finally:
-        watch(None)
+        set_tracer_factory(None)
     assert type(engine) is TracedEngine
     written = engine.take_output()
     engine.receive(b"AMQP")

@@ -17,7 +17,7 @@ DELIVERY = st.tuples(st.lists(FRAME, min_size=1, max_size=5), st.booleans(), st.
 
 
 def buffered_size(delivery: Any) -> int:
-    gathered = 0 if delivery.gathered is None else len(delivery.gathered.getvalue())
+    gathered = 0 if delivery.buffer is None else len(delivery.buffer.getvalue())
     return sum(map(len, delivery.parts or ())) + gathered
 
 

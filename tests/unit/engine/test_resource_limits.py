@@ -150,7 +150,7 @@ def test_ended_session_frees_its_link_quota(server: bool) -> None:
 
 @BOTH
 def test_unread_echo_replies_are_bounded(server: bool) -> None:
-    peer = LimitedPeer(server, max_answers=10_000)
+    peer = LimitedPeer(server, max_reply_bytes=10_000)
     peer.begin()
     echo = write("flow", incoming_window=100, next_outgoing_id=0, outgoing_window=100, next_incoming_id=0, echo=True)
     for _ in range(2000):
@@ -163,7 +163,7 @@ def test_unread_echo_replies_are_bounded(server: bool) -> None:
 
 @BOTH
 def test_read_echo_replies_are_unlimited(server: bool) -> None:
-    peer = LimitedPeer(server, max_answers=1000)
+    peer = LimitedPeer(server, max_reply_bytes=1000)
     peer.begin()
     for _ in range(1000):
         peer.send("flow", incoming_window=9, next_outgoing_id=0, outgoing_window=9, next_incoming_id=0, echo=True)

@@ -66,11 +66,11 @@ def test_large_delivery_uses_one_buffer() -> None:
     for _ in range(3):
         pair.server.receive(pair.client.take_output())
     current = receiver.current
-    assert current is not None and current.gathered is not None and not current.parts
+    assert current is not None and current.buffer is not None and not current.parts
     sender.abort(delivery)
     pair.pump()
     expect(pair.server, events.ABORTED)
-    assert current.gathered is None and current.payload == b""
+    assert current.buffer is None and current.payload == b""
     sender.send(PAYLOAD)
     pair.pump()
     ((_, _, whole),) = expect(pair.server, events.DELIVERED)
@@ -82,8 +82,8 @@ def test_large_delivery_uses_one_buffer() -> None:
 def test_prefix_and_payload_arrive_joined(head: int, start: int) -> None:
     pair, sender, _ = linked(incoming_window=2048)
     front = bytes([255]) * head
-    sender.send_anew(front, PAYLOAD, start, state=None, settled=False, context=None)
-    sender.send_anew(front, b"short enough", start, state=None, settled=True, context=None)
+    sender.send_with_prefix(front, PAYLOAD, start, state=None, settled=False, context=None)
+    sender.send_with_prefix(front, b"short enough", start, state=None, settled=True, context=None)
     pair.pump()
     large, small = expect(pair.server, events.DELIVERED, events.DELIVERED)
     assert large[2].payload == front + PAYLOAD[start:] and small[2].payload == front + b"short enough"[start:]
@@ -92,7 +92,7 @@ def test_prefix_and_payload_arrive_joined(head: int, start: int) -> None:
 def test_parts_are_frames_of_one_delivery() -> None:
     pair, sender, _ = linked()
     out = stream(sender)
-    assert sender.credit == 9 and out.room <= FRAME
+    assert sender.credit == 9 and out.max_part_size <= FRAME
     for part, last in ((b"one", False), (b"two", False), (b"", True)):
         assert out.put(part, last)
     pair.pump()
@@ -107,7 +107,7 @@ def test_parts_are_frames_of_one_delivery() -> None:
 def test_largest_part_fits_a_transactional_frame() -> None:
     pair, sender, _ = linked()
     out = stream(sender, state=TransactionalState(bytes(32)), settled=True)
-    assert out.put(bytes(out.room), last=False) and out.put(bytes(out.room), last=True)
+    assert out.put(bytes(out.max_part_size), last=False) and out.put(bytes(out.max_part_size), last=True)
     pair.pump()
     assert all(len(frame.octets) <= FRAME for frame in pair.sent(">", "transfer"))
     ((_, _, delivery),) = expect(pair.server, events.DELIVERED)
@@ -116,12 +116,12 @@ def test_largest_part_fits_a_transactional_frame() -> None:
 
 def test_queued_part_reports_sent() -> None:
     pair, sender, receiver = linked()
-    receiver.session.held_back = True
+    receiver.session.window_paused = True
     out = stream(sender)
     while out.put(bytes(100), last=False):
         pair.pump()
     assert out.waiting and event_names(pair.client) == []
-    receiver.session.held_back = False
+    receiver.session.window_paused = False
     receiver.session.write_flow()
     pair.pump()
     assert not out.waiting and event_names(pair.client) == ["SENT"]
@@ -133,12 +133,12 @@ def test_queued_part_reports_sent() -> None:
 
 def test_stream_does_not_overtake_queued_message() -> None:
     pair, sender, receiver = linked()
-    receiver.session.held_back = True
+    receiver.session.window_paused = True
     sender.send(bytes(FRAME * WINDOW * 2))
     out = stream(sender)
     assert not out.put(b"last", last=True)
     pair.pump()
-    receiver.session.held_back = False
+    receiver.session.window_paused = False
     receiver.session.write_flow()
     pair.pump()
     first, second = expect(pair.server, events.DELIVERED, events.DELIVERED)
@@ -157,14 +157,14 @@ def test_abort_before_first_frame_restores_credit() -> None:
 @pytest.mark.parametrize("waits", [False, True])
 def test_abort_midway_discards_the_delivery(waits: bool) -> None:
     pair, sender, receiver = linked()
-    receiver.session.held_back = waits
+    receiver.session.window_paused = waits
     out = stream(sender)
     assert out.put(b"a part", last=False)
     while waits and out.put(b"more", last=False):
         pair.pump()
     out.abort()
     pair.pump()
-    receiver.session.held_back = False
+    receiver.session.window_paused = False
     receiver.session.write_flow()
     pair.pump()
     expect(pair.server, events.ABORTED)
@@ -196,7 +196,7 @@ def test_stream_needs_credit_and_a_link() -> None:
 
 def test_partial_is_reported_once() -> None:
     pair, sender, receiver = linked()
-    receiver.stream_from = FRAME * 2
+    receiver.stream_threshold = FRAME * 2
     sender.send(bytes(FRAME))
     sender.send(bytes(FRAME * 5))
     pair.pump()
@@ -208,14 +208,14 @@ def test_unread_stream_pauses_the_window() -> None:
     session = receiver.session
     receiver.flow(10)
     pair.pump()
-    assert session.held_back and UNREAD_LIMIT <= session.unread <= UNREAD_LIMIT + FRAME * WINDOW
+    assert session.window_paused and UNREAD_LIMIT <= session.unread <= UNREAD_LIMIT + FRAME * WINDOW
     assert sender.session.remote_left == 0 and not delivery.complete
 
 
 def paused_stream() -> tuple[Pair, Link, Link, Delivery, IncomingStream]:
     """Send a large delivery and let it arrive until backpressure stops it."""
     pair, sender, receiver = linked()
-    receiver.stream_from = FRAME // 2
+    receiver.stream_threshold = FRAME // 2
     sender.send(PAYLOAD)
     parts: list[Delivery] = []
     for _ in range(10_000):
@@ -240,7 +240,7 @@ def test_reading_completes_the_stream() -> None:
     while not delivery.complete or receiver.session.unread:
         read += incoming.take()
         pair.pump()
-    assert bytes(read) == PAYLOAD and receiver.session.unread == 0 and not receiver.session.held_back
+    assert bytes(read) == PAYLOAD and receiver.session.unread == 0 and not receiver.session.window_paused
     assert event_names(pair.server) == ["ARRIVED"]
     sender.send(b"the next")
     pair.pump()
@@ -249,7 +249,7 @@ def test_reading_completes_the_stream() -> None:
 
 def test_waiting_reader_is_notified_once() -> None:
     pair, sender, receiver = linked()
-    receiver.stream_from = 1
+    receiver.stream_threshold = 1
     out = stream(sender)
     out.put(b"one", last=False)
     pair.pump()
@@ -267,11 +267,11 @@ def test_waiter_reopens_the_window() -> None:
     pair, _, receiver, delivery, _ = paused_stream()
     session = receiver.session
     session.set_waiting(True)
-    assert not session.held_back
+    assert not session.window_paused
     pair.pump()
     assert delivery.complete and session.unread == len(PAYLOAD)
     session.set_waiting(False)
-    assert session.held_back
+    assert session.window_paused
 
 
 def test_dropped_stream_buffers_nothing() -> None:
@@ -292,7 +292,7 @@ def test_stream_completes_after_early_settlement() -> None:
 
 def test_aborted_stream_is_reported() -> None:
     pair, sender, receiver = linked()
-    receiver.stream_from = 1
+    receiver.stream_threshold = 1
     out = stream(sender)
     out.put(b"one", last=False)
     pair.pump()

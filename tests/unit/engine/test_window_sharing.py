@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import SHARE, SHARED_WINDOWS, IncomingStream, OutgoingStream
+from jmsish.engine.native.transfers import MAX_LARGE_FRAMES, SHARED_WINDOWS, IncomingStream, OutgoingStream
 from tests.support.engine.pair import Pair, create_engine
 
 FRAME = 1024
@@ -36,7 +36,7 @@ class SharingPair(Pair):
 
     def streaming_link(self, name: str) -> tuple[Link, Link]:
         local, far = self.link(self.session, name, credit=100_000)
-        far.stream_from = FRAME // 2
+        far.stream_threshold = FRAME // 2
         return local, far
 
     def exchange(self, *, reading: bool = False) -> None:
@@ -98,7 +98,7 @@ def test_pipelined_session_shares_too() -> None:
     assert session.share is not None and far.share is not None and session.share.widest == far.incoming_window
 
 
-@pytest.mark.parametrize("window", [16, 2 * SHARE, 4 * SHARE, WINDOW, 1024, 2048])
+@pytest.mark.parametrize("window", [16, 2 * MAX_LARGE_FRAMES, 4 * MAX_LARGE_FRAMES, WINDOW, 1024, 2048])
 def test_unread_stream_does_not_block_small_messages(window: int) -> None:
     """With wide windows the receiver has more room than it advertised, and must reopen by the advertised size."""
     pair = SharingPair(incoming_window=window)
@@ -106,7 +106,7 @@ def test_unread_stream_does_not_block_small_messages(window: int) -> None:
     large.send(LARGE)
     pair.exchange()
     (delivery,) = pair.streams
-    assert pair.far.held_back
+    assert pair.far.window_paused
     received = delivery.size
     for number in range(5 * window):
         small.send(b"%d" % number)
@@ -114,8 +114,8 @@ def test_unread_stream_does_not_block_small_messages(window: int) -> None:
             pair.exchange()
     pair.exchange()
     assert [each.payload for each in pair.delivered] == [b"%d" % number for number in range(5 * window)]
-    assert delivery.size <= UNREAD + 2 * SHARE * FRAME and delivery.size == received
-    assert pair.server.error is None and not pair.far.fault
+    assert delivery.size <= UNREAD + 2 * MAX_LARGE_FRAMES * FRAME and delivery.size == received
+    assert pair.server.error is None and not pair.far.error
 
 
 def test_reading_resumes_the_stream() -> None:
@@ -125,14 +125,14 @@ def test_reading_resumes_the_stream() -> None:
     pair.exchange()
     assert not pair.streams[0].complete
     pair.exchange(reading=True)
-    assert pair.read == LARGE and pair.streams[0].complete and not pair.far.held_back
+    assert pair.read == LARGE and pair.streams[0].complete and not pair.far.window_paused
 
 
 def test_small_messages_do_not_starve_a_large_one() -> None:
     pair = SharingPair(incoming_window=WINDOW)
     (large, _), (small, _) = pair.streaming_link("large"), pair.streaming_link("small")
     large.send(LARGE)
-    for _ in range(len(LARGE) // FRAME // (SHARE // 2) + 2):
+    for _ in range(len(LARGE) // FRAME // (MAX_LARGE_FRAMES // 2) + 2):
         for _ in range(WINDOW // 2):
             small.send(b"small")
         pair.server.receive(pair.client.take_output())
@@ -151,7 +151,7 @@ def test_order_is_kept_within_a_link() -> None:
     large.send(LARGE)
     large.send(b"behind it")
     small.send(b"beside it")
-    assert pair.in_flight == SHARE
+    assert pair.in_flight == MAX_LARGE_FRAMES
     pair.exchange()
     assert [each.payload for each in pair.delivered] == [b"beside it"]
     pair.exchange(reading=True)
@@ -166,7 +166,7 @@ def test_abort_does_not_wait_for_the_share() -> None:
     pair.exchange()
     while out.put(bytes(100), last=False):
         pass
-    assert pair.in_flight == SHARE and out.waiting and pair.session.blocks(large)
+    assert pair.in_flight == MAX_LARGE_FRAMES and out.waiting and pair.session.blocks(large)
     out.abort()
     assert not pair.session.backlog
     pair.exchange()
@@ -176,15 +176,15 @@ def test_abort_does_not_wait_for_the_share() -> None:
 def test_tiny_parts_trigger_flows() -> None:
     pair = SharingPair(incoming_window=WINDOW)
     local, far = pair.streaming_link("large")
-    far.stream_from = 0
+    far.stream_threshold = 0
     out = OutgoingStream(local, state=None, settled=False, context=None)
-    for _ in range(10 * SHARE):
+    for _ in range(10 * MAX_LARGE_FRAMES):
         out.put(b"x", last=False)
         pair.exchange()
         assert not out.waiting
     out.put(b"", last=True)
     pair.exchange()
-    assert pair.delivered[0].payload == b"x" * 10 * SHARE
+    assert pair.delivered[0].payload == b"x" * 10 * MAX_LARGE_FRAMES
 
 
 def test_waiter_resumes_the_stream() -> None:
@@ -223,11 +223,11 @@ def test_random_traffic_arrives_in_link_order(window: int, steps: list[tuple[str
     for name, size, exchanges, reads in steps:
         links[name][0].send(bytes(size))
         sent[name].append(size)
-        assert pair.in_flight <= SHARE
+        assert pair.in_flight <= MAX_LARGE_FRAMES
         if exchanges:
             pair.exchange(reading=reads)
     pair.exchange(reading=True)
-    assert pair.server.error is None and pair.far.fault is None
+    assert pair.server.error is None and pair.far.error is None
     assert not pair.session.backlog and all(each.complete for each in pair.streams)
     received = sorted(pair.delivered + pair.streams, key=lambda each: each.id)
     for name, (_, far) in links.items():

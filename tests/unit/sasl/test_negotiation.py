@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.conditions import Fault
+from jmsish.codec.conditions import ProtocolError
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
@@ -78,7 +78,7 @@ def test_no_common_mechanism_names_both_lists() -> None:
 
 def test_user_name_is_never_dropped_silently() -> None:
     client = SaslClient(username="u", password="p")
-    with pytest.raises(Fault, match="ANONYMOUS"):
+    with pytest.raises(ProtocolError, match="ANONYMOUS"):
         client.choose(["ANONYMOUS"])
 
 
@@ -156,7 +156,7 @@ def test_frame_limit_allows_long_tokens() -> None:
     long = b"user=u\x01auth=Bearer " + b"t" * 10_000 + b"\x01\x01"
     assert peer.send("sasl-init", mechanism="XOAUTH2", initial_response=long) == []
     [(_, step)] = expect(peer.engine, events.ASKED)
-    peer.engine.decide(step())
+    peer.engine.resume_sasl(step())
     [outcome] = peer.read()
     assert outcome.code == 0 and tokens == [long]
 
@@ -300,7 +300,7 @@ def test_deferred_step_resumes_the_exchange() -> None:
     peer = RawPeer(sasl=SaslServer(["PLAIN"], slow))
     kind, step = start_login(peer)
     assert kind == events.ASKED
-    peer.engine.decide(step())
+    peer.engine.resume_sasl(step())
     [outcome] = peer.read()
     assert outcome.code == 0 and peer.events() == [(events.AUTHENTICATED, "u", "PLAIN")]
 
@@ -309,7 +309,7 @@ def test_input_is_buffered_during_authentication() -> None:
     peer = RawPeer(sasl=SaslServer(["PLAIN"], slow))
     _, step = start_login(peer)
     assert peer.raw(AMQP_HEADER + write("open", container_id="c")) == [] and peer.events() == []
-    peer.engine.decide(step())
+    peer.engine.resume_sasl(step())
     assert [frame.name for frame in peer.read()] == ["sasl-outcome", "header"]
     assert [event[0] for event in peer.events()] == [events.AUTHENTICATED, events.OPENED]
 
@@ -320,7 +320,7 @@ def test_buffered_input_is_limited() -> None:
     for _ in range(20):
         peer.raw(bytes(10_000))
     assert peer.engine.closed and "during authentication" in str(peer.engine.error)
-    peer.engine.decide(step())
+    peer.engine.resume_sasl(step())
     assert peer.read() == []
 
 
@@ -329,25 +329,25 @@ def test_eof_during_authentication_fails() -> None:
     _, step = start_login(peer)
     peer.engine.receive_eof()
     assert "while it was being authenticated" in str(peer.engine.error)
-    peer.engine.decide(step())
+    peer.engine.resume_sasl(step())
     assert peer.read() == [] and expect(peer.engine, events.FAILED)
 
 
 def test_owner_controls_when_the_verdict_is_sent() -> None:
-    peer = RawPeer(sasl=SaslServer(["PLAIN"], users, judged=True))
+    peer = RawPeer(sasl=SaslServer(["PLAIN"], users, defer_verdict=True))
     kind, verdict = start_login(peer)
     assert (kind, verdict.identity) == (events.JUDGED, "u")
-    peer.engine.decide(verdict)
-    peer.engine.decide(verdict)
+    peer.engine.resume_sasl(verdict)
+    peer.engine.resume_sasl(verdict)
     [outcome] = peer.read()
     assert outcome.code == 0, "once"
 
 
 @pytest.mark.parametrize("code", [1, 2, 4])
 def test_rejection_carries_its_code(code: int) -> None:
-    peer = RawPeer(sasl=SaslServer(["PLAIN"], users, judged=True))
+    peer = RawPeer(sasl=SaslServer(["PLAIN"], users, defer_verdict=True))
     start_login(peer)
-    peer.engine.decide(Verdict(None, code=code, reason="why"))
+    peer.engine.resume_sasl(Verdict(None, code=code, reason="why"))
     [outcome] = peer.read()
     assert outcome.code == code and peer.engine.closed and "why" in str(peer.engine.error)
 
@@ -399,7 +399,7 @@ def test_non_utf8_credentials_are_rejected(response: bytes) -> None:
     ],
 )
 def test_error_names_the_missing_credential(credentials: dict[str, str], missing: str | None) -> None:
-    with pytest.raises(Fault) as caught:
+    with pytest.raises(ProtocolError) as caught:
         SaslClient(**credentials).choose(("SCRAM-SHA-256",))
     text = str(caught.value.description)
     assert ("needs a username and a password" in text) is (missing is not None) and (missing or "") in text
@@ -408,13 +408,13 @@ def test_error_names_the_missing_credential(credentials: dict[str, str], missing
 @pytest.mark.parametrize(("mechanism", "text"), [("ANONYMOUS", "'ANONYMOUS'"), ("X" * 9000, "'(name too long)'")])
 def test_unoffered_mechanism_is_a_failed_login(mechanism: str, text: str) -> None:
     """The owner must see it, for logging and throttling."""
-    peer = RawPeer(sasl=SaslServer(["PLAIN"], users, judged=True))
+    peer = RawPeer(sasl=SaslServer(["PLAIN"], users, defer_verdict=True))
     peer.raw(SASL_HEADER)
     assert peer.send("sasl-init", mechanism=mechanism, initial_response=b"") == []
     [(kind, verdict)] = peer.events()
     assert (kind, verdict.identity) == (events.JUDGED, None)
     assert verdict.reason == f"the mechanism {text} was not offered"
-    peer.engine.decide(verdict)
+    peer.engine.resume_sasl(verdict)
     [outcome] = peer.read()
     assert outcome.code == 1 and peer.engine.closed
 

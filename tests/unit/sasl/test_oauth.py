@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from jmsish.codec.conditions import Fault
+from jmsish.codec.conditions import ProtocolError
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.mechanisms import Credentials
@@ -28,7 +28,7 @@ def opened(mechanism: str, token: str) -> Pair:
     pair.client.open()
     pair.pump()
     [(_, step)] = expect(pair.server, events.ASKED)
-    pair.server.decide(step())
+    pair.server.resume_sasl(step())
     pair.pump()
     return pair
 
@@ -145,5 +145,5 @@ def test_token_is_preferred_and_never_anonymous() -> None:
     both = SaslClient(username="u", password="p", token="t")
     assert both.choose(["PLAIN", "SCRAM-SHA-256", "XOAUTH2", "OAUTHBEARER"]).name == "OAUTHBEARER"
     assert both.choose(["PLAIN", "SCRAM-SHA-256"]).name == "SCRAM-SHA-256"
-    with pytest.raises(Fault, match="OAUTHBEARER, XOAUTH2$"):
+    with pytest.raises(ProtocolError, match="OAUTHBEARER, XOAUTH2$"):
         SaslClient(token="t").choose(["ANONYMOUS"])

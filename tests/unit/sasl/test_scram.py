@@ -12,11 +12,11 @@ import scramp
 from jmsish.broker.config.authentication import AuthenticationConfig
 from jmsish.broker.config.credentials import User, UserDirectory, scram_key
 from jmsish.broker.security.authentication import Authentication
-from jmsish.codec.conditions import Fault
+from jmsish.codec.conditions import ProtocolError
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
-from jmsish.sasl.scram import LONGEST_MESSAGE, LONGEST_TEXT, SCRAM_MECHANISMS, ScramKey, ScramServer, normalise
+from jmsish.sasl.scram import MAX_MESSAGE_SIZE, MAX_TEXT_LENGTH, SCRAM_MECHANISMS, ScramKey, ScramServer, normalise
 from tests.support.engine.pair import Pair, RawPeer, expect
 from tests.support.protocol.frames import SASL_HEADER, Frame, read, write
 
@@ -31,7 +31,7 @@ def user_with_key(mechanism: str, password: str, iterations: int = 4096) -> User
 def sasl_server(users: dict[str, User]) -> SaslServer:
     """Return a broker's SASL settings for these users, without the deferred verdict."""
     server = Authentication(AuthenticationConfig(), users).create_sasl_server(trusted=False)
-    server.judged, server.prepare = False, None
+    server.defer_verdict, server.prepare = False, None
     return server
 
 
@@ -45,7 +45,7 @@ def opened(users: dict[str, User], **client: Any) -> Pair:
 def identity(pair: Pair) -> tuple[Any, ...]:
     received = pair.server.take_events()
     while received and received[0][0] == events.ASKED:
-        pair.server.decide(received[0][1]())
+        pair.server.resume_sasl(received[0][1]())
         pair.pump()
         received = pair.server.take_events()
     return next((event[1:] for event in received if event[0] == events.AUTHENTICATED), ())
@@ -107,7 +107,7 @@ def test_unknown_user_looks_like_wrong_password(mechanism: str, make_user: Any) 
 
 def failed_login(broker: Authentication, mechanism: str, name: str, password: str) -> list[Frame]:
     server = broker.create_sasl_server(trusted=False)
-    server.judged, server.prepare = False, None
+    server.defer_verdict, server.prepare = False, None
     peer = RawPeer(sasl=server)
     frames = peer.raw(SASL_HEADER)[1:]
     client = scramp.ScramClient([mechanism], name, password)
@@ -229,7 +229,7 @@ def test_scram_is_preferred_to_plain() -> None:
     offered = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "SCRAM-SHA-256-PLUS"]
     assert SaslClient(username="u", password="p").choose(offered).name == "SCRAM-SHA-512"
     assert SaslClient(["PLAIN"], username="u", password="p").choose(offered).name == "PLAIN"
-    with pytest.raises(Fault, match="SCRAM-SHA-512, SCRAM-SHA-256, PLAIN"):
+    with pytest.raises(ProtocolError, match="SCRAM-SHA-512, SCRAM-SHA-256, PLAIN"):
         SaslClient(username="u", password="p").choose(["GSSAPI"])
 
 
@@ -303,24 +303,24 @@ def test_long_credentials_skip_saslprep(
     peer.send("sasl-init", mechanism=mechanism, initial_response=response.encode())
     for event in peer.events():
         if event[0] == events.ASKED:
-            peer.engine.decide(event[1]())
+            peer.engine.resume_sasl(event[1]())
     peer.read()
     outcome = peer.frames[-1]
     assert outcome.name == "sasl-outcome" and outcome.fields["code"] == 1
-    assert max(map(len, prepared), default=0) <= LONGEST_TEXT
+    assert max(map(len, prepared), default=0) <= MAX_TEXT_LENGTH
 
 
 def test_saslprep_length_is_limited() -> None:
-    assert normalise("ä" * LONGEST_TEXT) == "ä" * LONGEST_TEXT and normalise("ä" * (LONGEST_TEXT + 1)) is None
-    with pytest.raises(ValueError, match=f"the limit is {LONGEST_TEXT}"):
-        ScramKey.derive("SCRAM-SHA-256", "p" * (LONGEST_TEXT + 1), salt=SALT)
+    assert normalise("ä" * MAX_TEXT_LENGTH) == "ä" * MAX_TEXT_LENGTH and normalise("ä" * (MAX_TEXT_LENGTH + 1)) is None
+    with pytest.raises(ValueError, match=f"the limit is {MAX_TEXT_LENGTH}"):
+        ScramKey.derive("SCRAM-SHA-256", "p" * (MAX_TEXT_LENGTH + 1), salt=SALT)
 
 
 def test_client_message_size_is_limited() -> None:
     server = ScramServer("SCRAM-SHA-256", lambda mechanism, name: (KEY, None))
-    assert isinstance(server.step(b"n,,n=a,r=" + b"b" * (LONGEST_MESSAGE - 9)), bytes)
+    assert isinstance(server.step(b"n,,n=a,r=" + b"b" * (MAX_MESSAGE_SIZE - 9)), bytes)
     server = ScramServer("SCRAM-SHA-256", lambda mechanism, name: (KEY, None))
-    assert server.step(b"n,,n=a,r=" + b"b" * (LONGEST_MESSAGE - 8)) == Verdict(None)
+    assert server.step(b"n,,n=a,r=" + b"b" * (MAX_MESSAGE_SIZE - 8)) == Verdict(None)
 
 
 KEY = ScramKey.derive("SCRAM-SHA-256", "x", salt=SALT)
