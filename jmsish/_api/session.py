@@ -22,13 +22,13 @@ from jmsish._freeze_context import ACTIVE as FROZEN
 from jmsish._freeze_context import check_send
 from jmsish._version import VERSION
 from jmsish.client.client_ids import check_client_id
-from jmsish.client.connection import DESIRED, ClientConnection
-from jmsish.client.failover import Reconnection
+from jmsish.client.connection import DESIRED_CAPABILITIES, ClientConnection
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import Answer
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
-from jmsish.client.telemetry import telemetry_of
+from jmsish.client.telemetry import resolve_telemetry
 from jmsish.codec.message import MessageTemplate, encode_for_send
 from jmsish.destination import Destination
 from jmsish.drivers.transports.proxy import proxy_from_environment
@@ -118,14 +118,14 @@ def make_core(
     options = place.options
     clock: Callable[[], float] = options.clock or time
     core = ClientConnection(engine, options, clock, place.peer)
-    core.telemetry = telemetry_of(options.tracing)
+    core.telemetry = resolve_telemetry(options.tracing)
     if core.telemetry is not None:
         core.telemetry.watch(core)
     core.cbs = token_node(core, place, token, fetch)
     core.user_id = place.username if options.populate_user_id else None
     core.client_id, core.client_id_preset = client_id, client_id is not None
     if target.failover is not None:
-        core.reconnection = Reconnection(target)
+        core.reconnection = FailoverPolicy(target)
     return core
 
 
@@ -144,7 +144,7 @@ def make_engine(
         max_frame_size=min(options.max_frame_size, STREAM_FRAME) if streams else options.max_frame_size,
         incoming_window=STREAM_WINDOW if streams else INCOMING_WINDOW,
         idle_timeout=None if trusted else options.idle_timeout or None,
-        desired_capabilities=DESIRED,
+        desired_capabilities=DESIRED_CAPABILITIES,
         properties={
             "product": "jmsish",
             "version": VERSION,
@@ -162,7 +162,7 @@ def engine_maker(
 
     def make(container_id: str) -> Engine:
         if core.cbs is not None and place.options.cbs:
-            core.cbs.make = token_maker(place, token)
+            core.cbs.create_token = token_maker(place, token)
         return make_engine(place, token, ssl_context, container_id)
 
     return make

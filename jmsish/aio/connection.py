@@ -127,7 +127,7 @@ class Connection(Closing):
 
     async def start(self) -> None:
         """Start, or resume, the delivery of messages.  On a started connection nothing happens."""
-        await self._driver.run(self._core.ready_to_start())
+        await self._driver.run(self._core.prepare_start())
         self._driver.call(self._core.start)
         self._driver.flush()
 
@@ -314,7 +314,7 @@ async def _dial(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, op
         await driver.wait(core.authenticated, deadline)
     except OperationTimeoutError as error:
         driver.stop()
-        raise core.unanswered("SASL", error) from error
+        raise core.handshake_timeout_error("SASL", error) from error
     except BaseException:
         driver.stop()
         raise
@@ -326,7 +326,7 @@ async def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | 
     check_places(target, ssl_context)
     core = make_core(target, target.targets[0].client_id or target.client_id, fetch=_token)
     core.now = monotonic()
-    core.dial_first(opening)
+    core.start_failover(opening)
     online = core.online
     connection = Connection(core, partial(_reach_for_engine, ssl_context))
     try:
@@ -346,8 +346,8 @@ async def _reach_for_engine(
         make = engine_maker(core, place, await _token(place), ssl_context)
     with brought_along(place, "TLS"):
         tls = tls_context(place, ssl_context)
-    if core.dialling is not None:
-        core.dialling.since = monotonic()
+    if core.connect_request is not None:
+        core.connect_request.started_at = monotonic()
     await _reach(driver, place, tls)
     return make
 

@@ -69,7 +69,7 @@ class ListenerTask:
         driver, core = session._driver, session._core
         while True:
             try:
-                prompt: Future[None] | None = driver.call(core.listener_prompt)
+                prompt: Future[None] | None = driver.call(core.dispatcher_wakeup)
                 if prompt is None:
                     return
                 if not prompt.done():  # nothing to do: the session is left to others

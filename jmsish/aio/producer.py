@@ -91,7 +91,7 @@ class MessageProducer(ProducerFace, Closing):
         try:
             refused = rejection(await driver.wait(outcome, connection.send_deadline()))
         except BaseException as gone:
-            driver.call(connection.give_up, outcome)
+            driver.call(connection.abandon_send, outcome)
             if isinstance(gone, OperationTimeoutError):
                 gone.outcome_unknown = True
             raise

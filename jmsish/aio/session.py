@@ -15,7 +15,7 @@ from jmsish.aio.listeners import ListenerTask
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.streams import open_body
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.delivery_tracker import ClientLedger
+from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.producer import ClientProducer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
@@ -284,7 +284,7 @@ class Session(SessionFace, Closing):
             acknowledger = self._acknowledger = self._acknowledger_kind(self, delivery if individual else None)
         if delivery.link.session is not core.engine_session:  # it came by a connection that was lost just now
             acknowledger = self._acknowledger_kind(self, None)
-            acknowledger.ledger = ClientLedger(core)
+            acknowledger.ledger = DeliveryTracker(core)
         message._owner = acknowledger
         return message
 

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.streams import LONGEST_PIECE, pieces_of, something
-from jmsish.client.streams import ArrivingBody
+from jmsish.client.streams import StreamedBody
 from jmsish.message import BytesMessage
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ class BodyFile:
     connection that is lost meanwhile raises its error from `read`.
     """
 
-    def __init__(self, session: Session, body: ArrivingBody | BytesIO) -> None:
+    def __init__(self, session: Session, body: StreamedBody | BytesIO) -> None:
         self._session = session
         self._body = body
         self.closed = False
@@ -44,7 +44,7 @@ class BodyFile:
             return b"".join([piece async for piece in self])
         return await self._take(self._body, size)
 
-    async def _take(self, body: ArrivingBody, size: int) -> bytes:
+    async def _take(self, body: StreamedBody, size: int) -> bytes:
         async with self._session._exclusive:
             driver = self._session._driver
             while size:
@@ -78,8 +78,8 @@ class BodyFile:
         """Be done with it; what was not read is skipped.  Twice is silent."""
         if not self.closed:
             self.closed = True
-            if isinstance(self._body, ArrivingBody):
-                self._session._driver.call(self._body.leave)
+            if isinstance(self._body, StreamedBody):
+                self._session._driver.call(self._body.close)
                 self._session._driver.flush_soon()
 
 

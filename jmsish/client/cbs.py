@@ -26,7 +26,7 @@ from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.errors import ConnectionLostError, JMSError, JMSSecurityError
 from jmsish.message.fields import AMQP_VALUE, CORRELATION_ID
-from jmsish.profiles.shared_access import expiry_of, type_of
+from jmsish.profiles.shared_access import expiry_of, token_type
 
 NODE = "$cbs"
 LIFETIME = 3600
@@ -60,7 +60,7 @@ class TokenNode:
 
     def __init__(self, connection: CbsHost, create_token: MakeToken | None, fetch: FetchToken | None = None) -> None:
         self._connection = connection
-        self.make = create_token
+        self.create_token = create_token
         """None until the first token has been fetched. It is replaced on every reconnect."""
         self._fetcher = None if fetch is None else _TokenFetcher(fetch, connection.calls)
         self._renew_at: dict[str, float] = {}
@@ -97,7 +97,7 @@ class TokenNode:
             token = self._fetcher.poll(now)
             if token is None:
                 return min([*deadlines, now + _FETCH_POLL_SECONDS])
-            self.make = lambda audience, expiry: token
+            self.create_token = lambda audience, expiry: token
         for audience in due:
             self._put_token(audience).add_done_callback(_log_failed_renewal)
         return min([*deadlines, *self._renew_at.values()], default=None)
@@ -115,11 +115,11 @@ class TokenNode:
         return self._links
 
     def _put_token(self, audience: str) -> Future[None]:
-        assert self.make is not None
+        assert self.create_token is not None
         if self._links is None:
             self._attach()
         wall_time = int(self._connection.clock())
-        token = self.make(audience, wall_time + LIFETIME)
+        token = self.create_token(audience, wall_time + LIFETIME)
         lifetime = (expiry_of(token) or wall_time + LIFETIME) - wall_time
         # Recorded before the response arrives, so that the request is not repeated in the meantime.
         self._renew_at[audience] = self._connection.now + max(lifetime, 1) * _RENEWAL_FRACTION
@@ -253,7 +253,7 @@ def _log_failed_renewal(response: Future[None]) -> None:
 
 
 def _encode_request(message_id: str, reply_to: str, audience: str, token: str) -> bytes:
-    arguments = {"operation": "put-token", "type": type_of(token), "name": audience}
+    arguments = {"operation": "put-token", "type": token_type(token), "name": audience}
     return (
         encode_described(PROPERTIES, encode([message_id, None, None, None, reply_to]))
         + encode_described(APPLICATION_PROPERTIES, encode(arguments))

@@ -14,7 +14,7 @@ from jmsish.client.client_ids import check_client_id
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import error_from_peer, typed_error, unknown_outcome, wrap_error
-from jmsish.client.failover import Reconnection
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import (
     Answer,
     CallbackQueue,
@@ -55,7 +55,12 @@ from jmsish.options import ConnectionOptions, ConnectionTarget
 from jmsish.profiles import UNKNOWN, Profile
 from jmsish.profiles.profile import TRANSACTIONS
 
-DESIRED = ("sole-connection-for-container", links.DELAYED_DELIVERY, links.ANONYMOUS_RELAY, links.SHARED_SUBSCRIPTIONS)
+DESIRED_CAPABILITIES = (
+    "sole-connection-for-container",
+    links.DELAYED_DELIVERY,
+    links.ANONYMOUS_RELAY,
+    links.SHARED_SUBSCRIPTIONS,
+)
 
 _ESTABLISHMENT_FAILED = "amqp:connection-establishment-failed"
 """A property of the broker's open frame, announcing that a close with the reason follows."""
@@ -74,7 +79,7 @@ class ClientConnection:
         self.clock = clock
         self.now = 0.0
         """Monotonic time in seconds, which the driver sets before each step."""
-        self.shift = 0.0
+        self.clock_offset = 0.0
         """How far a virtual clock has moved `now` ahead of real time. Heartbeats use real time."""
 
         self.peer = peer
@@ -99,14 +104,14 @@ class ClientConnection:
         """The first error that ended the connection permanently."""
         self._failure_handled = self._failure_raised_by_call = False
 
-        self.reconnection: Reconnection | None = None
+        self.reconnection: FailoverPolicy | None = None
         self.offline = False
         """Whether the connection is being established or restored by `reconnect`."""
         self.online: Future[None] = Answer()
         self.online_waiters = 0
-        self.leaving: Future[None] = Answer()
+        self.close_requested: Future[None] = Answer()
         """Completes when the application closes the connection, which ends the delay between reconnect attempts."""
-        self.dialling: ConnectRequest | None = None
+        self.connect_request: ConnectRequest | None = None
         self.interruption: Interrupted | None = None
         """The connection loss that ended the current engine."""
 
@@ -174,9 +179,9 @@ class ClientConnection:
     def tick(self, now: float) -> float | None:
         """Run the timers that are due, and return the time of the next one."""
         self.now = now
-        deadline = self.engine.tick(now - self.shift)
+        deadline = self.engine.tick(now - self.clock_offset)
         if deadline is not None:
-            deadline += self.shift
+            deadline += self.clock_offset
         if self.cbs is not None:
             deadline = self.cbs.tick(now, deadline)
         self.process()
@@ -206,7 +211,7 @@ class ClientConnection:
         """Return a deadline that ignores a virtual clock, because advancing one does not make the broker faster."""
         if timeout is None or self.options.clock is None:
             return self._deadline(timeout)
-        return RealMoment(self.now - self.shift + timeout)
+        return RealMoment(self.now - self.clock_offset + timeout)
 
     def _deadline(self, timeout: float | None) -> float | None:
         return None if timeout is None else self.now + timeout
@@ -250,7 +255,9 @@ class ClientConnection:
             complete(self._close_confirmed)
             return
         self.engine.close()
-        self.lose(error_from_peer(f"{self.peer} closed the connection", error, "connection", ConnectionLostError))
+        self.on_disconnected(
+            error_from_peer(f"{self.peer} closed the connection", error, "connection", ConnectionLostError)
+        )
 
     def _on_failed(self, error: AmqpError) -> None:
         """Handle an error that our own engine detected, such as an idle timeout or an invalid frame."""
@@ -262,7 +269,7 @@ class ClientConnection:
             # Ignore the condition: an idle timeout has amqp:resource-limit-exceeded, but is a lost connection.
             failure = typed_error(ConnectionLostError, context, error, "connection")
             failure.description = None
-        self.lose(failure)
+        self.on_disconnected(failure)
 
     def _on_begun(self, session: EngineSession) -> None:
         if session.context is None:
@@ -342,7 +349,7 @@ class ClientConnection:
 
     # Failure and reconnection
 
-    def lose(self, error: JMSError) -> None:
+    def on_disconnected(self, error: JMSError) -> None:
         """Handle an unexpected disconnect: reconnect if failover is configured, and otherwise fail."""
         if not self.opened.done() and "stage: " not in str(error):
             stage = "open" if self.authenticated.done() else "SASL"
@@ -370,7 +377,7 @@ class ClientConnection:
                 if delivery.context is not None and delivery.link.is_sender:
                     event[1].context.sends.resolve(delivery, unknown_outcome(error))
         self.connection_session.fail(error)
-        for future in (self.authenticated, self.opened, self.online, self.dialling):
+        for future in (self.authenticated, self.opened, self.online, self.connect_request):
             fail(future, error)
         complete(self._close_confirmed)
         self.offline = False
@@ -378,7 +385,7 @@ class ClientConnection:
         if not self._failure_raised_by_call:
             self.report(error)
 
-    def unanswered(self, stage: str, cause: OperationTimeoutError) -> ConnectionLostError:
+    def handshake_timeout_error(self, stage: str, cause: OperationTimeoutError) -> ConnectionLostError:
         """Return the error for a broker that did not finish a handshake stage within `connect_timeout`."""
         return handshake.timeout_error(self.peer, self.options.connect_timeout, stage, cause)
 
@@ -399,14 +406,14 @@ class ClientConnection:
                 self.sessions.discard(session)
         self.connection_session.on_interrupted(interruption)
         self.subscriptions.clear()
-        for future in (self.authenticated, self.opened, self.dialling):
+        for future in (self.authenticated, self.opened, self.connect_request):
             fail(future, interruption)
         if was_online:
             self.emit(ConnectionInterrupted(self.peer, cause, unconfirmed))
         for event in losses:
             self.emit(event)
 
-    def dial_first(self, send_open: bool) -> None:
+    def start_failover(self, send_open: bool) -> None:
         """Let `reconnect` establish the first connection. Without `send_open`, it stops after SASL."""
         self.open_requested = send_open
         self.engine.close()
@@ -416,7 +423,7 @@ class ClientConnection:
     def _go_offline(self, cause: JMSError | None) -> None:
         assert self.reconnection is not None
         self.offline = True
-        self.online, self.leaving = Answer(), Answer()
+        self.online, self.close_requested = Answer(), Answer()
         self.reconnection.begin_outage(self.now, cause)
 
     def reconnect(self) -> Procedure[None]:
@@ -424,7 +431,7 @@ class ClientConnection:
         assert self.reconnection is not None
         return ConnectionRecovery(self, self.reconnection).run()
 
-    def join(self, target: ConnectionTarget, create_engine: Callable[[str], Engine]) -> None:
+    def start_engine(self, target: ConnectionTarget, create_engine: Callable[[str], Engine]) -> None:
         """Start a new engine after the driver has connected to `target`.
 
         Without a client ID, the engine gets a new container ID, because the broker may still hold the old connection
@@ -498,10 +505,10 @@ class ClientConnection:
                 continue
             except OperationTimeoutError as timeout:
                 self._failure_raised_by_call = self.reconnection is None
-                self.lose(self.unanswered("open", timeout))
+                self.on_disconnected(self.handshake_timeout_error("open", timeout))
         self.check()
 
-    def ready_to_start(self) -> Procedure[None]:
+    def prepare_start(self) -> Procedure[None]:
         """Open the connection. One that has been open before can be started during an outage, without waiting."""
         self.check()
         if not self.offline or self.remote is None:
@@ -566,7 +573,7 @@ class ClientConnection:
             if not self.offline:
                 return
 
-    def give_up(self, outcome: Future[Any]) -> None:
+    def abandon_send(self, outcome: Future[Any]) -> None:
         """Note that a blocking send timed out or was cancelled, so that a close does not wait for its outcome."""
         if isinstance(outcome, Answer):
             outcome.abandoned = True
@@ -586,7 +593,7 @@ class ClientConnection:
             except JMSError as error:
                 _log.debug("a session did not close cleanly: %r", error)
         self.closed = True
-        complete(self.leaving)
+        complete(self.close_requested)
         if self.offline:
             fail(self.online, IllegalStateError("the connection is closed"))
             self.engine.close()

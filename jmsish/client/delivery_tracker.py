@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from jmsish.client import rabbitmq, servicebus
-from jmsish.client.streams import ArrivingBody, StreamedMessage
+from jmsish.client.streams import StreamedBody, StreamedMessage
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import (
@@ -57,7 +57,7 @@ _REDELIVERY_OUTCOMES = {
 _AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
 
 
-class ClientLedger:
+class DeliveryTracker:
     """The delivered, unsettled messages of one session.
 
     A reconnect replaces the tracker, so acknowledging a message from the old connection has no effect.
@@ -133,7 +133,7 @@ class ClientLedger:
         if delivery.stream is None:
             message = ReceivedMessage(payload)
         else:
-            message = StreamedMessage(payload, ArrivingBody(self.session, delivery))
+            message = StreamedMessage(payload, StreamedBody(self.session, delivery))
         return message, message.check()
 
     def _report_unreadable(self, consumer: ClientConsumer, delivery: Delivery, cause: Exception) -> None:
@@ -174,7 +174,7 @@ class ClientLedger:
                 self.delivered[delivery.id] = delivery
         if stream is not None:
             session.end_streamed_body()
-            body: ArrivingBody = delivery.context._source.arriving
+            body: StreamedBody = delivery.context._source.arriving
             body.acknowledge_at_end = mode in _AUTOMATIC_MODES and not to_listener and not delivery.remote_settled
             session.streamed_body = body
         consumer.replenish()

@@ -45,7 +45,7 @@ MIN_UPTIME_SECONDS = 1.0
 """A connection that lasted less than this is retried after `reconnect_delay`, even if the initial delay is shorter."""
 
 
-class Reconnection:
+class FailoverPolicy:
     """The broker list and retry schedule of one connection. Times are monotonic seconds."""
 
     def __init__(self, target: ConnectionTarget, shuffle: Callable[[list[ConnectionTarget]], None] = random.shuffle):

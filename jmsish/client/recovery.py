@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING
 from jmsish.client import handshake
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import wrap_error
-from jmsish.client.failover import Reconnection
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import Answer, Interrupted, Procedure, fail
 from jmsish.client.session import ClientSession, LinkOwner
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, OperationTimeoutError
@@ -45,15 +45,15 @@ class ConnectRequest(Answer[None]):
 
     def __init__(self, target: ConnectionTarget) -> None:
         super().__init__()
-        self.place = target
-        self.since: float | None = None
+        self.target = target
+        self.started_at: float | None = None
         """When the driver started to connect. Fetching a token beforehand does not count towards the timeout."""
 
 
 class ConnectionRecovery:
     """Runs the reconnect attempts of one outage."""
 
-    def __init__(self, connection: ClientConnection, failover: Reconnection) -> None:
+    def __init__(self, connection: ClientConnection, failover: FailoverPolicy) -> None:
         self._connection = connection
         self._failover = failover
 
@@ -105,12 +105,12 @@ class ConnectionRecovery:
         timeout = target.options.connect_timeout
         deadline = None if timeout is None else connection.now + timeout
         stage = "connect"
-        request = connection.dialling = ConnectRequest(target)
+        request = connection.connect_request = ConnectRequest(target)
         try:
             yield request, deadline
-            connection.dialling = None
-            if request.since is not None and timeout is not None:
-                deadline = request.since + timeout
+            connection.connect_request = None
+            if request.started_at is not None and timeout is not None:
+                deadline = request.started_at + timeout
             stage = "SASL"
             yield connection.authenticated, deadline
             self._check_connected()
@@ -123,7 +123,7 @@ class ConnectionRecovery:
         except OperationTimeoutError as error:
             raise handshake.timeout_error(target.peer, timeout, stage, error) from error
         finally:
-            connection.dialling = None
+            connection.connect_request = None
         try:
             yield from self._restore()
         except OperationTimeoutError as error:
@@ -207,7 +207,7 @@ def _pause(connection: ClientConnection, until: float) -> Procedure[None]:
     """Wait until the given time, or until the connection is closed."""
     if until > connection.now:
         with suppress(OperationTimeoutError):
-            yield connection.leaving, until
+            yield connection.close_requested, until
 
 
 def _is_closing(owner: LinkOwner | None) -> bool:

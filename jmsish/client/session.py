@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 from jmsish.client import servicebus
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.delivery_tracker import ClientLedger
+from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
 from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritten_messages
-from jmsish.client.streams import ArrivingBody
+from jmsish.client.streams import StreamedBody
 from jmsish.client.transaction import TransactionController
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
@@ -69,7 +69,7 @@ class ClientSession:
         self.enlisted_consumers: list[ClientConsumer] = []
         self._transaction_scope = servicebus.TransactionScope()
         self.sends = SendTracker(connection, self.controller)
-        self.streamed_body: ArrivingBody | None = None
+        self.streamed_body: StreamedBody | None = None
         """The body that the application is reading while it arrives."""
 
         self.is_listening = False
@@ -88,7 +88,7 @@ class ClientSession:
         """Use a new AMQP session, initially or after a reconnect."""
         self.engine_session = engine_session
         engine_session.context = self
-        self.ledger = ClientLedger(self)
+        self.ledger = DeliveryTracker(self)
 
     @property
     def is_active(self) -> bool:
@@ -246,7 +246,7 @@ class ClientSession:
         wakeup, self._dispatcher_wakeup = self._dispatcher_wakeup, None
         complete(wakeup)
 
-    def listener_prompt(self) -> Future[None] | None:
+    def dispatcher_wakeup(self) -> Future[None] | None:
         """Return a future that completes when a listener may have work, or None if the session is ending."""
         if not self.is_active:
             return None
@@ -539,7 +539,7 @@ class ClientSession:
             affected = [consumer.destination for consumer in consumers if consumer.buffer or consumer.unsettled]
             events.append(DeliveriesLost(tuple(dict.fromkeys(affected)), prefetched, self.ledger.count))
         self.ledger.clear()
-        self.ledger = ClientLedger(self)
+        self.ledger = DeliveryTracker(self)
         self.lingering.clear()
         self.enlisted_consumers.clear()
         self._listener_candidates.clear()

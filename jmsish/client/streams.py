@@ -40,7 +40,7 @@ class StreamedMessage(ReceivedMessage):
 
     __slots__ = ("arriving",)
 
-    def __init__(self, payload: bytes, arriving: ArrivingBody) -> None:
+    def __init__(self, payload: bytes, arriving: StreamedBody) -> None:
         super().__init__(payload)
         self.arriving = arriving
 
@@ -82,7 +82,7 @@ def start_streaming(delivery: Delivery) -> bool:
     return True
 
 
-class ArrivingBody:
+class StreamedBody:
     """Extracts the body bytes from the data sections of a streamed delivery."""
 
     def __init__(self, session: ClientSession, delivery: Delivery) -> None:
@@ -157,7 +157,7 @@ class ArrivingBody:
 
     def _end(self) -> None:
         self._ended = True
-        self.leave()
+        self.close()
 
     def wait(self) -> Procedure[None]:
         """Wait until more data arrives or streaming ends."""
@@ -176,7 +176,7 @@ class ArrivingBody:
     def wake_reader(self) -> None:
         complete(self._waiter)
 
-    def leave(self) -> None:
+    def close(self) -> None:
         """Stop streaming because the application has finished with the body."""
         self._finish(IllegalStateError("the body was closed"))
 

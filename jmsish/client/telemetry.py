@@ -28,13 +28,13 @@ class Telemetry(Protocol):
 _default: Telemetry | None = None
 
 
-def watch_all(telemetry: Telemetry | None) -> None:
+def set_default_telemetry(telemetry: Telemetry | None) -> None:
     """Set the telemetry for new connections that have no `tracing` option. None turns it off."""
     global _default
     _default = telemetry
 
 
-def telemetry_of(tracing: Any) -> Telemetry | None:
+def resolve_telemetry(tracing: Any) -> Telemetry | None:
     """Return the telemetry for a value of the `tracing` option: None selects the default, and False disables it."""
     if tracing is None:
         return _default

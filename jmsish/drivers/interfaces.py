@@ -122,7 +122,7 @@ class ClientCore(Protocol):
     """A sans-I/O client connection. The driver serializes access to it."""
 
     now: float
-    shift: float
+    clock_offset: float
     """Seconds by which a virtual clock has moved ``now`` ahead of monotonic time."""
     calls: list[tuple[Callable[..., Any], tuple[Any, ...]]]
     failure: JMSError | None
@@ -133,11 +133,11 @@ class ClientCore(Protocol):
         """Whether the connection was lost and the driver must run ``reconnect``."""
 
     @property
-    def dialling(self) -> Any:
+    def connect_request(self) -> Any:
         """The future that ``reconnect`` yields to request a new transport. It names the broker to connect to."""
 
     @property
-    def leaving(self) -> Any:
+    def close_requested(self) -> Any:
         """The future that ``reconnect`` yields to pause between attempts."""
 
     @property
@@ -154,7 +154,7 @@ class ClientCore(Protocol):
 
     def fail(self, error: JMSError) -> None: ...
 
-    def lose(self, error: JMSError) -> None:
+    def on_disconnected(self, error: JMSError) -> None:
         """Handle the loss of the transport: fail, or go offline if failover is configured."""
 
     @property
@@ -169,5 +169,5 @@ class ClientCore(Protocol):
 
     def reconnect(self) -> Steps[None]: ...
 
-    def join(self, target: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
+    def start_engine(self, target: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
         """Continue on a new transport to ``target``. ``make_engine`` takes a container id, which may be empty."""

@@ -15,7 +15,7 @@ try:
 except ImportError as missing:
     raise ImportError("jmsish.otel needs OpenTelemetry: pip install 'jmsish[otel]'") from missing
 
-from jmsish.client.telemetry import watch_all
+from jmsish.client.telemetry import set_default_telemetry
 from jmsish.message import Message
 from jmsish.otel import aio as coroutines  # noqa: F401  # each enters its classes
 from jmsish.otel import sync as blocking  # noqa: F401  # each enters its classes
@@ -31,13 +31,13 @@ def instrument(**settings: Any) -> Telemetry:
     place of the first.
     """
     telemetry = Telemetry(**settings)
-    watch_all(telemetry)
+    set_default_telemetry(telemetry)
     return telemetry
 
 
 def uninstrument() -> None:
     """Watch no further connections; those that are watched stay so."""
-    watch_all(None)
+    set_default_telemetry(None)
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from hashlib import sha256
 from typing import Any
 from urllib.parse import parse_qs, quote_plus
 
-__all__ = ["AccessKey", "ConnectionString", "expiry_of", "is_connection_string", "read_connection_string", "type_of"]
+__all__ = ["AccessKey", "ConnectionString", "expiry_of", "is_connection_string", "read_connection_string", "token_type"]
 
 SAS_TOKEN = "servicebus.windows.net:sastoken"
 WEB_TOKEN = "jwt"
@@ -41,7 +41,7 @@ class AccessKey:
         return f"{_SIGNATURE}sr={resource}&sig={signature}&se={expiry}&skn={quote_plus(self.name)}"
 
 
-def type_of(token: str) -> str:
+def token_type(token: str) -> str:
     """Return the token type: a shared access signature, or otherwise a JSON Web Token."""
     return SAS_TOKEN if token.startswith(_SIGNATURE) else WEB_TOKEN
 

@@ -128,7 +128,7 @@ class Connection(Closing):
 
     def start(self) -> None:
         """Start, or resume, the delivery of messages.  On a started connection nothing happens."""
-        self._driver.run(self._core.ready_to_start())
+        self._driver.run(self._core.prepare_start())
         self._driver.call(self._core.start)
         self._driver.flush()
         self._driver.poll()
@@ -300,7 +300,7 @@ def _dial(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening:
         try:
             connection._driver.wait(core.authenticated, deadline)
         except OperationTimeoutError as error:
-            raise core.unanswered("SASL", error) from error
+            raise core.handshake_timeout_error("SASL", error) from error
     return connection
 
 
@@ -309,7 +309,7 @@ def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, 
     check_places(target, ssl_context)
     core = make_core(target, target.targets[0].client_id or target.client_id)
     core.now = monotonic()
-    core.dial_first(opening)
+    core.start_failover(opening)
     online = core.online
     connection = Connection(core, ClosedTransport(target.url), partial(_reach_for_engine, core, ssl_context))
     with _stopped_on_failure(connection):
@@ -333,8 +333,8 @@ def _reach_for_engine(
         make = engine_maker(core, place, token_now(place), ssl_context)
     with brought_along(place, "TLS"):
         tls = tls_context(place, ssl_context)
-    if core.dialling is not None:
-        core.dialling.since = monotonic()
+    if core.connect_request is not None:
+        core.connect_request.started_at = monotonic()
     return _reach(place, tls), make
 
 

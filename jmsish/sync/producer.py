@@ -87,7 +87,7 @@ class MessageProducer(ProducerFace, Closing):
         try:
             refused = rejection(driver.wait(outcome, connection.send_deadline()))
         except BaseException as gone:
-            driver.call(connection.give_up, outcome)
+            driver.call(connection.abandon_send, outcome)
             if isinstance(gone, OperationTimeoutError):
                 gone.outcome_unknown = True
             raise

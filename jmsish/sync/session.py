@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from jmsish._api.consumer import check_destination, check_queue, new_consumer, selector_of
 from jmsish._api.session import SessionFace, forbid_in_completion
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.delivery_tracker import ClientLedger
+from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.producer import ClientProducer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
@@ -287,7 +287,7 @@ class Session(SessionFace, Closing):
             acknowledger = self._acknowledger = self._acknowledger_kind(self, delivery if individual else None)
         if delivery.link.session is not core.engine_session:  # it came by a connection that was lost just now
             acknowledger = self._acknowledger_kind(self, None)
-            acknowledger.ledger = ClientLedger(core)
+            acknowledger.ledger = DeliveryTracker(core)
         message._owner = acknowledger
         return message
 

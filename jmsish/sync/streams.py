@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.streams import ArrivingBody
+from jmsish.client.streams import StreamedBody
 from jmsish.message import BytesMessage
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ class BodyFile(io.RawIOBase):
     connection that is lost meanwhile raises its error from `read`.
     """
 
-    def __init__(self, session: Session, body: ArrivingBody) -> None:
+    def __init__(self, session: Session, body: StreamedBody) -> None:
         super().__init__()
         self._session = session
         self._body = body
@@ -54,7 +54,7 @@ class BodyFile(io.RawIOBase):
         """Be done with it; what was not read is skipped.  Twice is silent."""
         if not self.closed:
             super().close()
-            self._session._driver.defer(self._body.leave)  # a finalizer of what reads this file may have called it
+            self._session._driver.defer(self._body.close)  # a finalizer of what reads this file may have called it
 
 
 def open_body(session: Session, message: BytesMessage) -> io.RawIOBase | io.BytesIO:

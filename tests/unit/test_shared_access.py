@@ -12,7 +12,7 @@ import pytest
 
 from jmsish._api.session import make_core
 from jmsish.options import parse_url
-from jmsish.profiles.shared_access import AccessKey, expiry_of, read_connection_string, type_of
+from jmsish.profiles.shared_access import AccessKey, expiry_of, read_connection_string, token_type
 
 STRING = "Endpoint=sb://ns.servicebus.windows.net/;SharedAccessKeyName=root;SharedAccessKey=c2VjcmV0LWtleQ=="
 
@@ -74,7 +74,7 @@ def web_token(claims: object) -> str:
     ],
 )
 def test_a_token_says_what_it_is_and_how_long_it_holds(token: str, kind: str, expiry: int | None) -> None:
-    assert (type_of(token), expiry_of(token)) == (kind, expiry)
+    assert (token_type(token), expiry_of(token)) == (kind, expiry)
 
 
 def test_the_option_cbs_logs_in_as_nobody() -> None:
@@ -86,7 +86,7 @@ def test_the_option_cbs_logs_in_as_nobody() -> None:
 def test_a_list_of_brokers_has_its_token_when_one_is_reached() -> None:
     """A `failover:` connection asks for it at each attempt, so there is none before the first."""
     core = make_core(parse_url("failover:(amqps://h)", cbs=True, token=lambda: "t"), None)
-    assert core.cbs is not None and core.cbs.make is None
+    assert core.cbs is not None and core.cbs.create_token is None
 
 
 def test_cbs_needs_something_to_make_tokens_of() -> None:

@@ -208,7 +208,7 @@ class LoopDriver(BaseDriver):
         self.core.now = self.time()
         if error is not None and self.core.failure is None:
             peer = self.transport.peer if self.transport is not None else "the broker"
-            self.core.lose(ConnectionLostError(f"connection to {peer} lost: {error}", scope="connection"))
+            self.core.on_disconnected(ConnectionLostError(f"connection to {peer} lost: {error}", scope="connection"))
         self.core.receive_eof()
         if self.core.offline:
             self.start_reconnect()
@@ -225,7 +225,7 @@ class LoopDriver(BaseDriver):
                 self.transport.write(data)
             except (JMSError, OSError) as error:
                 if self.core.failure is None:
-                    self.core.lose(error if isinstance(error, JMSError) else ConnectionLostError(str(error)))
+                    self.core.on_disconnected(error if isinstance(error, JMSError) else ConnectionLostError(str(error)))
                 break
         if self.core.calls:
             self.callbacks.take(self.core.calls)
@@ -285,7 +285,7 @@ class LoopDriver(BaseDriver):
                 self.flush()
                 result, error = None, None
                 try:
-                    if future is self.core.dialling:
+                    if future is self.core.connect_request:
                         await self._dial()
                     else:
                         result = await self.wait(future, deadline)
@@ -306,7 +306,7 @@ class LoopDriver(BaseDriver):
             self.tick()
 
     async def _dial(self) -> None:
-        target = self.core.dialling.place
+        target = self.core.connect_request.target
         assert self._connect is not None
         self._retire()
         make_engine = await self._connect(self, target)
@@ -314,7 +314,7 @@ class LoopDriver(BaseDriver):
             self._retire()
             raise asyncio.CancelledError
         self.core.now = self.time()
-        self.core.join(target, make_engine)
+        self.core.start_engine(target, make_engine)
         if self.transport is not None:
             self.transport.on_attached()
 

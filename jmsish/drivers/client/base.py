@@ -59,7 +59,7 @@ class BaseDriver(ABC):
     def _update_shift(self) -> None:
         """Catch up with the virtual clock. Requires exclusive access to the core."""
         if self._stepped is not None:
-            self._shift = self.core.shift = self._stepped() - self._clock_start
+            self._shift = self.core.clock_offset = self._stepped() - self._clock_start
 
     def _to_real_time(self, deadline: float | None) -> float | None:
         return deadline if deadline is None or type(deadline) is RealMoment else deadline - self._shift

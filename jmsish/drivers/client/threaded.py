@@ -314,7 +314,7 @@ class ThreadedDriver(BaseDriver):
                 self._interrupted()  # an interrupt discarded bytes that had been read
         else:
             if self._io_error is not None:
-                core.lose(self._io_error)
+                core.on_disconnected(self._io_error)
             core.receive_eof()
         if core.offline:
             self._wake_standby()
@@ -528,9 +528,9 @@ class ThreadedDriver(BaseDriver):
         self._hand_off_reading()
 
     def _dial_or_wait(self, future: Future[Any], deadline: float | None) -> Any:
-        if future is self.core.dialling:
+        if future is self.core.connect_request:
             return self._dial()
-        if future is self.core.leaving and self._has_transport:
+        if future is self.core.close_requested and self._has_transport:
             # The failed attempt's transport is not read during the pause, so flush and close it.
             with suppress(JMSError):
                 self.flush(self.time())
@@ -550,7 +550,7 @@ class ThreadedDriver(BaseDriver):
 
     def _dial(self) -> None:
         self._dispatch_callbacks()
-        target = self.core.dialling.place
+        target = self.core.connect_request.target
         assert self._connect is not None
         self._close_transport()  # left over from the previous attempt
         transport, make_engine = self._connect(target)
@@ -559,7 +559,7 @@ class ThreadedDriver(BaseDriver):
                 transport.close()
                 raise _Stopped
             self.core.now = self.time()
-            self.core.join(target, make_engine)
+            self.core.start_engine(target, make_engine)
             self.transport = transport
             self._has_transport = True
             self._linger_bytes = _linger_limit(transport)

@@ -392,7 +392,7 @@ async def test_d11_a_send_in_flight_is_of_unknown_outcome(face: Face) -> None:
 
     def post_and_lose(payload: bytes, context: Any) -> bool:
         posted: bool = post(payload, context)
-        core.session.connection.lose(jmsish.ConnectionLostError("the wire broke behind the message"))
+        core.session.connection.on_disconnected(jmsish.ConnectionLostError("the wire broke behind the message"))
         return posted
 
     core.post = post_and_lose

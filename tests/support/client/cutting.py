@@ -9,7 +9,7 @@ from typing import Any
 from jmsish.broker.server.broker import Broker
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.failover import Reconnection
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.producer import ClientProducer
 from jmsish.client.recovery import ConnectRequest
 from jmsish.client.session import ClientSession
@@ -64,7 +64,7 @@ class CuttingRig:
         self.core = self._make(target)
         self.core.event_listener = self.events.append
         self.core.exception_listener = self.errors.append
-        self.core.dial_first(send_open=True)
+        self.core.start_failover(send_open=True)
         self.pump()
         self.run(self.core.open())
         self.core.start()
@@ -72,7 +72,7 @@ class CuttingRig:
     def _make(self, target: ConnectionTarget) -> ClientConnection:
         place = target.targets[0]
         core = ClientConnection(make_engine("client"), place.options, lambda: self.time, place.peer)
-        core.reconnection = Reconnection(target)
+        core.reconnection = FailoverPolicy(target)
         return core
 
     # -- moving ------------------------------------------------------------------------------------------------------
@@ -170,7 +170,7 @@ class CuttingRig:
             return
         self._pending = {TO_BROKER: bytearray(), TO_CLIENT: bytearray()}
         self.server = self.broker.accept(trusted=True)
-        self.core.join(dial.place, make_engine)
+        self.core.start_engine(dial.target, make_engine)
         dial.set_result(None)
 
     # -- the application -----------------------------------------------------------------------------------------------

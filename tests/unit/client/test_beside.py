@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.failover import Reconnection
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import Answer
 from jmsish.codec.transactions import Accepted
 from jmsish.destination import Queue
@@ -148,9 +148,9 @@ def test_a_session_that_was_being_made_when_the_connection_was_lost_ends_with_it
     """It would be made with the rest when the connection is back; whoever asked for it is told of the close instead."""
     rig = Rig()
     core = rig.connect()
-    core.reconnection = Reconnection(parse_url("failover:(amqp://a)"))
+    core.reconnection = FailoverPolicy(parse_url("failover:(amqp://a)"))
     begun, _ = next(making := core.create_session(AcknowledgeMode.TRANSACTED))
-    core.lose(ConnectionLostError("gone", scope="connection"))
+    core.on_disconnected(ConnectionLostError("gone", scope="connection"))
     assert core.offline and not begun.done()
     rig.run(core.close())
     with pytest.raises(IllegalStateError, match="closed"):
@@ -182,12 +182,12 @@ def test_a_session_that_closes_in_an_attempt_that_fails_is_closed() -> None:
     """The broker was late to take back the rest: it was asked anew over another wire, for the closed session too."""
     rig = Rig()
     core = rig.connect()
-    core.reconnection = Reconnection(parse_url("failover:(amqp://a)"))
+    core.reconnection = FailoverPolicy(parse_url("failover:(amqp://a)"))
     session = rig.session(core, AcknowledgeMode.AUTO)
-    core.lose(ConnectionLostError("gone", scope="connection"))
+    core.on_disconnected(ConnectionLostError("gone", scope="connection"))
     attempt = core.reconnect()
     next(attempt)
-    core.join(parse_url("amqp://a"), lambda name: Engine(server=False, container_id=name))
+    core.start_engine(parse_url("amqp://a"), lambda name: Engine(server=False, container_id=name))
     rig.pairs = [(core, rig.broker.accept(trusted=True))]
     begun = next(attempt)[0]
     while begun is not session.begun:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.failover import CONNECTED, GAVE_UP, MAX_REDIRECTS, Reconnection
+from jmsish.client.failover import CONNECTED, GAVE_UP, MAX_REDIRECTS, FailoverPolicy
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, JMSSecurityError
 from jmsish.options import parse_url
 from jmsish.types import Symbol, UShort
@@ -20,7 +20,7 @@ class Play:
     """A plan, and a clock that goes to each moment it names."""
 
     def __init__(self, url: str = THREE, **options: Any) -> None:
-        self.plan = Reconnection(parse_url(url, **options), shuffle=lambda places: places.reverse())
+        self.plan = FailoverPolicy(parse_url(url, **options), shuffle=lambda places: places.reverse())
         self.now = 100.0
 
     def dial(self) -> tuple[str, float]:
@@ -211,7 +211,7 @@ LIST: dict[Any, Any] = {Symbol("failover-server-list"): [entry("x", port=UShort(
 )
 def test_m39_hosts_that_a_broker_names(action: str, hosts: list[str]) -> None:
     """They replace those of the URL, join them, or are ignored, as the option says."""
-    plan = Reconnection(parse_url("failover:(amqp://a)", amqp_open_server_list_action=action))
+    plan = FailoverPolicy(parse_url("failover:(amqp://a)", amqp_open_server_list_action=action))
     plan.update_server_list(LIST)
     assert [f"{place.host}:{place.port}" for place in plan.targets] == hosts
 
@@ -224,13 +224,13 @@ def test_m39_hosts_that_a_broker_names(action: str, hosts: list[str]) -> None:
     ],
 )  # fmt: skip
 def test_a_list_that_says_nothing_changes_nothing(named: Any) -> None:
-    plan = Reconnection(parse_url("failover:(amqp://a)"))
+    plan = FailoverPolicy(parse_url("failover:(amqp://a)"))
     plan.update_server_list({Symbol("failover-server-list"): named})
     assert [place.host for place in plan.targets] == ["a"]
 
 
 def test_credentials_and_options_go_along_to_a_host_that_was_learned() -> None:
-    plan = Reconnection(parse_url("failover:(amqps://u:p@a?jms.prefetch=3)"))
+    plan = FailoverPolicy(parse_url("failover:(amqps://u:p@a?jms.prefetch=3)"))
     plan.update_server_list({"failover-server-list": [entry("x", hostname="shop")]})
     place, _ = plan.targets
     assert (place.url, place.username, place.password, place.options.prefetch) == ("amqps://x:5671", "u", "p", 3)

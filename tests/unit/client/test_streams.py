@@ -56,7 +56,7 @@ def test_what_is_skipped_does_not_have_to_come(mode: AcknowledgeMode) -> None:
     reading = scene.reader.streamed_body
     assert reading is not None and reading.take(10) == bytes(10)
     if mode is AcknowledgeMode.AUTO:
-        reading.leave()
+        reading.close()
     else:
         scene.reader.ledger.acknowledge(scene.delivery)
     scene.pump()

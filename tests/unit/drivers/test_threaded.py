@@ -152,7 +152,7 @@ def test_a_loss_during_a_detach_ends_the_close_at_once(proxy: MutableProxy) -> N
     proxy.mute()
     closes = [begin(consumer.close), begin(producer.close)]
     driver = connection._driver
-    while len(session._core.leaving) < 2:
+    while len(session._core.close_requested) < 2:
         driver.call(lambda: None)
     cut(connection)
     assert [close.result(PATIENCE) for close in closes] == [None, None]
