@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
+import jmsish
 from jmsish import EmbeddedBroker
 from tests.interop import fetch
 from tests.interop.brokers import SERVERS
+from tests.interop.support import TIMEOUT
 from tests.support.jms.hooks import pytest_pyfunc_call as pytest_pyfunc_call
 
 
@@ -120,3 +122,14 @@ def url():
     else:
         with EmbeddedBroker() as broker:
             yield broker.listen().url
+
+
+@pytest.fixture
+def connection(server):
+    with jmsish.connect(server.url, send_timeout=TIMEOUT) as connection:
+        yield connection
+
+
+@pytest.fixture
+def queue(server):
+    return server.create_queue()

@@ -1,0 +1,305 @@
+"""Each place where the client relies on broker behaviour that AMQP does not guarantee, on every real broker."""
+
+import io
+import time
+
+import pytest
+
+import jmsish
+from jmsish import AcknowledgeMode, DeliveryMode
+from tests.interop.support import (
+    JAVA_BROKERS,
+    REAL_BROKERS,
+    TIMEOUT,
+    drain,
+    drain_queue,
+    fill,
+    on_brokers,
+    wait_until,
+)
+
+real_brokers = on_brokers(*REAL_BROKERS)
+java_brokers = on_brokers(*JAVA_BROKERS)
+BODIES = [f"m{number:02}" for number in range(12)]
+CHUNKS = [bytes([number]) * 65536 for number in range(16)]
+
+
+def receive(consumer, count):
+    return [consumer.receive(timeout=TIMEOUT).body for _ in range(count)]
+
+
+class TestSending:
+    @real_brokers
+    def test_close_waits_for_non_persistent_sends(self, server, connection, queue):
+        """More messages than any broker but Broker-J grants credit for at once."""
+        bodies = [str(number) for number in range(1100)]
+        producer = connection.create_session().create_producer(queue)
+        for body in bodies:
+            producer.send(body, delivery_mode=DeliveryMode.NON_PERSISTENT)
+        connection.close()
+        assert drain_queue(server.url, queue, len(bodies)) == bodies
+
+    @real_brokers
+    @pytest.mark.parametrize("target", ["full", "forbidden", "missing"])
+    def test_refused_non_persistent_send_is_reported(self, server, connection, target):
+        errors = []
+        connection.exception_listener = errors.append
+        queue = server.create_queue(target)
+        producer = connection.create_session().create_producer()
+
+        def send_until_reported():
+            try:
+                producer.send("order", destination=queue, delivery_mode=DeliveryMode.NON_PERSISTENT)
+            except jmsish.JMSError as error:
+                errors.append(error)
+            return errors
+
+        wait_until(send_until_reported, "an error")
+
+    @real_brokers
+    def test_anonymous_producer_survives_a_missing_destination(self, server, connection, queue):
+        producer = connection.create_session().create_producer()
+        with pytest.raises(jmsish.JMSError):
+            producer.send("refused", destination=server.create_queue("missing"))
+        producer.send("next", destination=queue)
+        assert drain_queue(server.url, queue, 1) == ["next"]
+
+    @real_brokers
+    def test_empty_bodies(self, connection, queue):
+        session = connection.create_session()
+        sent = [session.create_message(), session.create_text_message(), session.create_text_message("")]
+        sent += [session.create_bytes_message(), session.create_map_message(), session.create_stream_message()]
+        producer, consumer = session.create_producer(queue), session.create_consumer(queue)
+        for message in sent:
+            producer.send(message)
+            received = consumer.receive(timeout=TIMEOUT)
+            assert (type(received), received.body) == (type(message), message.body)
+
+    @real_brokers
+    @pytest.mark.parametrize("source", ["file", "iterable"])
+    def test_streamed_body_arrives_whole(self, server, connection, queue, source):
+        body = b"".join(CHUNKS)
+        producer = connection.create_session().create_producer(queue)
+        producer.send(stream=io.BytesIO(body) if source == "file" else iter(CHUNKS))
+        (received,) = drain_queue(server.url, queue, 1)
+        assert len(received) == len(body)
+        assert received == body
+
+    @real_brokers
+    def test_failed_stream_leaves_no_fragment(self, connection, queue):
+        def chunks():
+            yield from CHUNKS
+            raise OSError("read error")
+
+        errors = []
+        connection.exception_listener = errors.append
+        session = connection.create_session()
+        producer = session.create_producer(queue)
+        with pytest.raises(OSError, match="read error"):
+            producer.send(stream=chunks())
+        producer.send(b"next")
+        assert [len(body) for body in drain(session.create_consumer(queue), 1)] == [4]
+        connection.close()
+        assert errors == []
+
+    @on_brokers("artemis")
+    def test_websocket_message_above_the_frame_limit(self, server, queue):
+        """Artemis closes the connection on a WebSocket frame above 64 KiB."""
+        url, bodies = server.url.replace("amqp:", "amqpws:"), [bytes(70_000), bytes(2_000_000)]
+        fill(url, queue, bodies, proxy="")
+        assert drain_queue(url, queue, 2, proxy="") == bodies
+
+
+class TestReceiving:
+    @real_brokers
+    @pytest.mark.parametrize("prefetch", [0, 1, 1000])
+    def test_credit_works_after_an_empty_drain(self, connection, queue, prefetch):
+        session = connection.create_session()
+        producer, consumer = session.create_producer(queue), session.create_consumer(queue, prefetch=prefetch)
+        for body in BODIES[:4]:
+            assert consumer.receive_no_wait() is None
+            assert consumer.receive(timeout=0.01) is None
+            producer.send(body)
+            assert receive(consumer, 1) == [body]
+
+    @real_brokers
+    def test_receive_no_wait_finds_a_backlog(self, server, queue):
+        fill(server.url, queue, BODIES)
+        assert drain_queue(server.url, queue) == BODIES
+
+    @real_brokers
+    @pytest.mark.parametrize("mode", ["AUTO", "DUPS_OK", "CLIENT", "INDIVIDUAL"])
+    def test_acknowledgements_sent_just_before_close_hold(self, server, connection, queue, mode):
+        """The client settles first, and takes the response to its close as the confirmation."""
+        fill(server.url, queue, BODIES)
+        consumer = connection.create_session(acknowledge_mode=AcknowledgeMode[mode]).create_consumer(queue)
+        for _ in range(8):
+            consumer.receive(timeout=TIMEOUT).acknowledge()
+        connection.close()
+        assert drain_queue(server.url, queue, 4) == BODIES[8:]
+
+    @real_brokers
+    def test_individual_acknowledgement_is_not_cumulative(self, server, connection, queue):
+        fill(server.url, queue, BODIES)
+        consumer = connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL).create_consumer(queue)
+        for message in [consumer.receive(timeout=TIMEOUT) for _ in BODIES][::-2]:
+            message.acknowledge()
+        connection.close()
+        assert sorted(drain_queue(server.url, queue, 6)) == BODIES[::2]
+
+    @real_brokers
+    def test_acknowledgement_after_consumer_close(self, server, connection, queue):
+        fill(server.url, queue, BODIES)
+        with connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT).create_consumer(queue) as consumer:
+            message = consumer.receive(timeout=TIMEOUT)
+        message.acknowledge()
+        connection.close()
+        assert drain_queue(server.url, queue, 11) == BODIES[1:]
+
+    @real_brokers
+    def test_unacknowledged_message_is_marked_redelivered(self, server, queue):
+        fill(server.url, queue, ["order"])
+        flags = []
+        for _ in range(2):
+            with jmsish.connect(server.url) as connection:
+                consumer = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT).create_consumer(queue)
+                flags.append(consumer.receive(timeout=TIMEOUT).jms_redelivered)
+        assert flags == [False, True]
+
+    @real_brokers
+    def test_max_redeliveries_skips_only_failing_messages(self, server, queue):
+        fill(server.url, queue, [body for good in BODIES for body in ("bad", good)])
+        handled, attempts = [], []
+        with jmsish.connect(server.url, max_redeliveries=2) as connection:
+            session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+            consumer = session.create_consumer(queue)
+            while len(handled) < len(BODIES):
+                message = consumer.receive(timeout=TIMEOUT)
+                if message.body == "bad":
+                    attempts.append(message.delivery_count)
+                    assert len(attempts) <= 3 * len(BODIES)
+                    session.recover()
+                else:
+                    handled.append(message.body)
+                    message.acknowledge()
+        assert sorted(handled) == BODIES
+        assert max(attempts) == 3
+
+    @real_brokers
+    def test_message_that_expires_in_the_buffer_is_skipped(self, connection, queue):
+        session = connection.create_session()
+        consumer, producer = session.create_consumer(queue), session.create_producer(queue)
+        producer.send("stale", time_to_live=0.1)
+        producer.send("fresh")
+        time.sleep(0.15)
+        assert drain(consumer, 1) == ["fresh"]
+
+    @real_brokers
+    def test_two_consumers_of_a_session_share_a_queue(self, server, connection, queue):
+        """The client moves prefetched messages from one to the other by releasing them."""
+        fill(server.url, queue, BODIES)
+        session = connection.create_session()
+        first = session.create_consumer(queue)
+        received = receive(first, 2)
+        second = session.create_consumer(queue)
+
+        def poll():
+            received.extend(drain(second) + drain(first))
+            return len(received) >= len(BODIES)
+
+        wait_until(poll, "all messages")
+        assert sorted(received) == BODIES
+
+    @real_brokers
+    def test_partly_read_stream_is_redelivered_whole(self, server, queue):
+        body = b"".join(CHUNKS)
+        fill(server.url, queue, [body])
+        for size in (100, len(body)):
+            with jmsish.connect(server.url, stream_threshold=50_000) as connection:
+                consumer = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT).create_consumer(queue)
+                with consumer.receive(timeout=TIMEOUT).open() as stream:
+                    assert (stream.read(size) if size < len(body) else stream.read()) == body[:size]
+
+    @real_brokers
+    def test_message_above_the_consumer_limit_stays_queued(self, server, queue):
+        fill(server.url, queue, [bytes(5000)])
+        with pytest.raises(jmsish.JMSError):
+            drain_queue(server.url, queue, 1, max_message_size=1000)
+        assert drain_queue(server.url, queue, 1) == [bytes(5000)]
+
+    @on_brokers(*JAVA_BROKERS, "rabbitmq")
+    def test_request_reply_over_a_temporary_queue(self, server, connection, queue):
+        session = connection.create_session()
+        request = session.create_text_message("request")
+        request.jms_reply_to = session.create_temporary_queue()
+        replies = session.create_consumer(request.jms_reply_to)
+        session.create_producer(queue).send(request)
+        with jmsish.connect(server.url) as responder:
+            other = responder.create_session()
+            reply_to = other.create_consumer(queue).receive(timeout=TIMEOUT).jms_reply_to
+            other.create_producer(reply_to).send("named")
+            other.create_producer().send("anonymous", destination=reply_to)
+        assert receive(replies, 2) == ["named", "anonymous"]
+
+
+@java_brokers
+class TestTransactions:
+    def test_commit_after_producer_and_consumer_close(self, server, connection, queue):
+        fill(server.url, queue, BODIES)
+        target = server.create_queue()
+        session = connection.create_session(transacted=True)
+        with session.create_consumer(queue) as consumer, session.create_producer(target) as producer:
+            producer.send(consumer.receive(timeout=TIMEOUT).body)
+        session.commit()
+        connection.close()
+        assert drain_queue(server.url, target, 1) == BODIES[:1]
+        assert drain_queue(server.url, queue, 11) == BODIES[1:]
+
+    def test_sessions_of_a_connection_are_independent(self, server, connection, queue):
+        sessions = [connection.create_session(transacted=True) for _ in range(3)]
+        for session, body in zip(sessions, BODIES, strict=False):
+            session.create_producer(queue).send(body)
+        sessions[0].rollback()
+        sessions[1].close()
+        sessions[2].commit()
+        assert drain_queue(server.url, queue, 1) == [BODIES[2]]
+
+    def test_transaction_larger_than_the_prefetch(self, server, connection, queue):
+        fill(server.url, queue, BODIES)
+        session = connection.create_session(transacted=True)
+        consumer = session.create_consumer(queue, prefetch=2)
+        assert receive(consumer, 10) == BODIES[:10]
+        session.rollback()
+        committed = receive(consumer, 5)
+        session.commit()
+        connection.close()
+        assert sorted(committed + drain_queue(server.url, queue, 7)) == BODIES
+
+    @pytest.mark.parametrize("target", ["forbidden", "missing"])
+    @pytest.mark.parametrize("mode", DeliveryMode, ids=lambda mode: mode.name)
+    def test_one_refused_send_rolls_back_the_others(self, server, connection, queue, target, mode):
+        session = connection.create_session(transacted=True)
+        producer = session.create_producer(queue)
+        producer.send("before")
+        session.create_producer().send("refused", destination=server.create_queue(target), delivery_mode=mode)
+        producer.send("after")
+        with pytest.raises(jmsish.TransactionRolledBackError):
+            session.commit()
+        producer.send("next transaction")
+        session.commit()
+        assert drain_queue(server.url, queue, 1) == ["next transaction"]
+
+    def test_force_sync_send_raises_at_the_send(self, server):
+        with jmsish.connect(f"{server.url}?jms.forceSyncSend=true") as connection:
+            producer = connection.create_session(transacted=True).create_producer()
+            with pytest.raises(jmsish.JMSError):
+                producer.send("refused", destination=server.create_queue("forbidden"))
+
+    def test_multi_frame_send_belongs_to_the_transaction(self, server, connection, queue):
+        session = connection.create_session(transacted=True)
+        producer = session.create_producer(queue)
+        for finish in (session.rollback, session.commit):
+            producer.send(bytes(300_000))
+            producer.send(stream=io.BytesIO(bytes(400_000)))
+            finish()
+        assert [len(body) for body in drain_queue(server.url, queue, 2)] == [300_000, 400_000]
