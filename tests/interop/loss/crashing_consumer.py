@@ -1,21 +1,21 @@
-"""Receive three messages, complete two, and wait to be killed. Arguments: URL, queue, mode."""
+"""Consume in several modes at once, stop at the third message, and wait to be killed. Arguments: URL, MODE=QUEUE..."""
 
 import sys
 import threading
 
 import jmsish
 
-if __name__ == "__main__":
-    url, queue, mode = sys.argv[1:]
+
+def consume(url, mode, queue):
     acknowledge_mode = jmsish.AcknowledgeMode["AUTO" if mode in ("listener", "transacted") else mode.upper()]
     connection = jmsish.connect(url)
     session = connection.create_session(mode == "transacted", acknowledge_mode)
     consumer = session.create_consumer(jmsish.Queue(queue))
-    busy = threading.Event()
+    reached_third = threading.Event()
 
     def process(message):
         if message.body == "3":
-            busy.set()
+            reached_third.set()
             if mode == "listener":
                 threading.Event().wait()
         elif mode == "transacted":
@@ -28,7 +28,13 @@ if __name__ == "__main__":
     else:
         for _ in range(3):
             process(consumer.receive(timeout=60))
-    busy.wait()
-    connection.create_session().create_producer(jmsish.Queue(queue)).send("flushed")
+    reached_third.wait()
+    # A round trip through the queue, so that the broker has processed the acknowledgements.
+    connection.create_session().create_producer(jmsish.Queue(queue)).send("6")
+    return connection, consumer
+
+
+if __name__ == "__main__":
+    consumers = [consume(sys.argv[1], *argument.split("=")) for argument in sys.argv[2:]]
     print("ready", flush=True)
     sys.stdin.read()
