@@ -1,13 +1,5 @@
-"""Other brokers, imitated: their openings, limits and refusals, so that a program is tested against its own broker's.
+"""Emulations of other brokers, so that an application's tests meet the limits of its production broker.
 
-`IMITATIONS` is the table; `ImitatingConnection`, `ImitatingRouter` and `ImitatingCoordinator` do what it says, each
-in the place of what it is an heir of.  A broker that imitates nobody has none of them, and pays nothing.
+``profiles`` describes each broker as data, which ``connection``, ``nodes`` and ``parser`` apply. Behaviour unique to
+one product is in the module named after it, and ``broker`` assembles the parts.
 """
-
-from jmsish.broker.emulation.connection import ImitatingConnection
-from jmsish.broker.emulation.nodes import ImitatingRouter, LosingSettlement
-from jmsish.broker.emulation.profiles import IMITATIONS, LOST, Imitation, imitation_of
-
-__all__ = [
-    "IMITATIONS", "LOST", "ImitatingConnection", "ImitatingRouter", "Imitation", "LosingSettlement", "imitation_of",
-]  # fmt: skip

@@ -1,40 +1,67 @@
-"""A broker that behaves like another product."""
+"""Assemble a broker that behaves like another product."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.emulation.connection import ImitatingConnection
-from jmsish.broker.emulation.nodes import ImitatingRouter, LosingSettlement
-from jmsish.broker.emulation.profiles import LOST, Imitation, imitation_of
+from jmsish.broker.emulation.activemq import ActiveMQConnection, ActiveMQNodes
+from jmsish.broker.emulation.artemis import ArtemisNodes
+from jmsish.broker.emulation.broker_j import BrokerJConnection, BrokerJSettlement
+from jmsish.broker.emulation.connection import EmulatedConnection
+from jmsish.broker.emulation.nodes import EmulatedNodes
+from jmsish.broker.emulation.profiles import Emulation, find_emulation
+from jmsish.broker.emulation.rabbitmq import (
+    QuorumSettlement,
+    RabbitMQ3Connection,
+    RabbitMQ3Nodes,
+    RabbitMQConnection,
+    RabbitMQNodes,
+)
+from jmsish.broker.emulation.servicebus import ServiceBusConnection, ServiceBusNodes
+from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.server.broker import Broker
 
 
-class EmulatedBroker(Broker):
-    """Replaces the connections, address resolution and settlement of the broker with emulating ones."""
+class _Parts(NamedTuple):
+    connection: type[EmulatedConnection] = EmulatedConnection
+    nodes: type[EmulatedNodes] = EmulatedNodes
+    settlement: type[Settlement] = Settlement
 
-    connection_class = ImitatingConnection
+
+_PARTS: Final = {
+    "activemq": _Parts(ActiveMQConnection, ActiveMQNodes),
+    "artemis": _Parts(nodes=ArtemisNodes),
+    "broker-j": _Parts(BrokerJConnection, settlement=BrokerJSettlement),
+    "rabbitmq": _Parts(RabbitMQConnection, RabbitMQNodes, QuorumSettlement),
+    "rabbitmq-3": _Parts(RabbitMQ3Connection, RabbitMQ3Nodes),
+    "servicebus": _Parts(ServiceBusConnection, ServiceBusNodes),
+}
+
+
+class EmulatedBroker(Broker):
+    """A broker with the connections, address resolution and settlement of another product."""
 
     def __init__(
-        self, name: str, config: Mapping[str, Any] | BrokerConfig | None, imitation: Imitation, **options: Any
+        self, name: str, config: Mapping[str, Any] | BrokerConfig | None, emulation: Emulation, **options: Any
     ) -> None:
-        self.imitation = imitation
+        self._emulation = emulation
+        self._parts = _PARTS.get(emulation.name, _Parts())
         super().__init__(name, config, **options)
-        if imitation.in_transaction == LOST:
-            self.settlement = LosingSettlement()
+        self.connection_class = self._parts.connection
+        self.settlement = self._parts.settlement()
 
-    def _create_nodes(self) -> ImitatingRouter:
-        return ImitatingRouter(self.config, self, self.imitation)
+    def _create_nodes(self) -> EmulatedNodes:
+        return self._parts.nodes(self.config, self, self._emulation)
 
     def _open_fields(self) -> dict[str, Any]:
-        return self.imitation.opening()
+        return self._emulation.open_fields()
 
 
 def create_broker(
     name: str, config: Mapping[str, Any] | BrokerConfig | None = None, *, profile: str | None = None, **options: Any
 ) -> Broker:
     """Create a broker that emulates ``profile``, or a plain one. ``options`` are those of :class:`Broker`."""
-    imitation = imitation_of(profile)
-    return Broker(name, config, **options) if imitation is None else EmulatedBroker(name, config, imitation, **options)
+    emulation = find_emulation(profile)
+    return Broker(name, config, **options) if emulation is None else EmulatedBroker(name, config, emulation, **options)

@@ -1,52 +1,46 @@
-"""The end of a link on which nothing has happened for long (Azure Service Bus: ten minutes)."""
+"""Detach links that carry no messages for a while, as Azure Service Bus does."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Final
 
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
-from jmsish.codec.transactions import AmqpError
+from jmsish.broker.server.connection import ServerConnection
+from jmsish.codec.transactions import (
+    AmqpError,
+)
+from jmsish.engine.native.link import Link
 
-if TYPE_CHECKING:
-    from jmsish.broker.server.broker import Broker
-    from jmsish.engine.native.link import Link
-
-LOOKS = 10
-"""How often a link is looked at before its time is over."""
+_CHECKS_PER_TIMEOUT: Final = 10
 
 
-class IdleWatch:
-    """Looks at a link now and then, by the clock of the broker, whether messages went over it."""
+class IdleLinkTimer:
+    """Polls a link's delivery count, so that transfers do not have to reset a timer."""
 
-    __slots__ = ("_broker", "_last", "_link", "_patience", "_seen")
+    __slots__ = ("_connection", "_delivery_count", "_last_activity", "_link", "_timeout")
 
-    def __init__(self, broker: Broker, link: Link, patience: float) -> None:
-        self._broker = broker
+    def __init__(self, connection: ServerConnection, link: Link, timeout: float) -> None:
+        self._connection = connection
         self._link = link
-        self._patience = patience
-        self._last = broker.now()
-        self._seen = link.delivery_count
+        self._timeout = timeout
+        self._last_activity = connection.broker.now()
+        self._delivery_count = link.delivery_count
 
-    def begin(self) -> None:
-        self._broker.remind(self._last + self._patience / LOOKS, self)
+    def schedule(self, now: float) -> None:
+        self._connection.broker.remind(now + self._timeout / _CHECKS_PER_TIMEOUT, self)
 
     def on_time(self, now: float) -> None:
-        """Another look."""
-        link, terminal = self._link, self._link.context
-        if not link.attached or not isinstance(terminal, (IncomingLink, OutgoingLink)):
+        link, handler = self._link, self._link.context
+        if not link.attached or not isinstance(handler, (IncomingLink, OutgoingLink)):
             return
-        if link.delivery_count != self._seen:
-            self._seen, self._last = link.delivery_count, now
-        if now - self._last < self._patience:
-            self._broker.remind(now + self._patience / LOOKS, self)
+        if link.delivery_count != self._delivery_count:
+            self._delivery_count, self._last_activity = link.delivery_count, now
+        if now - self._last_activity < self._timeout:
+            self.schedule(now)
             return
-        minutes, seconds = divmod(int(self._patience), 60)
-        terminal.detach(
-            AmqpError(
-                "amqp:link:detach-forced",
-                f"The link '{link.name}' is force detached. Details: IdleTimerExpired: Idle timeout: "
-                f"00:{minutes:02}:{seconds:02}.",
-            )
-        )
-        (terminal.connection if isinstance(terminal, OutgoingLink) else terminal._connection).touched()
+        minutes, seconds = divmod(int(self._timeout), 60)
+        details = f"IdleTimerExpired: Idle timeout: 00:{minutes:02}:{seconds:02}"
+        description = f"The link '{link.name}' is force detached. Details: {details}."
+        handler.detach(AmqpError("amqp:link:detach-forced", description))
+        self._connection.touched()

@@ -1,47 +1,64 @@
-"""What an imitated broker sees in an arriving message: some take no notice of a delay, or of a priority."""
+"""Read incoming messages as an emulated broker does."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from jmsish.broker.emulation.profiles import Emulation
 from jmsish.broker.queues.entries import Arrival
-from jmsish.broker.queues.parser import DEFAULT_PRIORITY, MessageParser
+from jmsish.broker.queues.parser import DEFAULT_PRIORITY, HIGHEST_PRIORITY, MessageParser
+from jmsish.codec import decode
 from jmsish.codec.message import message_annotations_at, split_header
+from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.codec.message.sections import section_at
+from jmsish.message.fields import DATA
 
-if TYPE_CHECKING:
-    from jmsish.broker.emulation.profiles import Imitation
 
+class EmulatedParser(MessageParser):
+    """Adjusts the delivery time and priority that another parser has read."""
 
-class ImitatingIntake(MessageParser):
-    """Reads what comes on one link."""
+    __slots__ = ("_emulation", "_parser")
 
-    __slots__ = ("_imitation",)
-
-    def __init__(self, now: Callable[[], float], imitation: Imitation) -> None:
+    def __init__(self, now: Callable[[], float], parser: MessageParser, emulation: Emulation) -> None:
         super().__init__(now)
-        self._imitation = imitation
+        self._parser = parser
+        self._emulation = emulation
 
     def read(self, payload: bytes) -> int | Arrival:
-        imitation = self._imitation
-        arrival = super().read(payload)
-        if imitation.schedules is not None:
-            annotations, _ = message_annotations_at(payload, split_header(payload)[1])
-            at = annotations.get(imitation.schedules)
-            if isinstance(at, int):
-                if isinstance(arrival, int):
-                    arrival = Arrival(payload, arrival)
-                arrival.due = at / 1000
-                return self._flat(arrival)
-        if not isinstance(arrival, int) and not imitation.delays:
-            arrival.due = 0.0
-        return self._flat(arrival)
-
-    def _flat(self, arrival: int | Arrival) -> int | Arrival:
-        """Without priorities the order is that of arrival."""
-        if self._imitation.priorities:
-            return arrival
+        arrival = self._parser.read(payload)
+        scheduled = self._scheduled_time(payload)
         if isinstance(arrival, int):
-            return DEFAULT_PRIORITY
-        arrival.priority = DEFAULT_PRIORITY
+            if not scheduled:
+                return self._effective_priority(arrival)
+            arrival = Arrival(payload, arrival)
+        if scheduled or not self._emulation.delivery_delay:
+            arrival.due = scheduled
+        arrival.priority = self._effective_priority(arrival.priority)
         return arrival
+
+    def _scheduled_time(self, payload: bytes) -> float:
+        """Return the time in the product's own annotation, in seconds since the epoch, or 0."""
+        name = self._emulation.schedule_annotation
+        if name is None:
+            return 0.0
+        timestamp = message_annotations_at(payload, split_header(payload)[1])[0].get(name)
+        return timestamp / 1000 if isinstance(timestamp, int) else 0.0
+
+    def _effective_priority(self, priority: int) -> int:
+        levels = self._emulation.priority_levels
+        if levels == 10:
+            return priority
+        return HIGHEST_PRIORITY if levels == 2 and priority > DEFAULT_PRIORITY else DEFAULT_PRIORITY
+
+
+def data_sections(payload: bytes) -> list[bytes]:
+    """Return the contents of a message's data sections. Raise ``DecodeError`` if they are malformed."""
+    sections = []
+    offset = ReceivedMessage(payload).body_offset()
+    while offset < len(payload):
+        descriptor, start = section_at(payload, offset)
+        if descriptor != DATA:
+            break
+        content, offset = decode(payload, start)
+        sections.append(content if isinstance(content, bytes) else b"")
+    return sections

@@ -1,0 +1,161 @@
+"""RabbitMQ 4 with quorum queues, and RabbitMQ 3 with its AMQP 1.0 plugin. Error texts follow the real broker's."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final
+from urllib.parse import unquote
+
+from jmsish.broker.common.errors import (
+    INVALID_FIELD,
+    NOT_FOUND,
+    NOT_IMPLEMENTED,
+    Refusal,
+)
+from jmsish.broker.emulation.connection import EmulatedConnection
+from jmsish.broker.emulation.nodes import EmulatedNodes
+from jmsish.broker.links.incoming import DECODE_ERROR, IncomingLink
+from jmsish.broker.nodes.filters import Filters
+from jmsish.broker.nodes.registry import QUEUE, Topic
+from jmsish.broker.queues.dispatch import Consumer
+from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS, Settlement
+from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.codec.transactions import (
+    MODIFIED_FAILED,
+    RELEASED,
+    AmqpError,
+    DeliveryState,
+    Modified,
+    Released,
+    Source,
+    Target,
+)
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
+from jmsish.engine.native.session import EngineSession
+
+_SETTLED: Final = 1
+"""The sender settle mode in which messages are sent pre-settled."""
+
+
+class RabbitMQ3Nodes(EmulatedNodes):
+    """Resolves version 1 addresses, which create queues on demand."""
+
+    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+        match _split(address):
+            case [name] | ["", "queue", name] | ["", "amq", "queue", name]:
+                return super().resolve(name, QUEUE, grant)
+            case ["", "topic", key]:
+                return Topic(self.exchanges.topic, key)
+            case ["", "exchange", name, *keys] if len(keys) <= 1:
+                return self._resolve_exchange(name, *keys)
+        raise Refusal(INVALID_FIELD, f"unknown_destination: {address!r}")
+
+    def _resolve_exchange(self, name: str, key: str = "") -> Topic:
+        exchange = self.exchanges.get(name)
+        if exchange is None:
+            raise Refusal(NOT_FOUND, f"no exchange {name!r} in vhost '/'")
+        return Topic(exchange, key)
+
+
+class RabbitMQNodes(RabbitMQ3Nodes):
+    """Resolves version 2 addresses, which never create queues, and falls back to version 1."""
+
+    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+        match _split(address):
+            case ["", "queues", name] if name:
+                if name in self.queues:
+                    return self.queues[name]
+                if self.attaching is not None:
+                    raise Refusal(NOT_FOUND, f"no queue {name!r} in vhost '/'")
+                return Topic(self.exchanges.nameless, name)  # An anonymous send is released as unroutable.
+            case ["", "exchanges", name, *keys] if name and len(keys) <= 1 and not self.is_resolving_source:
+                return self._resolve_exchange(name, *keys)
+            case ["", "management"]:
+                raise self.emulation.unsupported("the management address '/management'")
+        return super().resolve(address, kind, grant)
+
+
+def _split(address: str) -> list[str]:
+    return [unquote(part) for part in address.split("/")]
+
+
+class QuorumSettlement(Settlement):
+    """Counts every return toward the delivery limit, even if the delivery count in the header stays the same."""
+
+    __slots__ = ()
+
+    def apply(self, consumer: Consumer, entry: Entry, outcome: DeliveryState) -> bool:
+        if isinstance(outcome, Released) or (isinstance(outcome, Modified) and not outcome.delivery_failed):
+            history = entry.ensure_history()
+            history.attempts += 1
+            if 0 < consumer.queue.settings.max_delivery_attempts <= history.attempts:
+                self._mark_dead(consumer.queue, entry, TOO_MANY_ATTEMPTS, None)
+                return True
+        return super().apply(consumer, entry, outcome)
+
+    def apply_default(self, consumer: Consumer, entry: Entry, default: DeliveryState | None, *, seen: bool) -> None:
+        super().apply_default(consumer, entry, MODIFIED_FAILED, seen=True)
+
+
+class RabbitMQConnection(EmulatedConnection):
+    """A connection to RabbitMQ 4."""
+
+    def _check_terminus(self, terminus: Source | Target) -> None:
+        if terminus.dynamic and "temporary-queue" not in terminus.capabilities:
+            raise Refusal(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
+
+    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        """Grant no filters: RabbitMQ applies them to streams only."""
+        return Filters(granted={})
+
+    def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
+        if not ReceivedMessage(delivery.payload).body_section():
+            raise Refusal(DECODE_ERROR, "message has no body")
+        handler.posted(delivery)
+
+
+class RabbitMQ3Connection(EmulatedConnection):
+    """A connection to RabbitMQ 3, which ends the whole session on any unsupported request."""
+
+    def refuse(self, link: Link, error: AmqpError) -> None:
+        self._end_session(link.session, error)
+
+    def _check_terminus(self, terminus: Source | Target) -> None:
+        if terminus.dynamic:
+            raise Refusal(NOT_IMPLEMENTED, "Dynamic sources not supported")
+        if isinstance(terminus, Target) and terminus.address is None:
+            raise Refusal(INVALID_FIELD, "address_not_utf8_string")
+
+    def _drop_ignored_settings(self, link: Link) -> None:
+        super()._drop_ignored_settings(link)
+        if link.is_sender and isinstance(link.remote_source, Source) and link.remote_snd_settle_mode != _SETTLED:
+            link.remote_source = replace(link.remote_source, default_outcome=RELEASED)
+
+    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        """Confirm every filter and apply none."""
+        return Filters(granted=dict(requested or {}))
+
+    def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
+        if link.is_sender and link.drain:
+            self._end_session(link.session, AmqpError("amqp:internal-error", "function_clause: send_drained"))
+        else:
+            super()._flowed(link, properties)
+
+    def _on_outcome(self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool) -> None:
+        if not isinstance(state, Modified):
+            super()._on_outcome(session, deliveries, state, settled)
+            return
+        if settled:  # The end of the session requeues only unsettled deliveries.
+            super()._on_outcome(session, deliveries, RELEASED, settled)
+        self._end_session(session, AmqpError(INVALID_FIELD, "Unrecognised state"))
+
+    def _end_session(self, session: EngineSession, error: AmqpError) -> None:
+        if session in self._sessions:
+            self._sessions.remove(session)
+            session.end(error)
+            self._clean_up_session(session)

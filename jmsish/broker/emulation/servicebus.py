@@ -1,0 +1,205 @@
+"""Azure Service Bus: entity addresses, token authorisation, batches and lock tokens.
+
+This follows what Microsoft's Python SDK sends and expects. It has not been compared with the service.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from copy import copy
+from http import HTTPStatus
+from typing import Any, Final
+from uuid import uuid4
+
+from jmsish.broker.common.annotations import for_delivery
+from jmsish.broker.common.errors import (
+    NOT_FOUND,
+    RESOURCE_LIMIT_EXCEEDED,
+    Refusal,
+)
+from jmsish.broker.config.bindings import TOPIC
+from jmsish.broker.config.settings import DEFAULT_SETTINGS
+from jmsish.broker.emulation.connection import EmulatedConnection
+from jmsish.broker.emulation.nodes import EmulatedNodes
+from jmsish.broker.emulation.parser import data_sections
+from jmsish.broker.links.incoming import IncomingLink
+from jmsish.broker.links.outgoing import FRAME_OVERHEAD, OutgoingLink
+from jmsish.broker.management.interfaces import ManagedConnection
+from jmsish.broker.management.node import ManagementNode
+from jmsish.broker.nodes.filters import Filters
+from jmsish.broker.nodes.registry import Topic
+from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.queue import Queue
+from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.server.broker import Broker
+from jmsish.codec import DecodeError
+from jmsish.codec.message import Header, encode_message
+from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.codec.transactions import (
+    RELEASED,
+    Modified,
+    Rejected,
+)
+from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.session import EngineSession
+from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, REPLY_TO
+from jmsish.profiles.shared_access import SAS_TOKEN, WEB_TOKEN, expiry_of
+from jmsish.types import Int
+
+_CBS: Final = "$cbs"
+_DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
+_NAMESPACE_URL: Final = re.compile(r"^(amqps?|sb)://[^/]*/")
+_BATCH_FORMAT: Final = 0x80013700
+"""The message format of a transfer whose data sections each hold an encoded message."""
+
+
+class ServiceBusNodes(EmulatedNodes):
+    """Resolves entity paths and URLs. A topic is an exchange, and a subscription is a queue bound to it."""
+
+    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+        path = _NAMESPACE_URL.sub("", address)
+        queue = None if kind == TOPIC else self._find_queue(path)
+        if queue is not None:
+            return queue
+        if "/$transfer/" in path.lower():
+            raise self.emulation.unsupported(f"transfer dead-letter queues ({path!r})")
+        if path.lower().endswith(_DEAD_LETTER_SUFFIX):
+            parent = self._find_queue(path[: -len(_DEAD_LETTER_SUFFIX)])
+            if parent is not None and not parent.name.endswith(_DEAD_LETTER_SUFFIX):
+                return self._create(parent.name + _DEAD_LETTER_SUFFIX, DEFAULT_SETTINGS)
+        if "/subscriptions/" in path.lower():
+            advice = "declare a queue of that name and bind it to the topic's exchange"
+            raise Refusal(NOT_FOUND, f"there is no subscription {path!r}: {advice}")
+        return super().resolve(path, TOPIC if self.exchanges.get(path) is not None else kind, grant)
+
+    def _find_queue(self, path: str) -> Queue | None:
+        """Look up a queue, ignoring case as Service Bus does."""
+        if path in self.queues:
+            return self.queues[path]
+        return next((queue for name, queue in self.queues.items() if name.lower() == path.lower()), None)
+
+
+class _ServiceBusRequestNode(ManagementNode):
+    """``$cbs``, or the ``$management`` node of an entity. Both are open to all, since neither changes anything."""
+
+    def __init__(self, broker: Broker, address: str, handle: Callable[[ReceivedMessage], dict[str, Any]]) -> None:
+        super().__init__(broker)
+        self._address = address
+        self._handle = handle
+
+    def check(self, connection: ManagedConnection, *, receives: bool) -> None:
+        pass
+
+    def answer(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes]:
+        request = ReceivedMessage(payload)
+        try:
+            request.check()
+            status = self._handle(request)
+        except DecodeError:
+            return None, b""
+        reply_to = request.property(REPLY_TO)
+        if not isinstance(reply_to, str):
+            reply_to = self._address  # The SDK sets no reply-to, and uses the node's address as its link target.
+        return reply_to, encode_message(
+            header=Header(),
+            properties=[None, None, reply_to, None, None, request.property(MESSAGE_ID)],
+            application_properties=status,
+            body=(AMQP_VALUE, None),
+        )
+
+
+def _check_token(request: ReceivedMessage, now: float) -> tuple[HTTPStatus, str]:
+    """Check the type and expiry of a token. The signature is not verified, because the emulation has no keys."""
+    properties = request.application_properties()
+    section, token = request.body()
+    if properties.get("operation") != "put-token" or not isinstance(properties.get("name"), str):
+        return HTTPStatus.BAD_REQUEST, "expected the operation put-token with a name"
+    if properties.get("type") not in (SAS_TOKEN, WEB_TOKEN) or section != AMQP_VALUE or not isinstance(token, str):
+        return HTTPStatus.BAD_REQUEST, f"expected a string token of type {SAS_TOKEN} or {WEB_TOKEN}"
+    expiry = expiry_of(token)
+    if expiry is not None and expiry <= now:
+        return HTTPStatus.UNAUTHORIZED, "ExpiredToken: the token has expired"
+    return HTTPStatus.ACCEPTED, "Accepted"
+
+
+class _PeekLockLink(OutgoingLink):
+    """Sends unsettled messages with a UUID as the delivery tag, which the SDKs read as the lock token."""
+
+    __slots__ = ()
+
+    def deliver(self, entry: Entry) -> None:
+        payload, history = entry.payload, entry.history
+        if history is not None:
+            payload = for_delivery(payload, history.count, history.expires, self.connection.broker.now())
+        if self.presettled or self.transaction is not None or len(payload) > self._max_size:
+            super().deliver(entry)
+            return
+        self.connection.touched()
+        self.connection.output_space -= len(payload) + FRAME_OVERHEAD
+        self.link.send(payload, context=entry, tag=uuid4().bytes)
+
+
+class ServiceBusConnection(EmulatedConnection):
+    """A connection to Service Bus. Sessions, deferral and entity management operations are refused."""
+
+    outgoing_link_class = _PeekLockLink
+
+    def request_node(self, address: str | None) -> ManagementNode | None:
+        if address == _CBS:
+            return _ServiceBusRequestNode(self.broker, address, self._put_token)
+        if address is not None and address.endswith("/$management"):
+            return _ServiceBusRequestNode(self.broker, address, self._refuse_operation)
+        return super().request_node(address)
+
+    def _put_token(self, request: ReceivedMessage) -> dict[str, Any]:
+        status, description = _check_token(request, self.broker.now())
+        return {"status-code": Int(status), "status-description": description}
+
+    def _refuse_operation(self, request: ReceivedMessage) -> dict[str, Any]:
+        operation = request.application_properties().get("operation")
+        error = self.emulation.unsupported(f"the operation {operation!r}").error
+        status = Int(HTTPStatus.NOT_IMPLEMENTED)
+        return {"statusCode": status, "statusDescription": error.description, "errorCondition": error.condition}
+
+    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        if "com.microsoft:session-filter" in (requested or {}):
+            raise self.emulation.unsupported("sessions (com.microsoft:session-filter)")
+        return super().read_filters(requested)
+
+    def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
+        messages = data_sections(delivery.payload) if delivery.message_format == _BATCH_FORMAT else []
+        if messages:
+            self._post_batch(handler, delivery, messages)
+        else:
+            handler.posted(delivery)
+
+    def _post_batch(self, handler: IncomingLink, delivery: Delivery, messages: list[bytes]) -> None:
+        """Post the last message with the batch's delivery and the others pre-settled, so a failure closes the link."""
+        for payload in messages:
+            ReceivedMessage(payload).check()
+        size = sum(map(len, messages))
+        if handler.queue is not None and (reason := handler.queue.capacity_error(len(messages), size)):
+            raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
+        delivery.message_format, delivery.payload = 0, messages[-1]
+        for payload in messages[:-1]:
+            part = copy(delivery)
+            part.payload, part.remote_settled = payload, True
+            handler.posted(part)
+            if handler.over:
+                return
+        handler.posted(delivery)
+
+    def _on_outcome(self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool) -> None:
+        if not (isinstance(state, Modified) and state.undeliverable_here):
+            super()._on_outcome(session, deliveries, state, settled)
+            return
+        error = self.emulation.unsupported("deferral (the outcome modified with undeliverable-here)").error
+        if not settled:  # The SDK waits for this settlement and raises the error in it.
+            for delivery in deliveries:
+                session.disposition(delivery, Rejected(error), settled=True)
+        super()._on_outcome(session, deliveries, RELEASED, True)
+        if settled:
+            for consumer in {delivery.link.context for delivery in deliveries}:
+                if isinstance(consumer, OutgoingLink) and not consumer.ended:
+                    consumer.detach(error)
