@@ -1,12 +1,16 @@
 """The client's profiles and the bundled broker's emulations agree with the real brokers."""
 
+from contextlib import closing
+
 import pytest
 
 import jmsish
 from jmsish import conformance
 from jmsish.profiles import PROFILES
+from tests.interop import fetch
 from tests.interop.lab.rows import REDELIVERY, SUBSCRIPTIONS, run_scenarios
-from tests.interop.support import JAVA_BROKERS, on_brokers
+from tests.interop.support import JAVA_BROKERS, TIMEOUT, on_brokers
+from tests.support import emulation_cases as cases
 
 COMPARED = [
     *(f"{prefix}*" for prefix in REDELIVERY + SUBSCRIPTIONS),
@@ -47,3 +51,46 @@ def test_emulation_has_the_same_scorecard(server, emulation):
         if differing := [name for name in expected if actual[name] != expected[name]]:
             actual.update(run_scenarios(server, differing))
     assert actual == expected
+
+
+@on_brokers("artemis", "classic", "rabbitmq")
+def test_routing(server):
+    for case in cases.ROUTING[server.profile].values():
+        cases.check_routing(server.url, *case)
+
+
+@on_brokers("artemis", "classic")
+def test_subscription_queue_outlives_its_consumer(server):
+    cases.check_subscription_queue_outlives_its_consumer(server.url, server.profile)
+
+
+def test_artemis_queue_belongs_to_one_address(artemis):
+    cases.check_artemis_queue_belongs_to_one_address(artemis)
+
+
+@on_brokers(*JAVA_BROKERS)
+def test_only_classic_commits_after_a_refused_presettled_send(server):
+    fails = cases.commit_fails_after_refused_presettled_send(server.url, server.create_queue("missing"))
+    assert fails == (server.name != "classic")
+
+
+@on_brokers("rabbitmq:quorum")
+def test_quorum_queue(server, queue):
+    cases.check_quorum_queue(server.url, queue.name)
+
+
+@on_brokers("classic")
+@pytest.mark.parametrize("emulated", [False, True])
+def test_reply_reaches_a_prefixed_address(server, emulation, queue, emulated):
+    """Proton sets no JMS annotation, so only the prefix shows that the reply address is a topic."""
+    fetch.proton()
+    from proton import Message
+    from proton.utils import BlockingConnection
+
+    url = emulation.listen().url if emulated else server.url
+    with closing(BlockingConnection(url, timeout=TIMEOUT)) as requester, jmsish.connect(url) as responder:
+        replies = requester.create_receiver("topic://replies", credit=1)
+        requester.create_sender(f"queue://{queue.name}").send(Message("request", reply_to="topic://replies"))
+        session = responder.create_session()
+        session.create_producer(session.create_consumer(queue).receive(timeout=TIMEOUT).jms_reply_to).send("reply")
+        assert replies.receive().body == "reply"

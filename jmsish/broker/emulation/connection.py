@@ -47,7 +47,8 @@ class EmulatedControlLink(ControlLink):
     __slots__ = ("_emulation",)
 
     def __init__(self, connection: EmulatedConnection, link: Link) -> None:
-        super().__init__(connection, link)
+        host: ServerConnection = connection
+        super().__init__(host, link)
         self._emulation = emulation = connection.emulation
         self.capabilities, self.credit = emulation.coordinator_capabilities, emulation.coordinator_credit
 

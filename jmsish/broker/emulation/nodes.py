@@ -12,7 +12,7 @@ from jmsish.broker.common.errors import (
 )
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.config.bindings import TOPIC, understood
+from jmsish.broker.config.bindings import TOPIC, parse_binding
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.emulation.profiles import Emulation
 from jmsish.broker.exchanges.exchange import Exchange
@@ -68,12 +68,12 @@ class EmulatedNodes(NodeRegistry):
         """Bind a queue to an exchange, which must not be frozen."""
         changes = exchange.changes()
         changes.bind(queue, key)
-        changes.put_in_force()
+        changes.commit()
 
     def _check_bindable(self, exchange: Exchange, key: str) -> None:
         """Reject an invalid key. Raise ``GateClosed`` if the exchange is frozen, so that the link retries later."""
         try:
-            understood(exchange.type, key, None)
+            parse_binding(exchange.type, key, None)
         except ValueError as error:
             raise Refusal(INVALID_FIELD, str(error)) from None
         if exchange.gate.closed:

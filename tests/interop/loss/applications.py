@@ -70,12 +70,19 @@ def receive_loop(pipeline, *, anonymous=False):
 
 
 @contextmanager
-def listener(pipeline):
-    """Send from a message listener in AUTO mode, where an exception causes redelivery."""
+def listener(pipeline, *, raise_on_poison=False):
+    """Send from a message listener in AUTO mode, where an exception causes redelivery.
+
+    By default a poison message is recovered instead, which avoids the back-off after repeated exceptions.
+    """
 
     def on_message(message):
         try:
             send(pipeline.handle(message.body))
+        except PoisonError:
+            if raise_on_poison:
+                raise
+            session.recover()
         except jmsish.JMSError as error:
             pipeline.report(error)
             time.sleep(RETRY_DELAY)

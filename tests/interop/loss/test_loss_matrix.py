@@ -9,7 +9,7 @@ import pytest
 
 import jmsish
 from tests.interop.brokers import CAPACITY, Bundled
-from tests.interop.loss.applications import SENDERS, WORKERS, running_workers, send_batches
+from tests.interop.loss.applications import SENDERS, WORKERS, listener, running_workers, send_batches
 from tests.interop.loss.pipeline import Pipeline, interrupt
 from tests.interop.support import (
     JAVA_BROKERS,
@@ -80,17 +80,27 @@ def test_move_command_keeps_input_when_target_refuses(server, target):
     assert not audit.duplicates
 
 
-@all_brokers
-@pytest.mark.parametrize("worker", WORKERS)
-def test_poison_message_does_not_harm_those_behind_it(server, worker):
+def check_poison(server, worker):
     pipeline = Pipeline(server)
     pipeline.poison.update(pipeline.feed(1))
     good = pipeline.feed(30)
-    with WORKERS[worker](pipeline):
+    with worker(pipeline):
         pipeline.wait_until_handled()
     audit = pipeline.audit()
     assert pipeline.failures and not pipeline.errors
     assert sorted(body for body in audit.processed if body not in pipeline.poison) == good
+
+
+@all_brokers
+@pytest.mark.parametrize("worker", WORKERS)
+def test_poison_message_does_not_harm_those_behind_it(server, worker):
+    check_poison(server, WORKERS[worker])
+
+
+@pytest.mark.slow
+@on_brokers("artemis", "rabbitmq:quorum")
+def test_raising_listener_reaches_the_delivery_limit(server):
+    check_poison(server, lambda pipeline: listener(pipeline, raise_on_poison=True))
 
 
 @all_brokers

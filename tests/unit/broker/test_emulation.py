@@ -1,4 +1,4 @@
-"""The bundled broker in the manner of others: each test is a cell of the tables of what those were seen to do."""
+"""Frame-level behaviour of each emulated broker."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.emulation import IMITATIONS
+from jmsish.broker.emulation.profiles import EMULATIONS
 from jmsish.codec import NULL, encode, encode_described, encode_map, encode_string, encode_symbol, encode_timestamp
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
@@ -35,13 +35,13 @@ WITH_TRANSACTIONS = ["artemis", "activemq", "broker-j"]
 
 def world_of(profile: str) -> World:
     world = World(profile=profile)
-    if not world.broker.nodes.config.auto_create:
+    if profile == "rabbitmq" or not world.broker.nodes.config.auto_create:
         world.broker.declare_queue("q")
     return world
 
 
 def queue_of(profile: str) -> dict[str, Any]:
-    """The address of the queue q, and the capability that says that it is one."""
+    """Return the terminus fields for the queue q."""
     return {"address": QUEUES.get(profile, "q"), "capabilities": ("queue",)}
 
 
@@ -64,9 +64,8 @@ def filled(profile: str, *bodies: str) -> tuple[World, Peer]:
 # -- the open
 
 
-@pytest.mark.parametrize("name", IMITATIONS)
-def test_each_imitation_is_recognised_as_what_it_imitates(name: str) -> None:
-    """By its open alone, also Azure Service Bus, of which the original says nothing and is known by its host."""
+@pytest.mark.parametrize("name", EMULATIONS)
+def test_client_detects_the_emulated_product(name: str) -> None:
     remote = world_of(name).connect().engine.remote
     assert remote is not None
     assert recognise(remote.properties, remote.offered_capabilities).name == name
@@ -83,7 +82,7 @@ def test_each_imitation_is_recognised_as_what_it_imitates(name: str) -> None:
         ("rabbitmq-3", 32768, 32767, 60000, set()),
     ],
 )  # fmt: skip
-def test_the_open(name: str, frame: int, channels: int, idle: int | None, capabilities: set[str]) -> None:
+def test_open_frame(name: str, frame: int, channels: int, idle: int | None, capabilities: set[str]) -> None:
     remote = world_of(name).connect().engine.remote
     assert remote is not None
     assert (remote.max_frame_size, remote.channel_max, remote.idle_time_out) == (frame, channels, idle)
@@ -111,19 +110,17 @@ def test_the_same_container_id_twice(name: str, refused: bool) -> None:
 # -- transactions
 
 
-@pytest.mark.parametrize("name", ["rabbitmq", "rabbitmq-3"])
-def test_rabbitmq_ends_the_session_of_a_coordinator_link(name: str) -> None:
-    peer = world_of(name).connect()
+def test_rabbitmq_3_ends_the_session_of_a_coordinator_link() -> None:
+    peer = world_of("rabbitmq-3").connect()
     peer.controller()
     (error,) = peer.ended
-    assert error is not None
     assert (error.condition, error.description) == ("amqp:not-implemented", "Transactions not supported")
 
 
-def test_solace_refuses_the_coordinator_link() -> None:
-    peer = world_of("solace").connect()
-    controller = peer.controller()
-    assert controller.error is not None and controller.error.condition == "amqp:not-implemented"
+@pytest.mark.parametrize("name", ["rabbitmq", "solace"])
+def test_coordinator_link_is_refused(name: str) -> None:
+    peer = world_of(name).connect()
+    assert peer.controller().error.condition == "amqp:not-implemented"
     assert not peer.ended
 
 
@@ -140,7 +137,7 @@ def test_capabilities_of_the_coordinator(name: str, capabilities: set[str]) -> N
     assert isinstance(target, Coordinator) and set(target.capabilities) == capabilities
 
 
-def test_the_coordinator_of_broker_j_gives_one_credit_anew_after_each_command() -> None:
+def test_broker_j_coordinator_grants_one_credit_at_a_time() -> None:
     controller = world_of("broker-j").connect().controller()
     for _ in range(3):
         assert controller.link.credit == 1
@@ -159,8 +156,8 @@ def test_discharge_of_an_unknown_transaction(name: str) -> None:
         (error,) = peer.closed
         assert error is not None and error.condition == "amqp:decode-error"
     else:
-        said = controller.commit(b"nothing")
-        assert said == {"artemis": "amqp:illegal-state", "broker-j": "amqp:transaction:unknown-id"}[name]
+        condition = controller.commit(b"nothing")
+        assert condition == {"artemis": "amqp:illegal-state", "broker-j": "amqp:transaction:unknown-id"}[name]
         assert controller.detached == (name == "broker-j")
 
 
@@ -186,7 +183,7 @@ def test_a_transaction_works(name: str) -> None:
 def test_an_outcome_other_than_accepted_in_a_transaction_is_stuck(
     name: str, again: str, outcome: Any, end: str
 ) -> None:
-    """Whichever way the discharge goes, until the link closes: then dc 0 at Artemis, 1 at Classic."""
+    """The message stays acquired until the link closes. Only Classic counts that delivery."""
     world, peer = filled(name)
     controller, receiver = peer.controller(), reader(peer, name)
     txn = controller.declare()
@@ -210,7 +207,7 @@ def test_an_outcome_other_than_accepted_in_a_transaction_is_stuck(
     ],
 )
 def test_outcomes_in_a_transaction_at_broker_j(outcome: Any, end: str, again: list[str]) -> None:
-    """A commit does them; released and rolled back is given to nobody any more."""
+    """A commit applies them. A release that is rolled back loses the message."""
     world, peer = filled("broker-j")
     controller, receiver = peer.controller(), reader(peer, "broker-j", credit=1, default_outcome=MODIFIED_FAILED)
     txn = controller.declare()
@@ -235,7 +232,7 @@ def test_outcomes_in_a_transaction_at_broker_j(outcome: Any, end: str, again: li
     ],
 )
 def test_rejected(name: str, queue: str, again: list[str], dead: str | None) -> None:
-    """Dead letter; back on the queue, counted, to the same link; or dropped."""
+    """The message is dead-lettered, redelivered or dropped."""
     world, peer = filled(name)
     receiver = reader(peer, name, credit=1)
     receiver.dispose(receiver.take(), Rejected(None))
@@ -275,7 +272,7 @@ def test_modified_ends_the_session_at_rabbitmq_3() -> None:
     [("artemis", ["m1+1"], None), ("broker-j", ["m1+1"], None), ("activemq", [], "ActiveMQ.DLQ")],
 )
 def test_undeliverable_here(name: str, others: list[str], dead: str | None) -> None:
-    """Not again to that link, but to another; at Classic it goes to the dead letters."""
+    """Only other links receive the message again. Classic dead-letters it."""
     world, peer = filled(name)
     receiver = reader(peer, name, credit=1)
     receiver.dispose(receiver.take(), UNDELIVERABLE)
@@ -295,7 +292,7 @@ def test_undeliverable_here(name: str, others: list[str], dead: str | None) -> N
         ("rabbitmq-3", "end", "m1"), ("rabbitmq-3", "close", "m1"), ("rabbitmq-3", "cut", "m1"),
     ],
 )  # fmt: skip
-def test_received_and_unsettled_when_the_line_ends(name: str, how: str, again: str) -> None:
+def test_delivery_count_of_abandoned_message(name: str, how: str, again: str) -> None:
     world, peer = filled(name)
     receiver = reader(peer, name, default_outcome=MODIFIED_FAILED, outcomes=ALL_OUTCOMES)
     assert receiver.receive() == ["m1"]
@@ -312,7 +309,7 @@ def test_received_and_unsettled_when_the_line_ends(name: str, how: str, again: s
 @pytest.mark.parametrize(
     ("name", "limit"), [("artemis", 10), ("servicebus", 10), ("broker-j", None), ("activemq", None)]
 )
-def test_when_it_stops_redelivering(name: str, limit: int) -> None:
+def test_delivery_limit(name: str, limit: int) -> None:
     world, peer = filled(name)
     receiver = reader(peer, name, credit=1)
     count = 0
@@ -326,10 +323,9 @@ def test_when_it_stops_redelivering(name: str, limit: int) -> None:
 # -- nodes
 
 
-@pytest.mark.parametrize("name", ["rabbitmq", "rabbitmq-3"])
 @pytest.mark.parametrize("end", ["source", "target"])
-def test_rabbitmq_has_no_dynamic_nodes(name: str, end: str) -> None:
-    peer = world_of(name).connect()
+def test_rabbitmq_3_has_no_dynamic_nodes(end: str) -> None:
+    peer = world_of("rabbitmq-3").connect()
     if end == "source":
         peer.receiver(source=Source(dynamic=True))
     else:
@@ -339,20 +335,17 @@ def test_rabbitmq_has_no_dynamic_nodes(name: str, end: str) -> None:
     assert (error.condition, error.description) == ("amqp:not-implemented", "Dynamic sources not supported")
 
 
-@pytest.mark.parametrize("name", ["artemis", "broker-j", "activemq", "servicebus", "solace", "ibmmq", "qpidd"])
+@pytest.mark.parametrize(
+    "name", ["artemis", "broker-j", "activemq", "rabbitmq", "servicebus", "solace", "ibmmq", "qpidd"]
+)
 def test_others_have_dynamic_nodes(name: str) -> None:
     receiver = world_of(name).connect().receiver(source=Source(dynamic=True, capabilities=("temporary-queue",)))
     assert receiver.link.remote_source.address and not receiver.detached
 
 
-@pytest.mark.parametrize(
-    "address", ["q", "/queue/q", "/queues/", "/queues/a/b", "queues/q", "/exchanges/amq.topic/a", "/q"]
-)
-def test_rabbitmq_takes_addresses_of_version_2_only(address: str) -> None:
-    peer = world_of("rabbitmq").connect()
-    peer.receiver(address)
-    (error,) = peer.ended
-    assert error is not None and error.condition == "amqp:invalid-field"
+@pytest.mark.parametrize("address", ["/queues/", "/queues/a/b", "queues/q", "/exchanges/amq.topic/a", "/q"])
+def test_rabbitmq_refuses_invalid_sources(address: str) -> None:
+    assert world_of("rabbitmq").connect().receiver(address).error.condition == "amqp:invalid-field"
 
 
 def test_rabbitmq_decodes_the_names_in_addresses() -> None:
@@ -363,14 +356,14 @@ def test_rabbitmq_decodes_the_names_in_addresses() -> None:
     assert world.bodies("a b/ü") == ["m1"]
 
 
-def test_rabbitmq_has_no_queue_that_was_not_declared() -> None:
+def test_rabbitmq_refuses_only_the_link_to_a_missing_queue() -> None:
     peer = world_of("rabbitmq").connect()
-    peer.receiver("/queues/other")
-    (error,) = peer.ended
-    assert error is not None and error.condition == "amqp:not-found"
+    for link in (peer.receiver("/queues/other"), peer.sender("/queues/other")):
+        assert link.error.condition == "amqp:not-found"
+    assert not peer.ended
 
 
-@pytest.mark.parametrize("address", ["/queues/other", "/exchanges/amq.direct/nobody", "/exchanges/amq.topic/nobody"])
+@pytest.mark.parametrize("address", ["/exchanges/amq.direct/nobody", "/exchanges/amq.topic/nobody"])
 def test_rabbitmq_releases_what_is_unroutable(address: str) -> None:
     peer = world_of("rabbitmq").connect()
     ((answer,),) = peer.sender(address).send("m1")
@@ -424,7 +417,7 @@ def test_without_a_capability_an_address_is_a_topic(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["servicebus", "ibmmq", "qpidd"])
-def test_these_make_no_queues(name: str) -> None:
+def test_no_auto_creation(name: str) -> None:
     peer = World(profile=name).connect()
     sender = peer.sender(target=Target(address="nobody", capabilities=("queue",)))
     assert sender.error is not None and sender.error.condition == "amqp:not-found"
@@ -452,7 +445,7 @@ def test_drain_works_elsewhere(name: str) -> None:
     [("artemis", True, []), ("activemq", True, []), ("rabbitmq-3", True, ["m1"]), ("rabbitmq", False, ["m1"])],
 )
 def test_selectors(name: str, granted: bool, got: list[str]) -> None:
-    """In force; said to be and ignored; or not in force, and not said to be."""
+    """RabbitMQ 3 confirms a selector and ignores it. RabbitMQ 4 does not confirm it."""
     _, peer = filled(name)
     receiver = reader(peer, name, filter=SELECTOR)
     assert bool(receiver.link.remote_source.filter) == granted
@@ -511,7 +504,7 @@ def test_a_delay_is_ignored(name: str) -> None:
     assert send_delayed(name)[0].bodies() == ["m1"]
 
 
-def test_a_plain_queue_of_broker_j_takes_no_delay() -> None:
+def test_broker_j_refuses_a_delay() -> None:
     world = world_of("broker-j")
     sender = writer(world.connect(), "broker-j")
     answers = sender.transfer(delayed("x-opt-delivery-delay", encode(Long(5000))))
@@ -521,7 +514,7 @@ def test_a_plain_queue_of_broker_j_takes_no_delay() -> None:
     assert condition == "amqp:precondition-failed"
 
 
-def test_azure_has_its_own_annotation_for_later() -> None:
+def test_service_bus_schedule_annotation() -> None:
     world = World(profile="servicebus")
     world.broker.declare_queue("q")
     sender = world.connect().sender(target=Target(address="q"))
@@ -560,7 +553,7 @@ def test_time_to_live(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "token", "status"),
+    ("overrides", "token", "status"),
     [
         ({}, "any", 202),
         ({"type": "servicebus.windows.net:sastoken"}, "SharedAccessSignature sr=a&sig=b&se=9999999999&skn=n", 202),
@@ -571,13 +564,13 @@ def test_time_to_live(name: str) -> None:
         ({}, 7, 400),
     ],
 )
-def test_the_token_node(said: dict[str, Any], token: Any, status: int) -> None:
+def test_the_token_node(overrides: dict[str, Any], token: Any, status: int) -> None:
     peer = World(profile="servicebus").connect()
     sender = peer.sender("$cbs")
     answers = peer.receiver("$cbs", credit=10, target=Target(address="here"))
     request = encode_message(
         properties=["request-1", None, None, None, "here"],
-        application_properties={"operation": "put-token", "type": "jwt", "name": "amqp://h/q", **said},
+        application_properties={"operation": "put-token", "type": "jwt", "name": "amqp://h/q", **overrides},
         body=(AMQP_VALUE, token),
     )
     assert sender.send_octets(request) == [ACCEPTED]
@@ -641,17 +634,17 @@ def test_others_let_a_link_be_idle(name: str) -> None:
 # -- none
 
 
-def test_without_a_profile_there_is_nothing_of_it() -> None:
+def test_no_profile_gives_a_plain_broker() -> None:
     world = World()
     assert type(world.broker).__name__ == "Broker" and type(world.connect().connection).__name__ == "ServerConnection"
 
 
 @pytest.mark.parametrize("name", ["jmsish", None])
-def test_jmsish_imitates_nobody(name: str | None) -> None:
+def test_jmsish_profile_gives_a_plain_broker(name: str | None) -> None:
     assert type(World(profile=name).broker).__name__ == "Broker"
 
 
-def test_an_unknown_profile_names_what_was_meant() -> None:
+def test_unknown_profile_gets_a_suggestion() -> None:
     with pytest.raises(ValueError, match="unknown profile 'rabitmq': did you mean 'rabbitmq'"):
         World(profile="rabitmq")
 

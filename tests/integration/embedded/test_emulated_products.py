@@ -1,0 +1,110 @@
+"""Addresses and limits of the emulated brokers. tests/interop runs the shared cases on the real brokers too."""
+
+from contextlib import contextmanager
+
+import pytest
+
+import jmsish
+from jmsish import EmbeddedBroker, Queue, Topic
+from tests.support import emulation_cases as cases
+
+
+@contextmanager
+def open_session(profile, config=None):
+    with EmbeddedBroker(profile=profile, config=config) as broker:
+        with jmsish.connect(broker.url, profile="unknown") as connection:
+            yield broker, connection.create_session()
+
+
+@pytest.mark.parametrize(("profile", "case"), [(name, case) for name in cases.ROUTING for case in cases.ROUTING[name]])
+def test_routing(profile, case):
+    with EmbeddedBroker(profile=profile) as broker:
+        cases.check_routing(broker.url, *cases.ROUTING[profile][case])
+
+
+@pytest.mark.parametrize("profile", ["artemis", "activemq"])
+def test_subscription_queue_outlives_its_consumer(profile):
+    with EmbeddedBroker(profile=profile) as broker:
+        cases.check_subscription_queue_outlives_its_consumer(broker.url, profile)
+
+
+def test_artemis_queue_belongs_to_one_address():
+    with EmbeddedBroker(profile="artemis") as broker:
+        cases.check_artemis_queue_belongs_to_one_address(broker.url)
+
+
+def test_configured_virtual_topic_queue_collects_without_a_consumer():
+    with open_session("activemq", {"queues": {"Consumer.A.VirtualTopic.prices": {}}}) as (broker, session):
+        session.create_producer(Topic("VirtualTopic.prices")).send("kept")
+        assert broker.queue("Consumer.A.VirtualTopic.prices").depth == 1
+
+
+@pytest.mark.parametrize("profile", ["artemis", "activemq", "broker-j"])
+def test_only_activemq_commits_after_a_refused_presettled_send(profile):
+    with EmbeddedBroker(profile=profile, config={"policy": {"auto_create": False}}) as broker:
+        assert cases.commit_fails_after_refused_presettled_send(broker.url, Queue("missing")) == (profile != "activemq")
+
+
+def test_quorum_queue():
+    with EmbeddedBroker(profile="rabbitmq") as broker:
+        cases.check_quorum_queue(broker.url, broker.declare_queue("orders").name)
+
+
+@pytest.mark.parametrize(
+    ("profile", "source", "feature"),
+    [
+        ("artemis", Queue("orders.#"), "wildcard queues"),
+        ("artemis", Queue("orders::second"), "anycast"),
+        ("artemis", Queue("activemq.management"), "management"),
+        ("activemq", Queue("orders.>"), "wildcard queues"),
+        ("activemq", Queue("a,b"), "composite"),
+        ("activemq", Queue("orders?consumer.exclusive=true"), "options"),
+        ("activemq", Topic("ActiveMQ.Advisory.Queue"), "advisory"),
+        ("activemq", Topic("prices.#"), "'#'"),
+        ("rabbitmq", Queue("/management"), "management"),
+        ("servicebus", Queue("orders/$Transfer/$DeadLetterQueue"), "transfer"),
+    ],
+)
+def test_unsupported_address_is_refused_by_name(profile, source, feature):
+    with open_session(profile, {"queues": {"orders": {}}}) as (broker, session):
+        with pytest.raises(jmsish.UnsupportedFeatureError, match=f"{profile} emulation .*{feature}"):
+            session.create_consumer(source)
+        assert [queue.name for queue in broker.queues()] == ["orders"]
+
+
+def test_activemq_refuses_a_body_that_it_would_truncate():
+    with EmbeddedBroker(profile="activemq") as broker, jmsish.connect(broker.url, profile="jmsish") as connection:
+        producer = connection.create_session().create_producer(Queue("files"))
+        with pytest.raises(jmsish.UnsupportedFeatureError, match="data sections"):
+            producer.send(stream=iter([bytes(100_000)] * 3))
+        assert broker.queue("files").depth == 0
+
+
+def test_service_bus_refuses_deferral_and_keeps_the_message():
+    with EmbeddedBroker(profile="servicebus") as broker, jmsish.connect(broker.url, profile="unknown") as connection:
+        broker.declare_queue("orders")
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        session.create_producer(Queue("orders")).send("order")
+        consumer = session.create_consumer(Queue("orders"))
+        message = consumer.receive(timeout=cases.TIMEOUT)
+        message.properties["JMS_AMQP_ACK_TYPE"] = 5  # modified with undeliverable-here
+        message.acknowledge()
+        with pytest.raises(jmsish.UnsupportedFeatureError, match="deferral"):
+            consumer.receive(timeout=cases.TIMEOUT)
+        assert session.create_consumer(Queue("orders")).receive(timeout=cases.TIMEOUT).body == "order"
+
+
+@pytest.mark.parametrize(
+    ("profile", "permissions", "source"),
+    [
+        ("activemq", {"source_pattern": "topic://prices.*"}, Topic("prices.>")),
+        ("artemis", {"sources": ["prices*"]}, Topic("prices::payroll")),
+        ("artemis", {"sources": ["*"], "may_bind": False}, Topic("prices::audit")),
+    ],
+)
+def test_address_syntax_does_not_widen_permissions(profile, permissions, source):
+    group = {"users": ["*"], "remote_hosts": ["*"], **permissions}
+    with open_session(profile, {"vhosts": {"$default": {"groups": {"all": group}}}}) as (_, session):
+        session.create_consumer(Topic("prices.eu"))
+        with pytest.raises(jmsish.JMSSecurityError):
+            session.create_consumer(source)

@@ -1,0 +1,120 @@
+"""Product-specific behaviour, checked on both the emulations and the real brokers."""
+
+import uuid
+
+import pytest
+
+import jmsish
+from jmsish import Queue, Topic
+
+TIMEOUT = 60
+
+# A case maps each consumer's destination to the indexes of the sends that it receives. X becomes a unique name.
+ROUTING = {
+    "artemis": {
+        "multicast": ([Topic("X")], {Topic("X::Xa"): [0], Topic("X::Xb"): [0], Topic("X"): [0]}),
+        "one-multicast-queue": ([Topic("X::Xa")], {Topic("X::Xa"): [0], Topic("X::Xb"): []}),
+        "wildcard": ([Topic("X"), Topic("X.a.b"), Topic("Xother")], {Topic("X.#::Xa"): [0, 1]}),
+        "anycast": ([Queue("X"), Topic("X"), Queue("X::Xa")], {Queue("X::Xa"): [0, 2]}),
+        "same-name": ([Queue("X::X")], {Queue("X"): [0]}),
+    },
+    "activemq": {
+        "virtual-topic": (
+            [Topic("VirtualTopic.X")],
+            {Queue("Consumer.A.VirtualTopic.X"): [0], Queue("Consumer.B.VirtualTopic.X"): [0]},
+        ),
+        "virtual-wildcard": ([Topic("VirtualTopic.X.a")], {Queue("Consumer.A.VirtualTopic.X.>"): [0]}),
+        "wildcards": ([Topic("X"), Topic("X.a"), Topic("X.a.b")], {Topic("X.>"): [0, 1, 2], Topic("X.*"): [1]}),
+        "prefixes": ([Queue("X"), Topic("X")], {Queue("queue://X"): [0], Topic("topic://X"): [1]}),
+    },
+    "rabbitmq": {
+        "version-1": ([Queue("/amq/queue/X"), Queue("/queues/X"), Queue("/queue/X")], {Queue("X"): [0, 1, 2]}),
+        "version-1-topic": ([Queue("/exchanges/amq.topic/X.a")], {Queue("/topic/X.*"): [0]}),
+    },
+}
+
+
+def _connect(url, **options):
+    """Connect without a profile, so that the client does not compensate for the broker."""
+    return jmsish.connect(url, profile="unknown", **options)
+
+
+def _unique_name():
+    return f"u{uuid.uuid4().hex[:12]}"
+
+
+def check_routing(url, sends, expected):
+    name = _unique_name()
+
+    def rename(destination):
+        return type(destination)(destination.name.replace("X", name))
+
+    with _connect(url) as connection:
+        session = connection.create_session()
+        consumers = {source: session.create_consumer(rename(source)) for source in expected}
+        for index, target in enumerate(sends):
+            session.create_producer(rename(target)).send(str(index))
+        for source, consumer in consumers.items():
+            received = sorted(int(consumer.receive(timeout=TIMEOUT).body) for _ in expected[source])
+            assert received == expected[source] and consumer.receive_no_wait() is None, source
+
+
+def check_subscription_queue_outlives_its_consumer(url, profile):
+    name = _unique_name()
+    topic, source = {
+        "artemis": (Topic(name), Topic(f"{name}::{name}.audit")),
+        "activemq": (Topic(f"VirtualTopic.{name}"), Queue(f"Consumer.audit.VirtualTopic.{name}")),
+    }[profile]
+    with _connect(url) as connection:
+        session = connection.create_session()
+        session.create_consumer(source).close()
+        session.create_producer(topic).send("kept")
+        assert session.create_consumer(source).receive(timeout=TIMEOUT).body == "kept"
+
+
+def check_artemis_queue_belongs_to_one_address(url):
+    name = _unique_name()
+    with _connect(url) as connection:
+        session = connection.create_session()
+        session.create_consumer(Topic(f"{name}.first::{name}"))
+        with pytest.raises(jmsish.InvalidDestinationError):
+            session.create_consumer(Topic(f"{name}.second::{name}"))
+
+
+def commit_fails_after_refused_presettled_send(url, missing):
+    """Return whether the commit fails. The jmsish profile makes the client send pre-settled."""
+    with jmsish.connect(url, profile="jmsish") as connection:
+        session = connection.create_session(transacted=True)
+        session.create_producer().send("refused", destination=missing)
+        try:
+            session.commit()
+        except jmsish.TransactionRolledBackError:
+            return True
+    return False
+
+
+def check_quorum_queue(url, name):
+    queue, missing = Queue(f"/queues/{name}"), Queue("/queues/missing")
+    with _connect(url) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        for attach in (session.create_producer, session.create_consumer):
+            with pytest.raises(jmsish.InvalidDestinationError) as raised:
+                attach(missing)
+            assert raised.value.scope == "link"
+        with pytest.raises(jmsish.SendRejectedError):
+            session.create_producer().send("unroutable", destination=missing)
+        with pytest.raises(jmsish.UnsupportedFeatureError):
+            session.create_temporary_topic()
+        with pytest.raises(jmsish.JMSError) as raised:
+            session.create_producer(queue).send(session.create_message())
+        assert raised.value.condition == "amqp:decode-error"
+
+        producer, consumer = session.create_producer(queue), session.create_consumer(queue, prefetch=0)
+        producer.send("released")
+        producer.send("next")
+        counts = []
+        while (message := consumer.receive(timeout=TIMEOUT)).body == "released" and len(counts) < 30:
+            counts.append(message.delivery_count)
+            message.properties["JMS_AMQP_ACK_TYPE"] = 3  # released
+            message.acknowledge()
+        assert counts == [1] * 21
