@@ -1,4 +1,4 @@
-"""A broker and its clients in one memory: engines joined by hand, a clock that stands still."""
+"""An in-memory broker with scripted AMQP peers and a manual clock."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ ALL_OUTCOMES = ("amqp:accepted:list", "amqp:rejected:list", "amqp:released:list"
 
 
 class Clock:
-    """Seconds that pass only by :meth:`World.advance`."""
+    """A clock that moves only when a test advances it."""
 
     def __init__(self) -> None:
         self.now = 1_700_000_000.0
@@ -46,7 +46,7 @@ class World:
     """One broker, and the peers connected to it."""
 
     def __init__(self, config: dict[str, Any] | None = None, *, portion: int = 0, **options: Any) -> None:
-        """With a ``portion`` the broker does so little of its long jobs in a step."""
+        """A nonzero ``batch_size`` limits how much of a long job the broker does per step."""
         self.clock = Clock()
         self.broker = create_broker("test", config, clock=self.clock, **options)
         if portion:
@@ -62,7 +62,7 @@ class World:
         return peer
 
     def run(self) -> None:
-        """Carry bytes to and fro until nobody has anything to say."""
+        """Exchange bytes between the peers and the broker until all are idle."""
         moved = True
         while moved or self.broker.unfinished:
             moved = False
@@ -77,7 +77,7 @@ class World:
                 moved = peer.hear() or moved
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, by both clocks."""
+        """Advance both the wall clock and the monotonic clock."""
         self.clock.now += seconds
         self.monotonic += seconds
         self.broker.tick(self.clock.now)
@@ -93,14 +93,14 @@ class World:
         return [body_of(payload) for payload in self.queue(name).payloads(acquired)]
 
     def depth(self, name: str = "q") -> tuple[int, int]:
-        """(available, acquired)"""
+        """Return the numbers of available and acquired messages."""
         view = self.queue(name)
         assert view.depth >= view.available + view.acquired
         return view.available, view.acquired
 
 
 class Peer:
-    """A client by its engine alone: what it sends is what a test says."""
+    """A bare client engine that sends only the frames that a test requests."""
 
     def __init__(
         self,
@@ -134,10 +134,10 @@ class Peer:
         if data and not self.cut_off:
             self.engine.receive(data)
         for event in self.engine.take_events():
-            self._note(event)
+            self._record(event)
         return bool(data)
 
-    def _note(self, event: tuple[Any, ...]) -> None:
+    def _record(self, event: tuple[Any, ...]) -> None:
         kind = event[0]
         if kind == events.DELIVERED:
             event[2].context = []
@@ -180,7 +180,7 @@ class Peer:
         return controller
 
     def cut(self) -> None:
-        """The socket dies."""
+        """Drop the connection without a close frame."""
         self.cut_off = True
         self.connection.receive_eof()
         self.world.run()
@@ -191,7 +191,7 @@ class Peer:
 
 
 class End:
-    """What a test knows of a link."""
+    """The peer's end of a link, with the events it has seen."""
 
     link: Any
 
@@ -222,22 +222,22 @@ class Sender(End):
     def send(
         self, *bodies: str, run: bool = True, state: Any = None, settled: bool = False, **header: Any
     ) -> list[Any]:
-        """Send messages, and give what was answered to each: a list that grows with the answers."""
-        answers = [self.transfer(message(body, **header), state=state, settled=settled) for body in bodies]
+        """Send messages and return one list per message, which collects its delivery states."""
+        states = [self.transfer(message(body, **header), state=state, settled=settled) for body in bodies]
         if run:
             self.world.run()
-        return answers
+        return states
 
     def send_octets(self, payload: bytes, **options: Any) -> list[Any]:
-        """Send one message as it is; what was answered."""
-        answers = self.transfer(payload, **options)
+        """Send an encoded message and return its delivery states."""
+        states = self.transfer(payload, **options)
         self.world.run()
-        return answers
+        return states
 
     def transfer(self, payload: bytes, *, state: Any = None, settled: bool = False) -> list[Any]:
-        answers: list[Any] = []
-        self.link.send(payload, state=state, settled=settled, context=answers)
-        return answers
+        states: list[Any] = []
+        self.link.send(payload, state=state, settled=settled, context=states)
+        return states
 
 
 class Receiver(End):
@@ -259,12 +259,12 @@ class Receiver(End):
             self.world.run()
 
     def take(self) -> list[Any]:
-        """The deliveries since the last call."""
+        """Return the deliveries that arrived since the last call."""
         arrived, self.arrived = self.arrived, []
         return arrived
 
     def receive(self, credit: int = 0) -> list[str]:
-        """The bodies since the last call, with more credit before if wanted: "m1" or "m1+2" for delivery count 2."""
+        """Optionally grant credit, then return the new bodies. "m1+2" means "m1" with delivery count 2."""
         if credit:
             self.flow(credit)
         return [described(delivery) for delivery in self.take()]
@@ -278,14 +278,14 @@ class Receiver(End):
         self.dispose(deliveries, ACCEPTED)
 
     def drain(self, credit: int = 1000) -> list[str]:
-        """All that is there for this link, and the proof that it is all."""
+        """Drain the link and return the new bodies."""
         self.flow(credit, drain=True)
         assert self.link.credit == 0
         return self.receive()
 
 
 class Controller(End):
-    """A control link."""
+    """A link to the transaction coordinator."""
 
     def __init__(self, peer: Peer, session: Any, outcomes: tuple[str, ...] | None) -> None:
         super().__init__(peer)
@@ -293,16 +293,16 @@ class Controller(End):
         self.link = session.sender(self.name(), source=source, target=Coordinator(), context=self)
 
     def command(self, command: Declare | Discharge, *, run: bool = True, **options: Any) -> list[Any]:
-        answers: list[Any] = []
-        self.link.send(encode_control(command), context=answers, **options)
+        states: list[Any] = []
+        self.link.send(encode_control(command), context=states, **options)
         if run:
             self.world.run()
-        return answers
+        return states
 
     def declare(self) -> bytes:
-        (answer,) = self.command(Declare())
-        assert isinstance(answer, Declared)
-        return answer.txn_id
+        (outcome,) = self.command(Declare())
+        assert isinstance(outcome, Declared)
+        return outcome.txn_id
 
     def commit(self, txn_id: bytes) -> Any:
         return self._discharge(txn_id, False)
@@ -311,16 +311,16 @@ class Controller(End):
         return self._discharge(txn_id, True)
 
     def _discharge(self, txn_id: bytes, fail: bool) -> Any:
-        """None for accepted, else the condition."""
-        answers = self.command(Discharge(txn_id, fail))
-        if not answers:
+        """Return None if the discharge was accepted, otherwise the error condition."""
+        states = self.command(Discharge(txn_id, fail))
+        if not states:
             assert self.error is not None
             return self.error.condition
-        (answer,) = answers
-        if isinstance(answer, Rejected):
-            assert answer.error is not None
-            return answer.error.condition
-        assert answer is ACCEPTED or answer == ACCEPTED
+        (outcome,) = states
+        if isinstance(outcome, Rejected):
+            assert outcome.error is not None
+            return outcome.error.condition
+        assert outcome is ACCEPTED or outcome == ACCEPTED
         return None
 
 
@@ -338,7 +338,7 @@ def message(
     annotations: bytes = b"",
     properties: bytes = b"",
 ) -> bytes:
-    """A message in octets; without header fields it has no header section."""
+    """Encode a message. The header section is omitted unless a header field is given."""
     header = b""
     if priority is not None or ttl is not None or durable is not None or delivery_count:
         header = encode_header(Header(bool(durable), 4 if priority is None else priority, ttl, False, delivery_count))

@@ -1,4 +1,4 @@
-"""Filters: which of a source's wishes are in force, and that the answer says exactly these."""
+"""Source filters and consumer priority. The attach reply lists exactly the filters that are applied."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ NO_LOCAL_FORMS = [
 
 
 def coloured(colour: str) -> bytes:
-    """A message whose body is its colour."""
+    """Encode a message with the colour as both its body and a property."""
     payload = message(colour)
     properties = encode_described(0x74, encode_map([encode_string("colour"), encode(colour)]))
     return properties + payload
@@ -46,7 +46,7 @@ def send_colours(sender: Any, *colours: str) -> None:
     sender.world.run()
 
 
-def in_force(receiver: Receiver) -> dict[Any, Any]:
+def applied_filters(receiver: Receiver) -> dict[Any, Any]:
     return dict(receiver.link.remote_source.filter or {})
 
 
@@ -56,20 +56,18 @@ def in_force(receiver: Receiver) -> dict[Any, Any]:
 @pytest.mark.parametrize("descriptor", SELECTOR_FORMS)
 @pytest.mark.parametrize("key", ["jms-selector", "selector", "anything"])
 @pytest.mark.parametrize("kind", ["queue", "topic"])
-def test_m57_m59_m60_m61_a_selector_is_known_by_its_descriptor_and_echoed_as_it_came(
-    world: World, descriptor: Any, key: str, kind: str
-) -> None:
+def test_selector_is_recognised_by_descriptor_and_echoed(world: World, descriptor: Any, key: str, kind: str) -> None:
     peer = world.connect()
-    wish = {Symbol(key): Described(descriptor, "colour = 'red'")}
-    receiver = attach(peer, address="d", capabilities=(kind,), filter=wish)
+    requested = {Symbol(key): Described(descriptor, "colour = 'red'")}
+    receiver = attach(peer, address="d", capabilities=(kind,), filter=requested)
     send_colours(publisher(peer, "d") if kind == "topic" else peer.sender("d"), "red", "green", "red")
     assert receiver.receive() == ["red", "red"]
-    assert in_force(receiver) == wish
-    (answer,) = in_force(receiver).values()
-    assert type(answer.descriptor) is type(descriptor)
+    assert applied_filters(receiver) == requested
+    (echoed,) = applied_filters(receiver).values()
+    assert type(echoed.descriptor) is type(descriptor)
 
 
-def test_rule_140_a_selector_of_a_subscription_filters_what_is_added(world: World) -> None:
+def test_subscription_selector_filters_before_enqueue(world: World) -> None:
     peer = world.connect()
     receiver = durable(peer, filter=selector("colour = 'red'"), credit=0)
     send_colours(publisher(peer), "red", "green")
@@ -80,15 +78,15 @@ def test_rule_140_a_selector_of_a_subscription_filters_what_is_added(world: Worl
     assert (exchange.received, exchange.routed, exchange.dropped) == (2, 1, 1)
 
 
-def test_a_browser_honours_its_selector(world: World) -> None:
+def test_browser_applies_selector(world: World) -> None:
     peer = world.connect()
     send_colours(peer.sender("q"), "red", "green", "red")
     browser = attach(peer, address="q", distribution_mode="copy", filter=selector("colour = 'red'"))
-    assert browser.receive() == ["red", "red"] and in_force(browser) == selector("colour = 'red'")
+    assert browser.receive() == ["red", "red"] and applied_filters(browser) == selector("colour = 'red'")
     assert world.depth("q") == (3, 0)
 
 
-def test_a_selector_may_look_at_the_delivery_count(world: World) -> None:
+def test_selector_can_use_delivery_count(world: World) -> None:
     peer = world.connect()
     plain = attach(peer, address="q", credit=1)
     peer.sender("q").send("m1")
@@ -104,7 +102,7 @@ def test_a_selector_may_look_at_the_delivery_count(world: World) -> None:
      (7, "must be a string"), (None, "must be a string"), ([], "must be a string")],
 )  # fmt: skip
 @pytest.mark.parametrize("kind", ["queue", "topic"])
-def test_a_bad_selector_is_refused_by_the_field(world: World, text: Any, words: str | None, kind: str) -> None:
+def test_invalid_selector_is_rejected(world: World, text: Any, words: str | None, kind: str) -> None:
     world.broker.declare_queue("d")
     refused = attach(world.connect(), address="d", capabilities=(kind,), filter=selector(text))
     assert condition(refused) == "amqp:invalid-field"
@@ -113,30 +111,30 @@ def test_a_bad_selector_is_refused_by_the_field(world: World, text: Any, words: 
     assert world.broker.subscriptions() == [] and world.broker.queue("d").consumer_count == 0
 
 
-def test_a_bad_selector_makes_nothing(world: World) -> None:
+def test_invalid_selector_creates_no_node(world: World) -> None:
     peer = world.connect()
-    for wish in ({"address": "new"}, {"dynamic": True}, {"dynamic": True, "capabilities": ("temporary-topic",)}):
-        assert condition(attach(peer, filter=selector("= 1"), **wish)) == "amqp:invalid-field"
+    for requested in ({"address": "new"}, {"dynamic": True}, {"dynamic": True, "capabilities": ("temporary-topic",)}):
+        assert condition(attach(peer, filter=selector("= 1"), **requested)) == "amqp:invalid-field"
     assert world.broker.queues() == [] and len(world.broker.exchanges()) == 4
 
 
 @pytest.mark.parametrize("text", ["", "   "])
-def test_rule_180_a_blank_selector_selects_everything(world: World, text: str) -> None:
+def test_blank_selector_matches_everything(world: World, text: str) -> None:
     peer = world.connect()
     receiver = subscriber(peer, filter=selector(text))
     publisher(peer).send("m1")
     assert receiver.receive() == ["m1"] and only(world).selector is None
 
 
-def test_of_two_selectors_the_first_is_in_force(world: World) -> None:
+def test_first_selector_wins(world: World) -> None:
     peer = world.connect()
     first, second = Described(SELECTOR_CODE, "colour = 'red'"), Described(SELECTOR_CODE, "colour = 'green'")
     receiver = subscriber(peer, filter={Symbol("a"): first, Symbol("b"): second})
     send_colours(publisher(peer), "red", "green")
-    assert receiver.receive() == ["red"] and in_force(receiver) == {"a": first}
+    assert receiver.receive() == ["red"] and applied_filters(receiver) == {"a": first}
 
 
-# --- what is not known
+# --- Unknown filters
 
 
 @pytest.mark.parametrize("value", [
@@ -144,9 +142,9 @@ def test_of_two_selectors_the_first_is_in_force(world: World) -> None:
     Described(3.5, "x"), None, 7,
 ])  # fmt: skip
 @pytest.mark.parametrize("kind", ["queue", "topic"])
-def test_m61_what_is_not_known_is_not_in_force_and_not_echoed(world: World, value: Any, kind: str) -> None:
+def test_unknown_filter_is_ignored(world: World, value: Any, kind: str) -> None:
     receiver = attach(world.connect(), address="d", capabilities=(kind,), filter={Symbol("f"): value})
-    assert not receiver.detached and in_force(receiver) == {}
+    assert not receiver.detached and applied_filters(receiver) == {}
 
 
 # --- no-local
@@ -154,32 +152,31 @@ def test_m61_what_is_not_known_is_not_in_force_and_not_echoed(world: World, valu
 
 @pytest.mark.parametrize("descriptor", NO_LOCAL_FORMS)
 @pytest.mark.parametrize("value", ["NoLocalFilter{}", [], None, True])
-def test_m58_no_local_is_anything_described_so(world: World, descriptor: Any, value: Any) -> None:
+def test_no_local_accepts_any_value(world: World, descriptor: Any, value: Any) -> None:
     peer, other = world.connect(), world.connect()
     receiver = subscriber(peer, filter=no_local(value, descriptor))
     publisher(peer).send("mine")
     publisher(other).send("theirs")
     assert receiver.receive() == ["theirs"]
-    assert in_force(receiver) == no_local(value, descriptor) and only(world).no_local
+    assert applied_filters(receiver) == no_local(value, descriptor) and only(world).no_local
 
 
-def test_no_local_on_a_queue_is_not_in_force_and_not_echoed(world: World) -> None:
+def test_queue_ignores_no_local(world: World) -> None:
     peer = world.connect()
     receiver = attach(peer, address="q", filter={**no_local(), **selector("colour = 'red'")})
     send_colours(peer.sender("q"), "red")
-    assert receiver.receive() == ["red"] and in_force(receiver) == selector("colour = 'red'")
+    assert receiver.receive() == ["red"] and applied_filters(receiver) == selector("colour = 'red'")
 
 
 @pytest.mark.parametrize("attach_shared", [shared, shared_durable])
-def test_no_local_on_a_shared_subscription_is_not_in_force_and_not_echoed(world: World, attach_shared: Any) -> None:
+def test_shared_subscription_ignores_no_local(world: World, attach_shared: Any) -> None:
     peer = world.connect()
     receiver = attach_shared(peer, filter=no_local())
     publisher(peer).send("mine")
-    assert receiver.receive() == ["mine"] and in_force(receiver) == {}
+    assert receiver.receive() == ["mine"] and applied_filters(receiver) == {}
 
 
-def test_rule_124_no_local_of_a_non_durable_subscription_is_by_connection(world: World) -> None:
-    """Two connections of one client id are two: what the other publishes is not local."""
+def test_non_durable_no_local_is_per_connection(world: World) -> None:
     peer, same = world.connect("client"), world.connect("client")
     receiver = subscriber(peer, filter=no_local())
     publisher(peer).send("mine")
@@ -188,7 +185,7 @@ def test_rule_124_no_local_of_a_non_durable_subscription_is_by_connection(world:
     assert receiver.receive() == ["of my other connection"] and not relay.detached
 
 
-def test_rule_125_no_local_of_a_durable_subscription_is_by_client_id_too(world: World) -> None:
+def test_durable_no_local_is_per_client_id(world: World) -> None:
     peer, same, other = world.connect("client"), world.connect("client"), world.connect("other")
     receiver = durable(peer, filter=no_local())
     for number, publishing in enumerate((peer, same, other)):
@@ -203,32 +200,32 @@ def test_rule_125_no_local_of_a_durable_subscription_is_by_client_id_too(world: 
     assert world.broker.queue(only(world).queue).enqueued == 2
 
 
-def test_no_local_and_a_selector_together(world: World) -> None:
+def test_no_local_with_selector(world: World) -> None:
     peer, other = world.connect(), world.connect()
-    wish = {**no_local(), **selector("colour = 'red'")}
-    receiver = subscriber(peer, filter=wish)
+    requested = {**no_local(), **selector("colour = 'red'")}
+    receiver = subscriber(peer, filter=requested)
     for sender in (publisher(peer), publisher(other)):
         send_colours(sender, "red", "green")
-    assert receiver.receive() == ["red"] and in_force(receiver) == wish
+    assert receiver.receive() == ["red"] and applied_filters(receiver) == requested
 
 
-# --- priority of a consumer
+# --- Consumer priority
 
 
 @pytest.mark.parametrize("name", ["priority", "rabbitmq:priority"])
-def test_the_priority_of_a_consumer_is_a_property_of_its_link(world: World, name: str) -> None:
+def test_priority_comes_from_link_property(world: World, name: str) -> None:
     peer = world.connect()
-    usual = attach(peer, address="q", credit=10)
+    default = attach(peer, address="q", credit=10)
     high = attach(peer, address="q", credit=2, link={"properties": {Symbol(name): 5}})
     low = attach(peer, address="q", credit=10, link={"properties": {Symbol(name): -1}})
     peer.sender("q").send("m1", "m2", "m3")
-    assert (high.receive(), usual.receive(), low.receive()) == (["m1", "m2"], ["m3"], [])
+    assert (high.receive(), default.receive(), low.receive()) == (["m1", "m2"], ["m3"], [])
 
 
 @pytest.mark.parametrize("value", ["5", True, 5.0, None])
-def test_a_priority_that_is_no_whole_number_is_none(world: World, value: Any) -> None:
+def test_non_integer_priority_is_ignored(world: World, value: Any) -> None:
     peer = world.connect()
-    usual = attach(peer, address="q", credit=10)
-    odd = attach(peer, address="q", credit=10, link={"properties": {Symbol("priority"): value}})
+    default = attach(peer, address="q", credit=10)
+    invalid = attach(peer, address="q", credit=10, link={"properties": {Symbol("priority"): value}})
     peer.sender("q").send("m1", "m2")
-    assert usual.receive() == ["m1"] and odd.receive() == ["m2"]
+    assert default.receive() == ["m1"] and invalid.receive() == ["m2"]

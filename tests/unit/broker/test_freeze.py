@@ -1,4 +1,4 @@
-"""Freezing exchanges, properties a to d: what a message sees, who waits for whom, who starves, and who goes on."""
+"""Exchange freezes: atomicity, ordering, fairness, and the operations that continue meanwhile."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.support.broker.pubsub import attach, durable, shared_durable, subscri
 from tests.support.broker.world import message, properties
 
 
-def disorder(play: Play, senders: list[Any], chance: random.Random, count: int, middle: Any) -> dict[str, int]:
-    """Publishers send, octets travel in any order, and ``middle`` is called at a random moment; how many each sent."""
+def send_interleaved(play: Play, senders: list[Any], chance: random.Random, count: int, middle: Any) -> dict[str, int]:
+    """Send with randomly interleaved I/O, calling ``middle`` once on the way. Return the count per publisher."""
     sent = {f"p{number}": 0 for number in range(len(senders))}
     at = chance.randrange(count)
     for step in range(count):
@@ -39,7 +39,7 @@ def disorder(play: Play, senders: list[Any], chance: random.Random, count: int, 
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("type", TYPES)
-def test_a1_no_message_sees_half_of_a_change(type: str, seed: int) -> None:
+def test_swap_loses_and_reorders_nothing(type: str, seed: int) -> None:
     play = Play()
     play.exchange(type=type)
     play.queues("q1", "q2")
@@ -52,14 +52,14 @@ def test_a1_no_message_sees_half_of_a_change(type: str, seed: int) -> None:
         freeze.append(play.held())
         play.swap(freeze[0], "q1", "q2")
 
-    sent = disorder(play, senders, chance, 60, hold)
+    sent = send_interleaved(play, senders, chance, 60, hold)
     play.thaw(freeze[0])
-    more = disorder(play, senders, chance, 20, lambda: None)
+    more = send_interleaved(play, senders, chance, 20, lambda: None)
     first, second = play.bodies("q1"), play.bodies("q2")
     assert len(first) + len(second) == sum(sent.values()) + sum(more.values())
     for number in range(3):
         name = f"p{number}"
-        # a3: what went to q1 was sent before what went to q2, and each in its order
+        # Everything in q1 was sent before everything in q2, and both are in order.
         late = list(range(sent[name]))
         assert of(name, first) + of(name, second) == late + list(range(more[name]))
         assert len(of(name, first)) <= sent[name]
@@ -69,7 +69,7 @@ def test_a1_no_message_sees_half_of_a_change(type: str, seed: int) -> None:
 @pytest.mark.parametrize(
     ("type", "keys"), [("fanout", ("", "", "")), ("topic", ("a.*", "#", "*.b")), ("headers", ("1", "2", "3"))]
 )
-def test_a2_a_message_meets_the_old_set_of_bindings_or_the_new_one(type: str, keys: tuple[str, ...], seed: int) -> None:
+def test_message_sees_old_or_new_bindings(type: str, keys: tuple[str, ...], seed: int) -> None:
     play = Play()
     play.exchange(type=type)
     old, new = ("q1", "q2", "q3"), ("q4", "q5")
@@ -86,7 +86,7 @@ def test_a2_a_message_meets_the_old_set_of_bindings_or_the_new_one(type: str, ke
         for queue, key in zip(new, keys, strict=False):
             play.stage(freeze[0], queue, key)
 
-    sent = disorder(play, senders, random.Random(seed), 60, swap)
+    sent = send_interleaved(play, senders, random.Random(seed), 60, swap)
     play.thaw(freeze[0])
     assert len({tuple(play.bodies(queue)) for queue in old}) == 1
     assert len({tuple(play.bodies(queue)) for queue in new}) == 1
@@ -95,7 +95,7 @@ def test_a2_a_message_meets_the_old_set_of_bindings_or_the_new_one(type: str, ke
 
 
 @pytest.mark.parametrize("type", ["direct", "topic"])
-def test_a2b_several_keys_one_change(type: str) -> None:
+def test_multiple_keys_change_atomically(type: str) -> None:
     play = Play()
     play.exchange(type=type)
     play.queues("q1", "q2")
@@ -105,21 +105,21 @@ def test_a2b_several_keys_one_change(type: str) -> None:
     peer = play.connect()
     senders = [play.publisher(f"x/{key}", peer) for key in keys]
     count = 0
-    for turn in range(4):
-        if turn == 1:
+    for phase in range(4):
+        if phase == 1:
             freeze = play.held()
         for sender in senders:
-            if turn == 1:
+            if phase == 1:
                 play.swap(freeze, "q1", "q2", keys[senders.index(sender)])
             sender.send(f"p:{count}")
             count += 1
-        if turn == 1:
+        if phase == 1:
             play.thaw(freeze)
     first, second = of("p", play.bodies("q1")), of("p", play.bodies("q2"))
     assert first == list(range(10)) and second == list(range(10, 40))
 
 
-def test_a3_order_over_all_links_is_that_of_arrival() -> None:
+def test_arrival_order_is_kept_across_links() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q1", "q2")
@@ -140,7 +140,7 @@ def test_a3_order_over_all_links_is_that_of_arrival() -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a4_a_block_that_fails_leaves_everything_as_it_was(type: str) -> None:
+def test_aborted_freeze_changes_nothing(type: str) -> None:
     play = Play()
     exchange = play.exchange(type=type)
     play.queues("q1", "q2")
@@ -156,7 +156,7 @@ def test_a4_a_block_that_fails_leaves_everything_as_it_was(type: str) -> None:
     assert play.bodies("q1") == ["m"] and play.bodies("q2") == []
 
 
-def test_a5_a_message_in_flight_is_routed_before_or_after_and_never_during() -> None:
+def test_partial_transfer_is_routed_after_thaw() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q1", "q2")
@@ -164,7 +164,7 @@ def test_a5_a_message_in_flight_is_routed_before_or_after_and_never_during() -> 
     play.bind("x", "q2", "")
     sender, other = play.publisher("x"), play.publisher("x")
     sender.send("whole", run=False)
-    sender.peer.speak()  # its route is one step: match, and into both queues
+    sender.peer.speak()  # routed to both queues atomically
     sender.send("in part", run=False)
     rest = partly(sender.peer, 10)
     freeze = play.held()
@@ -178,7 +178,7 @@ def test_a5_a_message_in_flight_is_routed_before_or_after_and_never_during() -> 
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_a6_what_is_remembered_of_a_key_is_not_older_than_the_bindings(type: str) -> None:
+def test_thaw_invalidates_route_cache(type: str) -> None:
     play = Play()
     play.exchange(type=type)
     play.queues("q1", "q2")
@@ -196,7 +196,7 @@ def test_a6_what_is_remembered_of_a_key_is_not_older_than_the_bindings(type: str
 # --- readers and writers
 
 
-def test_b1_readers_do_not_keep_readers_out() -> None:
+def test_publishers_do_not_block_each_other() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q1", "q2")
@@ -204,8 +204,8 @@ def test_b1_readers_do_not_keep_readers_out() -> None:
     play.bind("x", "q2", "")
     first, second = play.publisher("x"), play.publisher("x")
     first.send("first", run=False)
-    rest = partly(first.peer, 10)  # one is under way
-    assert second.send("second") == [[ACCEPTED]]  # and the other passes
+    rest = partly(first.peer, 10)  # incomplete transfer
+    assert second.send("second") == [[ACCEPTED]]
     assert play.bodies("q1") == play.bodies("q2") == ["second"]
     first.peer.connection.receive(rest)
     play.run()
@@ -213,7 +213,7 @@ def test_b1_readers_do_not_keep_readers_out() -> None:
     assert not play.gate().closed
 
 
-def test_b2_a_route_that_comes_back_to_its_exchange_does_not_wait_for_itself() -> None:
+def test_cyclic_route_does_not_deadlock() -> None:
     play = Play()
     play.exchange("x", "topic", initial_value=True)
     play.exchange("y", "topic", alternate="x")
@@ -223,19 +223,19 @@ def test_b2_a_route_that_comes_back_to_its_exchange_does_not_wait_for_itself() -
     sender = play.publisher()
     first = play.held()
     sender.send("m1")
-    second = play.freeze(owner="next")  # a writer waits while the route is under way
+    second = play.freeze(owner="next")  # queued behind m1
     sender.send("m2")
     bound = play.binds("q1", "#")
     play.thaw(first)
     assert second.granted.done() and play.gate().waiting == 2
     play.thaw(second)
     assert bound.result() is True and play.all_open()
-    assert play.bodies("q1") == ["m2"]  # as the initial value: it was routed before the binding
+    assert play.bodies("q1") == ["m2"]  # m2 was routed before the bind and arrives as the initial value
 
 
 @pytest.mark.parametrize("way", ["bound", "alternate"])
-def test_b2_a_delivery_parks_whole_at_the_first_frozen_exchange_on_its_way(way: str) -> None:
-    """2.2, hole 3: nobody holds one exchange while it waits for another one."""
+def test_delivery_parks_at_first_frozen_exchange(way: str) -> None:
+    """A delivery never holds one exchange while it waits for another."""
     play = Play()
     play.exchange("b", "fanout")
     play.exchange("a", "topic", alternate="b" if way == "alternate" else None)
@@ -247,13 +247,13 @@ def test_b2_a_delivery_parks_whole_at_the_first_frozen_exchange_on_its_way(way: 
     sender, other = play.publisher("a/k"), play.publisher("a/other")
     freeze = play.held("b")
     assert sender.send("m1") == [[]]
-    assert play.bodies("qa") == play.bodies("qb") == []  # not even where it could go
+    assert play.bodies("qa") == play.bodies("qb") == []  # no partial delivery
     assert play.broker.exchange("a").received == play.broker.exchange("b").received == 0
     if way == "bound":
-        assert other.send("free") == [[ACCEPTED]]  # its way does not lead there
+        assert other.send("free") == [[ACCEPTED]]  # this route avoids b
         assert play.bodies("qa") == ["free"]
     both = play.freeze("a", "b", owner="both")
-    assert play.gate("a").closed and not both.granted.done()  # holds a, waits for b, and nobody who holds b for a
+    assert play.gate("a").closed and not both.granted.done()  # holds a and waits for b
     play.thaw(freeze)
     assert both.granted.done()
     play.thaw(both)
@@ -262,7 +262,7 @@ def test_b2_a_delivery_parks_whole_at_the_first_frozen_exchange_on_its_way(way: 
     assert play.broker.exchange("b").routed == 1
 
 
-def test_b2_messages_of_one_link_do_not_overtake_one_that_waits_further_on() -> None:
+def test_parked_message_is_not_overtaken_on_its_link() -> None:
     play = Play()
     play.exchange("a", "topic")
     play.exchange("b", "fanout")
@@ -283,7 +283,7 @@ def test_b2_messages_of_one_link_do_not_overtake_one_that_waits_further_on() -> 
     assert answers == [[], [], []]
     assert play.publisher("a/short").send("other link") == [[ACCEPTED]]
     third = play.held("a", owner="third")
-    play.thaw(freeze)  # m1 may go on, and stands before a, which is frozen by now
+    play.thaw(freeze)  # m1 resumes and parks again, at a
     assert answers == [[], [], []] and play.gate("a").waiting == 3
     play.thaw(third)
     assert play.bodies("q") == ["other link", "m1", "m2", "m3"]
@@ -291,7 +291,7 @@ def test_b2_messages_of_one_link_do_not_overtake_one_that_waits_further_on() -> 
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_b2_a_chain_of_exchanges_frozen_here_and_there_loses_doubles_and_reorders_nothing(seed: int) -> None:
+def test_random_freezes_of_chain_keep_order_and_count(seed: int) -> None:
     play, chance = Play(), random.Random(seed)
     chain = ("a", "b", "c")
     for name in chain:
@@ -300,18 +300,18 @@ def test_b2_a_chain_of_exchanges_frozen_here_and_there_loses_doubles_and_reorder
         play.bind(name, f"q{name}", "")
     play.broker.exchange("a").bind_exchange("b", "")
     play.broker.exchange("b").bind_exchange("c", "")
-    play.broker.exchange("c").bind_exchange("a", "")  # a loop: whatever is sent goes everywhere
+    play.broker.exchange("c").bind_exchange("a", "")  # a cycle, so every message reaches every queue
     peers = [play.connect() for _ in range(2)]
-    senders = {f"{name}{who}": play.publisher(name, peer) for who, peer in enumerate(peers) for name in chain}
+    senders = {f"{name}{index}": play.publisher(name, peer) for index, peer in enumerate(peers) for name in chain}
     sent, answers, holds = dict.fromkeys(senders, 0), [], []
     for number in range(150):
         step = chance.random()
         if step < 0.7:
-            line = chance.choice(list(senders))
-            answers += senders[line].send(
-                f"{line}:{sent[line]}", settled=chance.random() < 0.2, run=chance.random() < 0.5
+            stream = chance.choice(list(senders))
+            answers += senders[stream].send(
+                f"{stream}:{sent[stream]}", settled=chance.random() < 0.2, run=chance.random() < 0.5
             )
-            sent[line] += 1
+            sent[stream] += 1
         elif step < 0.85:
             holds.append(play.freeze(*chance.sample(chain, chance.choice([1, 1, 2])), owner=number))
         elif holds:
@@ -320,19 +320,19 @@ def test_b2_a_chain_of_exchanges_frozen_here_and_there_loses_doubles_and_reorder
                 play.thaw(freeze)
             else:
                 play.freezes.cancel(freeze)
-        # A message is in all of them or in none.
+        # A message is in all queues or in none.
         assert play.bodies("qa") == play.bodies("qb") == play.bodies("qc")
     for freeze in holds:
         play.freezes.cancel(freeze)
     play.run()
     bodies = play.bodies("qa")
     assert play.all_open() and bodies == play.bodies("qb") == play.bodies("qc")
-    for line, count in sent.items():
-        assert of(line, bodies) == list(range(count))
+    for stream, count in sent.items():
+        assert of(stream, bodies) == list(range(count))
     assert len(bodies) == sum(sent.values())
 
 
-def test_c1_a_steady_flow_starves_no_freeze() -> None:
+def test_steady_traffic_does_not_starve_freeze() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q")
@@ -342,11 +342,11 @@ def test_c1_a_steady_flow_starves_no_freeze() -> None:
         for sender in senders:
             sender.send(f"m{number}", run=False)
             sender.peer.speak()
-        freeze = play.held(owner=number, timeout=0)  # at once, whatever is under way
+        freeze = play.held(owner=number, timeout=0)  # granted immediately despite the traffic
         play.freezes.release(freeze)
     play.run()
     assert play.depth("q") == (80, 0)
-    # and behind a freeze it waits for those that came before it, and for nobody else
+    # A queued freeze waits only for messages that arrived before it.
     first = play.held(owner="first")
     for sender in senders:
         sender.send("before")
@@ -359,7 +359,7 @@ def test_c1_a_steady_flow_starves_no_freeze() -> None:
     assert play.depth("q") == (88, 0)
 
 
-def test_c2_freezes_back_to_back_starve_no_publisher() -> None:
+def test_consecutive_freezes_do_not_starve_publisher() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q")
@@ -372,7 +372,7 @@ def test_c2_freezes_back_to_back_starve_no_publisher() -> None:
         answers.append(answer)
         following = play.freeze(owner=number)
         play.thaw(held)
-        assert answer == [ACCEPTED]  # with the very next thaw, though another freeze follows at once
+        assert answer == [ACCEPTED]  # routed between the two freezes
         assert following.granted.done()
         held = following
     play.thaw(held)
@@ -380,7 +380,7 @@ def test_c2_freezes_back_to_back_starve_no_publisher() -> None:
 
 
 @pytest.mark.parametrize("how", ["timeout", "cancelled", "lost"])
-def test_c3_a_waiting_writer_that_goes_wakes_those_behind_it(how: str) -> None:
+def test_abandoned_freeze_request_does_not_block_queue(how: str) -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q")
@@ -404,7 +404,7 @@ def test_c3_a_waiting_writer_that_goes_wakes_those_behind_it(how: str) -> None:
     assert play.all_open()
 
 
-def test_c3_a_waiting_writer_that_goes_while_it_holds_others_gives_them_back() -> None:
+def test_timed_out_freeze_releases_partial_holds() -> None:
     play = Play()
     play.exchange("a", "fanout")
     play.exchange("b", "fanout")
@@ -420,10 +420,10 @@ def test_c3_a_waiting_writer_that_goes_while_it_holds_others_gives_them_back() -
     assert play.all_open()
 
 
-# --- who goes on
+# --- Operations during a freeze
 
 
-def test_d1_consumers_of_bound_queues_notice_nothing() -> None:
+def test_consumers_are_unaffected() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q")
@@ -442,7 +442,7 @@ def test_d1_consumers_of_bound_queues_notice_nothing() -> None:
     assert play.bodies("q") == ["m2", "m3"]
 
 
-def test_d2_sending_to_a_bound_queue_itself_goes_on() -> None:
+def test_direct_sends_to_bound_queue_continue() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q")
@@ -455,24 +455,24 @@ def test_d2_sending_to_a_bound_queue_itself_goes_on() -> None:
     assert play.bodies("q") == ["straight", "by the exchange"]
 
 
-@pytest.mark.parametrize("make", [subscriber, durable, shared_durable])
-def test_d3_a_new_subscription_waits_for_the_thaw(make: Any) -> None:
+@pytest.mark.parametrize("subscribe", [subscriber, durable, shared_durable])
+def test_new_subscription_waits_for_thaw(subscribe: Any) -> None:
     play = Play()
     play.exchange("news", "topic")
     before = len(play.broker.queues())
     freeze = play.held("news")
-    receiver = make(play.connect("c"), topic="news")  # credit comes at once, behind the attach
+    receiver = subscribe(play.connect("c"), topic="news")  # the flow is pipelined after the attach
     assert not receiver.link.remote_attached and len(play.broker.queues()) == before
     assert play.broker.exchange("news").bindings() == []
     play.thaw(freeze)
     assert receiver.link.remote_attached and not receiver.detached
     assert len(play.broker.exchange("news").bindings()) == 1
     play.publisher("news").send("m")
-    assert receiver.receive() == ["m"]  # by the credit that came before the answer
+    assert receiver.receive() == ["m"]  # uses the pipelined credit
 
 
 @pytest.mark.parametrize("end", ["detach", "session", "connection", "close"])
-def test_d3_whoever_waits_no_longer_leaves_no_queue(end: str) -> None:
+def test_abandoned_subscribe_leaves_no_queue(end: str) -> None:
     play = Play()
     play.exchange("news", "topic")
     before = len(play.broker.queues())
@@ -496,7 +496,7 @@ def test_d3_whoever_waits_no_longer_leaves_no_queue(end: str) -> None:
     assert play.broker.subscriptions() == [] and play.all_open()
 
 
-def test_d3_a_subscription_that_is_there_is_taken_up_at_once() -> None:
+def test_existing_subscription_resumes_immediately() -> None:
     play = Play()
     play.exchange("news", "topic")
     peer = play.connect("c")
@@ -504,11 +504,11 @@ def test_d3_a_subscription_that_is_there_is_taken_up_at_once() -> None:
     play.publisher("news").send("m")
     freeze = play.held("news")
     receiver = durable(peer, topic="news")
-    assert receiver.receive() == ["m"]  # nothing has to be bound
+    assert receiver.receive() == ["m"]  # no new binding is needed
     play.thaw(freeze)
 
 
-def test_d3_one_with_other_content_keeps_the_old_until_the_thaw() -> None:
+def test_changed_subscription_is_replaced_at_thaw() -> None:
     play = Play()
     play.exchange("news", "topic")
     peer = play.connect("c")
@@ -523,7 +523,7 @@ def test_d3_one_with_other_content_keeps_the_old_until_the_thaw() -> None:
     assert view.topic == "news/b" and view.depth == 0 and receiver.link.remote_attached
 
 
-def test_d3_subscriptions_that_wait_keep_their_place_among_the_messages() -> None:
+def test_subscribe_is_ordered_with_parked_messages() -> None:
     play = Play()
     play.exchange("news", "fanout")
     freeze = play.held("news")
@@ -536,7 +536,7 @@ def test_d3_subscriptions_that_wait_keep_their_place_among_the_messages() -> Non
 
 
 @pytest.mark.parametrize("end", ["detach", "session", "connection", "queue", "unsubscribed"])
-def test_d4_a_subscriber_that_goes_is_gone_at_once(end: str) -> None:
+def test_subscription_is_deleted_immediately(end: str) -> None:
     play = Play()
     play.exchange("news", "topic")
     play.queues("q")
@@ -559,14 +559,14 @@ def test_d4_a_subscriber_that_goes_is_gone_at_once(end: str) -> None:
         receiver.detach()
         assert receiver.detached
     assert queue.deleted and play.broker.subscriptions() == []
-    assert (view.queue, "#") in play.bound("news")  # only the holder writes
-    assert freeze.hold_of("news").changes.table.size == 1  # who sees it gone already
+    assert (view.queue, "#") in play.bound("news")  # the live table changes only at the thaw
+    assert freeze.hold_of("news").changes.table.size == 1  # already removed from the staged table
     play.thaw(freeze)
     assert play.bound("news") == [("q", "#")]
     assert parked == [ACCEPTED] and play.bodies("q") == ["m"] and queue.enqueued == 0
 
 
-def test_d4_a_queue_of_the_same_name_made_meanwhile_is_another_one() -> None:
+def test_recreated_queue_can_be_bound() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q")
@@ -580,7 +580,7 @@ def test_d4_a_queue_of_the_same_name_made_meanwhile_is_another_one() -> None:
     assert play.bound() == [("q", "")] and play.bodies("q") == ["m"]
 
 
-def test_d4_what_went_is_gone_after_a_block_that_failed_too() -> None:
+def test_deleted_queue_is_unbound_after_aborted_freeze() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.queues("q", "r")
@@ -592,8 +592,7 @@ def test_d4_what_went_is_gone_after_a_block_that_failed_too() -> None:
     assert play.bound() == []
 
 
-def test_a_target_address_may_be_attached_to_a_frozen_exchange_by_a_sender() -> None:
-    """Only who binds waits: a publisher may attach, and has its credit."""
+def test_sender_attaches_to_frozen_exchange() -> None:
     play = Play()
     play.exchange(type="fanout")
     play.held()
@@ -602,7 +601,7 @@ def test_a_target_address_may_be_attached_to_a_frozen_exchange_by_a_sender() -> 
     assert attach(play.connect(), address="q").link.remote_attached
 
 
-def test_accepted_is_what_a_parked_message_is_told() -> None:
+def test_parked_message_is_accepted_at_thaw() -> None:
     play = Play()
     play.exchange(type="fanout")
     freeze = play.held()

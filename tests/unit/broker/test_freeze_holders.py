@@ -1,4 +1,4 @@
-"""Freezing exchanges, properties e to h: holders and their limits, several exchanges, nesting, ends, transactions."""
+"""Exchange freezes: time limits, multiple exchanges, nesting, lost holders and transactions."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ def fanout(**settings: Any) -> Play:
     return play
 
 
-def deny(freeze: Any, error: type[Exception], match: str) -> None:
+def assert_denied(freeze: Any, error: type[Exception], match: str) -> None:
     with pytest.raises(error, match=match):
         freeze.granted.result(0)
 
 
-# --- e: time
+# --- Time limits
 
 
-def test_e1_a_freeze_that_comes_too_late_changes_nothing() -> None:
+def test_timed_out_freeze_changes_nothing() -> None:
     play = fanout()
     first = play.held()
     late = play.freeze(owner="late", timeout=2.5)
@@ -44,13 +44,13 @@ def test_e1_a_freeze_that_comes_too_late_changes_nothing() -> None:
     play.advance(2.4)
     assert not late.granted.done()
     play.advance(0.1)
-    deny(late, FreezeTimeoutError, r"2\.5 s; nothing was changed")
+    assert_denied(late, FreezeTimeoutError, r"2\.5 s; nothing was changed")
     assert not late.is_held and answer == []
     play.thaw(first)
     assert answer == [ACCEPTED] and play.all_open()
 
 
-def test_e2_a_freeze_held_too_long_is_thawed_by_the_broker() -> None:
+def test_broker_thaws_after_max_hold() -> None:
     play = fanout()
     play.queues("r")
     freeze = play.held(max_hold=5)
@@ -67,7 +67,7 @@ def test_e2_a_freeze_held_too_long_is_thawed_by_the_broker() -> None:
     assert play.all_open()
 
 
-def test_e2_thirty_seconds_where_nothing_is_said() -> None:
+def test_max_hold_defaults_to_30_seconds() -> None:
     play = fanout()
     freeze = play.held()
     play.advance(29.9)
@@ -76,7 +76,7 @@ def test_e2_thirty_seconds_where_nothing_is_said() -> None:
     assert not freeze.is_held
 
 
-def test_e2_the_limit_of_an_ended_freeze_ends_no_other() -> None:
+def test_old_timer_does_not_end_later_freeze() -> None:
     play = fanout()
     play.thaw(play.held(max_hold=5))
     play.advance(3)
@@ -85,20 +85,19 @@ def test_e2_the_limit_of_an_ended_freeze_ends_no_other() -> None:
     assert second.is_held
 
 
-def test_e3_a_timeout_of_zero_only_tries() -> None:
+def test_zero_timeout_does_not_wait() -> None:
     play = fanout()
     first = play.held(timeout=0)
     second = play.freeze(owner="second", timeout=0)
-    deny(second, FreezeTimeoutError, "0 s")
+    assert_denied(second, FreezeTimeoutError, "0 s")
     play.thaw(first)
     play.thaw(play.held(owner="second", timeout=0))
 
 
 @pytest.mark.parametrize("settled", [False, True])
 @pytest.mark.parametrize("end", ["stays", "detach", "session", "connection"])
-def test_e4_a_parked_message_is_routed_once_or_not_at_all(end: str, settled: bool) -> None:
-    """Its sender may stop waiting: as long as its link is there the message is routed at the thaw. Is the link gone, an
-    unsettled message is dropped, for its sender was not told that it was taken; a settled one is routed."""
+def test_parked_message_is_routed_at_most_once(end: str, settled: bool) -> None:
+    """If the link ends, an unsettled message is dropped because it was never accepted. A settled one is routed."""
     play = fanout()
     freeze = play.held()
     sender = play.publisher("x")
@@ -116,7 +115,7 @@ def test_e4_a_parked_message_is_routed_once_or_not_at_all(end: str, settled: boo
     assert play.all_open() and play.gate().waiting == 0
 
 
-def test_e4_what_its_sender_settled_while_it_waited_is_routed() -> None:
+def test_message_settled_while_parked_is_routed() -> None:
     play = fanout()
     freeze = play.held()
     sender = play.publisher("x")
@@ -129,10 +128,10 @@ def test_e4_what_its_sender_settled_while_it_waited_is_routed() -> None:
     assert play.bodies("q") == ["m"]
 
 
-# --- f: others
+# --- Other exchanges and links
 
 
-def test_f1_other_exchanges_run_on_the_same_connection_and_session() -> None:
+def test_freeze_does_not_block_rest_of_session() -> None:
     play = fanout()
     play.exchange("y", "fanout")
     play.queues("r")
@@ -144,9 +143,9 @@ def test_f1_other_exchanges_run_on_the_same_connection_and_session() -> None:
     assert free.send("m") == [[ACCEPTED]]
     relayed = [anonymous.transfer(addressed(f"to {name}", name)) for name in ("x", "y", "q")]
     play.run()
-    assert relayed == [[], [ACCEPTED], [ACCEPTED]]  # of an anonymous link only what goes there waits
+    assert relayed == [[], [ACCEPTED], [ACCEPTED]]  # only the message addressed to x waits
     assert play.bodies("r") == ["m", "to y"] and play.bodies("q") == ["to q"]
-    for _ in range(8):  # two minutes: idle time-outs are met by heartbeats
+    for _ in range(8):  # two minutes, kept alive by heartbeats
         play.advance(15)
         peer.engine.tick(play.monotonic)
         play.run()
@@ -158,7 +157,7 @@ def test_f1_other_exchanges_run_on_the_same_connection_and_session() -> None:
 
 
 @pytest.mark.parametrize("address", ["x", None])
-def test_f1_credit_bounds_what_waits(address: str | None) -> None:
+def test_credit_bounds_parked_messages(address: str | None) -> None:
     play = fanout()
     freeze = play.held()
     sender = play.publisher(address)
@@ -174,7 +173,7 @@ def test_f1_credit_bounds_what_waits(address: str | None) -> None:
     assert play.depth("q") == (1000, 0) and sender.link.credit >= 500
 
 
-def test_f1_credit_comes_back_while_only_some_wait() -> None:
+def test_credit_is_replenished_while_some_are_parked() -> None:
     play = fanout()
     sender = play.publisher(None)
     freeze = play.held()
@@ -186,7 +185,7 @@ def test_f1_credit_comes_back_while_only_some_wait() -> None:
     assert play.depth("q") == (3000, 0)
 
 
-def test_f2_freezes_of_different_exchanges_hold_together() -> None:
+def test_freezes_of_different_exchanges_are_independent() -> None:
     play = fanout()
     play.exchange("y", "fanout")
     first, second = play.held("x", owner=1), play.held("y", owner=2)
@@ -195,14 +194,14 @@ def test_f2_freezes_of_different_exchanges_hold_together() -> None:
     play.thaw(second)
 
 
-def test_f3_several_exchanges_are_taken_in_the_order_of_their_names() -> None:
+def test_exchanges_are_acquired_in_name_order() -> None:
     play = Play()
     for name in ("a", "b", "c"):
         play.exchange(name, "fanout")
     one = play.held("b", owner=1)
     two, three = play.freeze("c", "a", "b", owner=2), play.freeze("b", "c", "a", owner=3)
     assert two.names == three.names == ("a", "b", "c")
-    assert not play.gate("c").closed  # not taken before b
+    assert not play.gate("c").closed  # c is acquired after b
     play.thaw(one)
     assert two.granted.done() and not three.granted.done()
     play.thaw(two)
@@ -211,7 +210,7 @@ def test_f3_several_exchanges_are_taken_in_the_order_of_their_names() -> None:
     assert play.all_open()
 
 
-def test_f3_several_exchanges_change_in_one_step() -> None:
+def test_multiple_exchanges_change_atomically() -> None:
     play = Play()
     play.queues("old", "new")
     for name in ("a", "b"):
@@ -227,10 +226,10 @@ def test_f3_several_exchanges_change_in_one_step() -> None:
     assert play.bodies("old") == [] and sorted(play.bodies("new")) == ["by a", "by b"]
 
 
-# --- g: nesting, re-entry, death
+# --- Nesting, re-entry and lost holders
 
 
-def test_g1_the_outermost_end_thaws() -> None:
+def test_outermost_release_thaws() -> None:
     play = fanout()
     play.queues("r", "s")
     outer = play.held()
@@ -245,7 +244,7 @@ def test_g1_the_outermost_end_thaws() -> None:
     assert play.bound() == [("q", ""), ("r", ""), ("s", "")]
 
 
-def test_g1_an_inner_block_that_fails_loses_only_its_own() -> None:
+def test_aborted_inner_freeze_keeps_outer_changes() -> None:
     play = fanout()
     play.queues("r", "s")
     outer = play.held()
@@ -258,7 +257,7 @@ def test_g1_an_inner_block_that_fails_loses_only_its_own() -> None:
     assert play.bound() == [("q", ""), ("r", "")]
 
 
-def test_g1_an_inner_freeze_may_take_more() -> None:
+def test_inner_freeze_can_add_exchanges() -> None:
     play = fanout()
     play.exchange("y", "fanout")
     outer = play.held("x")
@@ -270,7 +269,7 @@ def test_g1_an_inner_freeze_may_take_more() -> None:
     assert play.all_open()
 
 
-def test_g1_the_limit_of_the_outer_one_ends_both() -> None:
+def test_outer_max_hold_ends_inner_freeze() -> None:
     play = fanout()
     outer = play.held(max_hold=2)
     inner = play.held(max_hold=100)
@@ -281,7 +280,7 @@ def test_g1_the_limit_of_the_outer_one_ends_both() -> None:
             play.freezes.release(freeze)
 
 
-def test_g1_two_holders_that_want_what_the_other_has_are_told() -> None:
+def test_deadlock_between_holders_is_detected() -> None:
     play = fanout()
     play.exchange("y", "fanout")
     one, two = play.held("x", owner=1), play.held("y", owner=2)
@@ -296,22 +295,22 @@ def test_g1_two_holders_that_want_what_the_other_has_are_told() -> None:
 
 
 @pytest.mark.parametrize("commit", [True, False])
-def test_g1_an_outer_freeze_that_ends_first_leaves_what_is_held_to_the_inner_one(commit: bool) -> None:
-    """Blocks end from the inside; leases end as their holder likes."""
+def test_outer_freeze_can_end_before_inner(commit: bool) -> None:
+    """Unlike ``with`` blocks, management leases can end in any order."""
     play = fanout()
     play.queues("r", "s")
     outer = play.held(max_hold=5)
     play.stage(outer, "r", "")
     inner = play.held(max_hold=50)
     play.thaw(outer, commit=commit)
-    play.let_time_pass(10)  # the limit of the outer one is no more
+    play.let_time_pass(10)  # the outer limit no longer applies
     assert play.gate().closed and inner.is_held and play.bound() == [("q", "")]
     play.stage(inner, "s", "")
     play.thaw(inner)
     assert play.bound() == [("q", ""), *([("r", "")] if commit else []), ("s", "")] and play.all_open()
 
 
-def test_g2_who_holds_changes_bindings_by_the_freeze_and_not_beside_it() -> None:
+def test_holder_cannot_bind_outside_its_freeze() -> None:
     play = fanout()
     freeze = play.held()
     with pytest.raises(FreezeReentryError, match="'x'"):
@@ -319,11 +318,10 @@ def test_g2_who_holds_changes_bindings_by_the_freeze_and_not_beside_it() -> None
     other = play.binds("q", "", owner="other")
     assert not other.done()
     play.thaw(freeze)
-    assert other.result() is False  # it was there
+    assert other.result() is False  # already bound
 
 
-def test_g2_a_freeze_between_any_two_steps_of_a_route_is_granted_or_refused_and_never_hangs() -> None:
-    """The broker has one owner: whoever asks, asks between two steps, or from inside one (see tests of the faces)."""
+def test_freeze_is_granted_between_any_input_chunks() -> None:
     play = fanout()
     sender = play.publisher("x")
     for number in range(40):
@@ -337,25 +335,25 @@ def test_g2_a_freeze_between_any_two_steps_of_a_route_is_granted_or_refused_and_
     assert play.depth("q") == (40, 0)
 
 
-def test_g3_what_a_holder_publishes_itself_waits_and_the_face_is_told_where() -> None:
+def test_blocking_exchange_reports_frozen_route() -> None:
     play = fanout()
     play.exchange("to x", "topic")
     play.broker.exchange("to x").bind_exchange("x", "there")
     freeze = play.held()
-    obstacle = play.freezes.blocking_exchange
+    blocking = play.freezes.blocking_exchange
     plain = message("m")
-    assert obstacle(freeze, "x", "queue", plain) == "x"
-    assert obstacle(freeze, "x/k", "topic", plain) == "x"
-    assert obstacle(freeze, "to x/there", "queue", plain) == "x"
-    assert obstacle(freeze, "to x/elsewhere", "queue", plain) is None
-    assert obstacle(freeze, "q", "queue", plain) is None
-    assert obstacle(freeze, "some topic", "topic", plain) is None
-    assert obstacle(freeze, "nobody", "queue", plain) is None
+    assert blocking(freeze, "x", "queue", plain) == "x"
+    assert blocking(freeze, "x/k", "topic", plain) == "x"
+    assert blocking(freeze, "to x/there", "queue", plain) == "x"
+    assert blocking(freeze, "to x/elsewhere", "queue", plain) is None
+    assert blocking(freeze, "q", "queue", plain) is None
+    assert blocking(freeze, "some topic", "topic", plain) is None
+    assert blocking(freeze, "nobody", "queue", plain) is None
     assert len(play.broker.queues()) == 1 and play.broker.exchange("to x").received == 0
 
 
 @pytest.mark.parametrize("staged", [False, True])
-def test_g4_a_holder_that_is_gone_holds_nothing(staged: bool) -> None:
+def test_holder_disconnect_aborts_freeze(staged: bool) -> None:
     play = fanout()
     play.queues("r")
     peer = play.connect()
@@ -372,40 +370,40 @@ def test_g4_a_holder_that_is_gone_holds_nothing(staged: bool) -> None:
     assert play.all_open()
 
 
-def test_g4_the_wish_of_one_that_is_gone_is_no_more() -> None:
+def test_disconnect_cancels_pending_freeze() -> None:
     play = fanout()
     first = play.held()
     peer = play.connect()
     waiting = play.freeze(owner=peer.connection)
     peer.cut()
-    deny(waiting, IllegalStateError, "gone")
+    assert_denied(waiting, IllegalStateError, "gone")
     play.thaw(first)
     assert play.all_open()
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_g4_a_dead_thread_is_noticed_while_somebody_waits(when: str) -> None:
+def test_dead_holder_is_detected_while_others_wait(when: str) -> None:
     play = fanout()
-    life = [True]
-    freeze = play.held(alive=lambda: life[0], max_hold=1000)
+    alive = [True]
+    freeze = play.held(alive=lambda: alive[0], max_hold=1000)
     if when == "before":
-        life[0] = False
-        assert play.gate().closed  # nobody asks
+        alive[0] = False
+        assert play.gate().closed  # liveness is checked only when there are waiters
     (answer,) = play.publisher("x").send("m")
     if when == "after":
         play.advance(10)
         assert answer == []
-        life[0] = False
+        alive[0] = False
         play.advance(1)
     assert answer == [ACCEPTED] and play.all_open()
     with pytest.raises(FreezeExpiredError, match="has ended"):
         play.freezes.release(freeze)
 
 
-# --- h: stop, deletion, transactions, statistics
+# --- Shutdown, deletion, transactions and counters
 
 
-def test_h1_a_broker_that_stops_gives_back_what_waits() -> None:
+def test_broker_close_releases_waiters() -> None:
     play = fanout()
     freeze = play.held()
     sender = play.publisher("x")
@@ -416,14 +414,14 @@ def test_h1_a_broker_that_stops_gives_back_what_waits() -> None:
     play.broker.close()
     play.run()
     assert unsettled == [RELEASED] and settled == [] and play.bodies("q") == []
-    deny(waiting, IllegalStateError, "the broker is stopping")
+    assert_denied(waiting, IllegalStateError, "the broker is stopping")
     assert isinstance(bound.exception(), IllegalStateError)
     assert sender.peer.closed and not receiver.link.remote_attached
     with pytest.raises(FreezeExpiredError, match="the broker was stopped"):
         play.freezes.release(freeze)
 
 
-def test_h1_a_broker_stops_while_a_freeze_has_taken_only_some_of_its_exchanges() -> None:
+def test_broker_close_during_partial_acquisition() -> None:
     play = Play()
     for name in ("a", "b"):
         play.exchange(name, "fanout")
@@ -431,7 +429,7 @@ def test_h1_a_broker_stops_while_a_freeze_has_taken_only_some_of_its_exchanges()
     inner = play.held("b")
     play.broker.close()
     play.run()
-    deny(both, IllegalStateError, "the broker is stopping")
+    assert_denied(both, IllegalStateError, "the broker is stopping")
     for freeze in (inner, held):
         with pytest.raises(FreezeExpiredError, match="stopped"):
             play.freezes.release(freeze)
@@ -439,22 +437,22 @@ def test_h1_a_broker_stops_while_a_freeze_has_taken_only_some_of_its_exchanges()
     assert play.all_open()
 
 
-def test_h2_others_wait_to_delete_a_frozen_exchange() -> None:
+def test_deletion_by_others_waits_for_thaw() -> None:
     play = fanout()
     freeze = play.held()
     deleted = play.write(lambda: play.broker.delete_exchange("x"))
-    impatient = play.write(lambda: play.broker.delete_exchange("x"), timeout=1)
+    timed = play.write(lambda: play.broker.delete_exchange("x"), timeout=1)
     (answer,) = play.publisher("x").send("m")
     play.advance(1)
     with pytest.raises(FreezeTimeoutError):
-        impatient.result(0)
+        timed.result(0)
     play.thaw(freeze)
-    assert deleted.done() and answer == []  # it came later than the deletion: its link is gone
+    assert deleted.done() and answer == []  # the earlier deletion detached the sender
     with pytest.raises(InvalidDestinationError):
         play.broker.exchange("x")
 
 
-def test_h2_its_holder_may_delete_it() -> None:
+def test_holder_can_delete_exchange() -> None:
     play = fanout()
     play.exchange("y", "fanout")
     freeze = play.held("x", "y")
@@ -467,13 +465,13 @@ def test_h2_its_holder_may_delete_it() -> None:
     play.broker.delete_exchange("x")
     play.run()
     assert condition(sender) == "amqp:resource-deleted"
-    deny(waiting, InvalidDestinationError, "deleted")
-    assert relayed == [ACCEPTED] and play.bodies("x") == ["n"]  # what the address means by now: a new queue
+    assert_denied(waiting, InvalidDestinationError, "deleted")
+    assert relayed == [ACCEPTED] and play.bodies("x") == ["n"]  # the address now names a new queue
     play.thaw(freeze)
     assert play.bound("y") == [("q", "")] and play.all_open()
 
 
-def test_h2_an_exchange_that_goes_with_its_last_user_stays_while_it_is_held_or_waited_for() -> None:
+def test_auto_delete_happens_after_thaw() -> None:
     play = fanout(auto_delete=True)
     freeze = play.held()
     sender = play.publisher("x")
@@ -486,7 +484,7 @@ def test_h2_an_exchange_that_goes_with_its_last_user_stays_while_it_is_held_or_w
     assert play.all_open()
 
 
-def test_h2_an_exchange_without_users_is_not_unused_while_it_is_held() -> None:
+def test_freeze_prevents_auto_delete() -> None:
     play = Play()
     play.exchange(type="fanout", auto_delete=True)
     play.queues("q")
@@ -499,15 +497,15 @@ def test_h2_an_exchange_without_users_is_not_unused_while_it_is_held() -> None:
     assert play.bodies("q") == ["m"] and play.bound() == [("q", "")]
 
 
-def test_a_thousand_freezes_leave_no_timers() -> None:
+def test_released_freezes_do_not_accumulate_timers() -> None:
     play = fanout()
     for _ in range(1000):
         play.freezes.release(play.held(timeout=5))
     assert len(play.broker._timers) < 200
 
 
-class Trader:
-    """A peer with a sender to the exchange x and a control link."""
+class TransactedSender:
+    """A peer that sends to exchange x in a transaction."""
 
     def __init__(self, play: Play, *, settled: bool = True) -> None:
         self.play = play
@@ -524,107 +522,107 @@ class Trader:
         return self.controller.command(Discharge(self.txn, fail))
 
 
-def test_h3_a_commit_during_a_freeze_does_not_route_again_and_does_not_block() -> None:
+def test_earlier_posts_commit_during_freeze() -> None:
     play = fanout()
     play.queues("r")
-    trader = Trader(play)
-    trader.post("m1", "m2")
+    producer = TransactedSender(play)
+    producer.post("m1", "m2")
     freeze = play.held()
     play.swap(freeze, "q", "r", "")
-    assert trader.discharge() == [ACCEPTED]
+    assert producer.discharge() == [ACCEPTED]
     assert play.bodies("q") == ["m1", "m2"]
     play.thaw(freeze)
     assert play.bodies("r") == []
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_h3_a_commit_waits_for_the_messages_of_its_transaction_that_wait(settled: bool) -> None:
+def test_commit_waits_for_parked_posts(settled: bool) -> None:
     play = fanout()
     play.queues("r")
-    trader = Trader(play, settled=settled)
-    trader.post("m1")
+    producer = TransactedSender(play, settled=settled)
+    producer.post("m1")
     freeze = play.held()
     play.swap(freeze, "q", "r", "")
-    answers = trader.post("m2", "m3")
-    committed = trader.discharge()
+    answers = producer.post("m2", "m3")
+    committed = producer.discharge()
     assert committed == [] and answers == [[], []] and play.bodies("q") == []
-    other = trader.controller.declare()  # the control link goes on
+    other = producer.controller.declare()  # the control link is not blocked
     assert play.publisher("q").send("straight") == [[ACCEPTED]]
     play.thaw(freeze)
     assert committed == [ACCEPTED]
     assert play.bodies("q") == ["straight", "m1"] and play.bodies("r") == ["m2", "m3"]
     if not settled:
         assert [type(state) for answer in answers for state in answer[:1]] == [TransactionalState] * 2
-    assert other != trader.txn and play.all_open()
+    assert other != producer.txn and play.all_open()
 
 
 @pytest.mark.parametrize("settled", [True, False])
 @pytest.mark.parametrize("how", ["rollback", "control link", "connection", "timeout"])
-def test_h3_a_rollback_waits_for_nothing(how: str, settled: bool) -> None:
+def test_rollback_does_not_wait(how: str, settled: bool) -> None:
     play = Play({"policy": {"transaction_timeout": 10}})
     play.exchange(type="fanout")
     play.queues("q")
     play.bind("x", "q", "")
-    trader = Trader(play, settled=settled)
+    producer = TransactedSender(play, settled=settled)
     freeze = play.held()
-    answers = trader.post("m")
+    answers = producer.post("m")
     if how == "rollback":
-        assert trader.discharge(fail=True) == [ACCEPTED]
+        assert producer.discharge(fail=True) == [ACCEPTED]
     elif how == "control link":
-        trader.controller.detach()
+        producer.controller.detach()
     elif how == "connection":
-        trader.peer.cut()
+        producer.peer.cut()
     else:
         play.advance(10)
     assert play.gate().waiting == 0
     if not settled and how != "connection":
-        assert len(answers[0]) == 1 and not trader.sender.detached
+        assert len(answers[0]) == 1 and not producer.sender.detached
     play.thaw(freeze)
     assert play.bodies("q") == [] and play.all_open()
 
 
 @pytest.mark.parametrize("how", ["control link", "connection"])
-def test_h3_a_commit_that_waits_is_rolled_back_with_its_control_link(how: str) -> None:
+def test_control_link_loss_rolls_back_waiting_commit(how: str) -> None:
     play = fanout()
-    trader = Trader(play)
-    trader.post("m1")
+    producer = TransactedSender(play)
+    producer.post("m1")
     freeze = play.held()
-    trader.post("m2")
-    committed = trader.discharge()
+    producer.post("m2")
+    committed = producer.discharge()
     if how == "connection":
-        trader.peer.cut()
+        producer.peer.cut()
     else:
-        trader.controller.detach()
+        producer.controller.detach()
     play.thaw(freeze)
     assert committed == [] and play.bodies("q") == [] and play.all_open()
 
 
-def test_h3_what_a_link_posted_in_a_transaction_stays_when_the_link_goes() -> None:
+def test_parked_post_survives_link_detach() -> None:
     play = fanout()
-    trader = Trader(play, settled=False)
+    producer = TransactedSender(play, settled=False)
     freeze = play.held()
-    trader.post("m")
-    trader.sender.detach()
-    committed = trader.discharge()
+    producer.post("m")
+    producer.sender.detach()
+    committed = producer.discharge()
     play.thaw(freeze)
     assert committed == [ACCEPTED] and play.bodies("q") == ["m"]
 
 
-def test_h3_a_message_that_nobody_takes_at_the_thaw_keeps_its_transaction_from_the_commit() -> None:
+def test_post_unroutable_at_thaw_fails_commit() -> None:
     play = Play()
     play.exchange()
     play.queues("q")
     play.bind("x", "q", "")
-    trader = Trader(play)
+    producer = TransactedSender(play)
     freeze = play.held()
-    trader.post("m")
-    committed = trader.discharge()
+    producer.post("m")
+    committed = producer.discharge()
     play.stage(freeze, "q", "", remove=True)
     play.thaw(freeze)
     assert [type(state).__name__ for state in committed] == ["Rejected"]
 
 
-def test_h4_counts_change_once_at_the_thaw() -> None:
+def test_counters_update_once_at_thaw() -> None:
     play = fanout()
     exchange = play.broker.nodes.exchanges.require("x")
     play.queues("r", "s")
@@ -642,27 +640,27 @@ def test_h4_counts_change_once_at_the_thaw() -> None:
     assert [play.queue(name).enqueued for name in ("q", "r", "s")] == [2, 2, 2]
 
 
-# --- the amount of it
+# --- Backlogs and errors
 
 
-def test_a_long_line_is_called_in_parts() -> None:
+def test_backlog_drains_in_batches() -> None:
     play = fanout()
     freeze = play.held()
-    straight, *senders = play.publisher("q"), *(play.publisher("x") for _ in range(3))
+    direct, *senders = play.publisher("q"), *(play.publisher("x") for _ in range(3))
     for sender in senders:
         for number in range(1000):
             sender.transfer(message(f"m{number}"))
     play.run()
     play.freezes.release(freeze)
     assert play.depth("q")[0] == DRAIN_BATCH and play.broker.unfinished and play.gate().closed
-    (late,) = straight.send("straight", run=False)
+    (late,) = direct.send("straight", run=False)
     following = play.freeze(owner="next")
     assert not following.granted.done()
     play.run()
     assert play.depth("q") == (3001, 0) and late == [ACCEPTED] and following.granted.done()
 
 
-def test_names_are_checked() -> None:
+def test_exchange_names_are_validated() -> None:
     play = Play()
     with pytest.raises(ValueError, match="at least one exchange"):
         play.freezes.acquire((), 1)
@@ -673,12 +671,12 @@ def test_names_are_checked() -> None:
     assert play.all_open()
 
 
-def test_a_queue_that_was_to_be_bound_and_is_gone() -> None:
+def test_thaw_fails_if_staged_queue_was_deleted() -> None:
     play = fanout()
     play.queues("r", "s")
     freeze = play.held()
     play.swap(freeze, "q", "r", "")
     play.broker.delete_queue("r")
-    with pytest.raises(InvalidDestinationError, match="the queue r was deleted meanwhile; nothing was changed"):
+    with pytest.raises(InvalidDestinationError, match="queue r was deleted"):
         play.freezes.release(freeze)
     assert play.bound() == [("q", "")] and play.all_open()

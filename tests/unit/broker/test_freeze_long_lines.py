@@ -1,4 +1,4 @@
-"""Lines that are longer than what is called in one step, at exchanges that lead to one another."""
+"""Backlogs behind a freeze that take several steps to drain, on chained exchanges."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from tests.support.broker.pubsub import subscriber
 from tests.support.broker.world import message, properties
 
 
-def about(subject: str) -> bytes:
+def subject(subject: str) -> bytes:
     return properties(b"\x40", b"\x40", b"\x40", encode_string(subject))
 
 
-def test_long_lines_at_two_exchanges_of_one_way_come_to_an_end() -> None:
+def test_backlogs_on_chained_exchanges_drain() -> None:
     play = Play()
     for name in ("a", "b"):
         play.exchange(name, "fanout")
@@ -38,19 +38,17 @@ def test_long_lines_at_two_exchanges_of_one_way_come_to_an_end() -> None:
     assert play.all_open() and play.depth("q") == (5000, 0)
 
 
-@pytest.mark.parametrize("at_a_time", [1, 2, 3])
+@pytest.mark.parametrize("batch_size", [1, 2, 3])
 @pytest.mark.parametrize("seed", range(10))
-def test_lines_called_a_few_at_a_time_lose_double_and_reorder_nothing(
-    seed: int, at_a_time: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(freezes, "DRAIN_BATCH", at_a_time)
+def test_batched_drain_keeps_order_and_count(seed: int, batch_size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(freezes, "DRAIN_BATCH", batch_size)
     play, chance = Play(), random.Random(seed)
     chain = ("a", "b", "c")
     for name in chain:
         play.exchange(name, "fanout")
         play.queues(f"q{name}")
         play.bind(name, f"q{name}", "")
-    for name, following in zip(chain, "bca", strict=True):  # a loop: whatever is sent goes everywhere
+    for name, following in zip(chain, "bca", strict=True):  # a cycle, so every message reaches every queue
         play.broker.exchange(name).bind_exchange(following, "")
     senders = {name: play.publisher(name) for name in chain}
     sent, answers = dict.fromkeys(chain, 0), []
@@ -73,7 +71,7 @@ def test_lines_called_a_few_at_a_time_lose_double_and_reorder_nothing(
         assert numbers == list(range(count))
 
 
-def test_f1_credit_that_is_given_beside_what_waits_is_less_by_that() -> None:
+def test_parked_messages_reduce_new_credit() -> None:
     play = Play()
     for name, type in (("x", "direct"), ("y", "fanout")):
         play.exchange(name, type)
@@ -83,19 +81,19 @@ def test_f1_credit_that_is_given_beside_what_waits_is_less_by_that() -> None:
     play.bind("y", "q", "")
     sender = play.publisher("x")
     freeze = play.held("y")
-    for number in range(1000):  # all of them in one piece: the first 600 are routed, and then there is credit to give
-        sender.transfer(message("m", properties=about("free" if number < 600 else "held")))
+    for number in range(1000):  # one write; routing the first 600 triggers a credit top-up
+        sender.transfer(message("m", properties=subject("free" if number < 600 else "held")))
     play.run()
     assert play.depth("q") == (600, 0) and play.gate("y").waiting == 400
     while sender.link.credit:
-        sender.transfer(message("m", properties=about("held")))
+        sender.transfer(message("m", properties=subject("held")))
     play.run()
     assert play.gate("y").waiting == 1000
     play.thaw(freeze)
     assert sender.link.credit > 500 and play.all_open()
 
 
-def test_d3_an_attach_that_meets_a_fault_at_the_thaw_ends_and_stops_nobody_else(
+def test_attach_failure_at_thaw_is_isolated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     play = Play()
@@ -106,16 +104,16 @@ def test_d3_an_attach_that_meets_a_fault_at_the_thaw_ends_and_stops_nobody_else(
     receiver = subscriber(play.connect("c"))
     (answers,) = play.publisher("news").send("m")
 
-    def fault(*_: object, **__: object) -> None:
-        raise RuntimeError("no fault of the one who freezes")
+    def fail(*_: object, **__: object) -> None:
+        raise RuntimeError("injected failure")
 
     with monkeypatch.context() as patch:
-        patch.setattr(attach, "_subscribe", fault)
+        patch.setattr(attach, "_subscribe", fail)
         play.thaw(freeze)
     assert receiver.detached and play.bodies("q") == ["m"] and answers == [ACCEPTED] and play.all_open()
 
 
-def test_h2_an_exchange_that_its_holder_deleted_is_said_to_be_gone() -> None:
+def test_hold_of_deleted_exchange_raises() -> None:
     play = Play()
     play.exchange("x")
     play.exchange("y")

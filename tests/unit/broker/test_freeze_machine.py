@@ -1,7 +1,7 @@
-"""Freezes at random, against a model: nothing lost, nothing doubled, no half of a change, all in order, nobody left.
+"""Stateful test of freezes: no loss, duplication, reordering, partial change or stranded waiter.
 
-Publishers send by two exchanges, in transactions or not, settled or not; holders freeze them, one in the other, and let
-them go, fail, run out of time or vanish; others bind, delete queues and subscribe meanwhile.
+Publishers send through two exchanges, with and without transactions. Holders take nested freezes and commit, abort,
+time out or disconnect. Other clients bind, delete queues and subscribe meanwhile.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from tests.support.broker.world import in_transaction
 from tests.support.effort import examples
 
 SETS = {"old": ("a1", "a2"), "new": ("b1", "b2")}
-"""The exchanges are bound to all queues of one set: a change is from one set to the other."""
+"""An exchange is bound to all queues of one set. A change switches it to the other set."""
 EXCHANGES = ("x", "y")
 OWNERS = ("one", "two")
 
 
-class Freezing(RuleBasedStateMachine):
+class FreezeMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.play = Play()
@@ -39,7 +39,9 @@ class Freezing(RuleBasedStateMachine):
                 self.play.bind(name, queue, "")
         self.peers = [self.play.connect() for _ in range(2)]
         self.senders = {
-            (who, name): self.play.publisher(name, peer) for who, peer in enumerate(self.peers) for name in EXCHANGES
+            (index, name): self.play.publisher(name, peer)
+            for index, peer in enumerate(self.peers)
+            for name in EXCHANGES
         }
         self.controllers = [peer.controller() for peer in self.peers]
         self.txns: list[bytes | None] = [None, None]
@@ -57,33 +59,33 @@ class Freezing(RuleBasedStateMachine):
 
     # --- publishers
 
-    @rule(who=st.integers(0, 1), name=st.sampled_from(EXCHANGES), settled=st.booleans(), txn=st.booleans())
-    def publish(self, who: int, name: str, settled: bool, txn: bool) -> None:
-        # Transactions may commit in another order than they began: each is a line of its own.
-        line = f"{name}{who}t{self.begun[who]}" if txn else f"{name}{who}"
-        number = self.sent.get(line, 0)
-        self.sent[line] = number + 1
-        body = f"{line}:{number}"
+    @rule(index=st.integers(0, 1), name=st.sampled_from(EXCHANGES), settled=st.booleans(), txn=st.booleans())
+    def publish(self, index: int, name: str, settled: bool, txn: bool) -> None:
+        # Transactions can commit in any order, so each has its own sequence.
+        stream = f"{name}{index}t{self.begun[index]}" if txn else f"{name}{index}"
+        number = self.sent.get(stream, 0)
+        self.sent[stream] = number + 1
+        body = f"{stream}:{number}"
         state = None
         if txn:
-            current = self.txns[who]
+            current = self.txns[index]
             if current is None:
-                current = self.txns[who] = self.controllers[who].declare()
+                current = self.txns[index] = self.controllers[index].declare()
             state = in_transaction(current)
-            self.posted[who].append(body)
-        (self.answers[body],) = self.senders[who, name].send(body, state=state, settled=settled)
+            self.posted[index].append(body)
+        (self.answers[body],) = self.senders[index, name].send(body, state=state, settled=settled)
         if settled:
             self.settled.add(body)
 
-    @rule(who=st.integers(0, 1), fail=st.booleans())
-    def discharge(self, who: int, fail: bool) -> None:
-        txn = self.txns[who]
+    @rule(index=st.integers(0, 1), fail=st.booleans())
+    def discharge(self, index: int, fail: bool) -> None:
+        txn = self.txns[index]
         if txn is None:
             return
-        bodies, self.posted[who] = self.posted[who], []
-        self.txns[who] = None
-        self.begun[who] += 1
-        answers = self.controllers[who].command(Discharge(txn, fail))
+        bodies, self.posted[index] = self.posted[index], []
+        self.txns[index] = None
+        self.begun[index] += 1
+        answers = self.controllers[index].command(Discharge(txn, fail))
         if fail:
             self.rolled_back.update(bodies)
             assert answers == [ACCEPTED]
@@ -99,23 +101,23 @@ class Freezing(RuleBasedStateMachine):
         limit=st.sampled_from([5, 50]),
     )
     def freeze(self, owner: str, names: tuple[str, ...], timeout: float | None, limit: float) -> None:
-        mine = self.holds[owner]
-        if mine and not mine[-1].granted.done():
-            return  # it waits
-        # Of those that ran out of time nothing is held any more: what is inside, and of which, goes by those that hold.
-        outer = next((freeze for freeze in mine if freeze.is_held), None)
+        own = self.holds[owner]
+        if own and not own[-1].granted.done():
+            return  # still waiting for the previous freeze
+        # Expired freezes do not count as enclosing ones.
+        outer = next((freeze for freeze in own if freeze.is_held), None)
         if outer is not None and not set(names) <= set(outer.names):
-            return  # inner ones that take more are tested by themselves
+            return  # inner freezes that add exchanges have their own test
         freeze = self.play.freeze(*names, owner=owner, timeout=timeout, max_hold=limit)
-        mine.append(freeze)
+        own.append(freeze)
         self.staged[freeze] = None
 
     @rule(owner=st.sampled_from(OWNERS))
     def swap(self, owner: str) -> None:
-        mine = self.holds[owner]
-        if not mine or not mine[-1].is_held:
+        own = self.holds[owner]
+        if not own or not own[-1].is_held:
             return
-        freeze = mine[-1]
+        freeze = own[-1]
         for name in freeze.names:
             changes = freeze.hold_of(name).changes
             at = {bound.binding.queue for bound in changes.table}
@@ -128,10 +130,10 @@ class Freezing(RuleBasedStateMachine):
 
     @rule(owner=st.sampled_from(OWNERS), commit=st.booleans())
     def end(self, owner: str, commit: bool) -> None:
-        mine = self.holds[owner]
-        if not mine:
+        own = self.holds[owner]
+        if not own:
             return
-        freeze = mine.pop()
+        freeze = own.pop()
         if freeze.is_held:
             self.play.thaw(freeze, commit=commit)
         else:
@@ -139,7 +141,7 @@ class Freezing(RuleBasedStateMachine):
             self.play.run()
 
     @rule(owner=st.sampled_from(OWNERS))
-    def vanish(self, owner: str) -> None:
+    def disconnect(self, owner: str) -> None:
         self.holds[owner] = []
         self.play.freezes.release_owner(owner)
         self.play.run()
@@ -148,7 +150,7 @@ class Freezing(RuleBasedStateMachine):
     def wait(self, seconds: float) -> None:
         self.play.let_time_pass(seconds)
 
-    # --- others
+    # --- Other clients
 
     @rule(name=st.sampled_from(EXCHANGES), timeout=st.sampled_from([None, 2]))
     def rebind(self, name: str, timeout: float | None) -> None:
@@ -162,7 +164,7 @@ class Freezing(RuleBasedStateMachine):
         self.play.run()
 
     @rule(name=st.sampled_from(EXCHANGES))
-    def a_queue_comes_and_goes(self, name: str) -> None:
+    def bind_and_delete_queue(self, name: str) -> None:
         self.extra += 1
         queue = f"extra{self.extra}"
         self.play.queues(queue)
@@ -187,33 +189,33 @@ class Freezing(RuleBasedStateMachine):
         receiver.detach()
         assert receiver.detached
 
-    # --- what holds
+    # --- Invariants
 
     @invariant()
-    def both_queues_of_a_set_have_the_same(self) -> None:
+    def paired_queues_match(self) -> None:
         for queues in SETS.values():
             first, second = (self.play.bodies(queue) for queue in queues)
             assert first == second
 
     @invariant()
-    def nothing_is_doubled(self) -> None:
+    def no_duplicates(self) -> None:
         bodies = self.arrived()
         assert len(bodies) == len(set(bodies))
 
     @invariant()
-    def each_line_is_in_order(self) -> None:
+    def streams_are_ordered(self) -> None:
         for queues in SETS.values():
             bodies = self.play.bodies(queues[0])
-            for line in self.sent:
-                mine = [int(body.partition(":")[2]) for body in bodies if body.startswith(f"{line}:")]
-                assert mine == sorted(mine)
+            for stream in self.sent:
+                own = [int(body.partition(":")[2]) for body in bodies if body.startswith(f"{stream}:")]
+                assert own == sorted(own)
 
     @invariant()
-    def an_open_gate_keeps_nobody(self) -> None:
+    def unfrozen_gate_has_no_waiters(self) -> None:
         for name in EXCHANGES:
             gate = self.play.gate(name)
-            held = any(freeze.is_held and name in freeze.names for mine in self.holds.values() for freeze in mine)
-            waits = any(not freeze.granted.done() for mine in self.holds.values() for freeze in mine)
+            held = any(freeze.is_held and name in freeze.names for own in self.holds.values() for freeze in own)
+            waits = any(not freeze.granted.done() for own in self.holds.values() for freeze in own)
             if not (held or waits):
                 assert not gate.closed and gate.waiting == 0
 
@@ -225,27 +227,27 @@ class Freezing(RuleBasedStateMachine):
             self.play.freezes.release_owner(owner)
         self.play.run()
         assert self.play.all_open()
-        for who in range(2):
-            if self.txns[who] is not None:
-                self.discharge(who, False)
+        for index in range(2):
+            if self.txns[index] is not None:
+                self.discharge(index, False)
         for answers, _ in self.commits:
             assert answers == [ACCEPTED]
-        everything = {f"{line}:{number}" for line, count in self.sent.items() for number in range(count)}
+        everything = {f"{stream}:{number}" for stream, count in self.sent.items() for number in range(count)}
         assert set(self.arrived()) == everything - self.rolled_back
         for body in everything:
             if body not in self.settled:
                 assert self.answers[body], body
-        self.both_queues_of_a_set_have_the_same()
-        self.nothing_is_doubled()
-        self.each_line_is_in_order()
+        self.paired_queues_match()
+        self.no_duplicates()
+        self.streams_are_ordered()
 
 
-TestFreezing = Freezing.TestCase
-TestFreezing.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
+TestFreezeMachine = FreezeMachine.TestCase
+TestFreezeMachine.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 
 
-def test_a_hold_that_ran_out_does_not_make_the_next_one_an_inner_one() -> None:
-    """Found by the machine: of (x, y) nothing is held any more, so y, then x, against (x, y) would wait in a ring."""
+def test_expired_freeze_does_not_enclose_next_one() -> None:
+    """After (x, y) expires, taking y and then x deadlocks with another owner that requests (x, y)."""
     play = Play()
     for name in EXCHANGES:
         play.exchange(name, "fanout")

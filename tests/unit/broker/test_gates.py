@@ -1,4 +1,4 @@
-"""Gates: every state with every input, the one line, and those who leave it."""
+"""The gate state machine and its FIFO queue of waiters."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ EXPECTED = {
 
 
 @pytest.mark.parametrize(("state", "input"), list(product(range(len(STATES)), range(len(EVENTS)))))
-def test_every_state_with_every_input(state: int, input: int) -> None:
+def test_every_transition(state: int, input: int) -> None:
     gate = Gate("g")
     gate.state = state
     expected = EXPECTED.get((STATES[state], EVENTS[input]))
@@ -64,14 +64,14 @@ def test_every_state_with_every_input(state: int, input: int) -> None:
     assert gate.closed == (gate.state != OPEN)
 
 
-def test_the_table_says_no_more_than_that() -> None:
-    said = {(STATES[s], EVENTS[i]): (STATES[t], ACTIONS[a]) for (s, i), (t, a) in TRANSITIONS.items()}
-    assert said == EXPECTED
+def test_transition_table_has_no_extra_entries() -> None:
+    actual = {(STATES[s], EVENTS[i]): (STATES[t], ACTIONS[a]) for (s, i), (t, a) in TRANSITIONS.items()}
+    assert actual == EXPECTED
     assert {a for _, a in TRANSITIONS.values()} == {PASS, WAIT, HOLD, DRAIN, IDLE}
 
 
 class Reader(Waiter):
-    """Writes down when its turn was, and whether it found the gate closed to itself."""
+    """Logs its name when resumed and checks the gate's state at that point."""
 
     kind: ClassVar[int] = READER
 
@@ -99,7 +99,7 @@ class Rig:
         self.gate = Gate("g")
         self.log: list[str] = []
 
-    def come(self, kind: type[Reader], name: str) -> Reader:
+    def enter(self, kind: type[Reader], name: str) -> Reader:
         waiter = kind(name, self.log)
         waiter.at = self.gate
         if self.gate.enter(waiter):
@@ -111,19 +111,19 @@ class Rig:
         return self.gate.drain(at_most)
 
 
-def test_an_open_gate_lets_readers_and_writers_pass() -> None:
+def test_open_gate_passes_readers_and_writers() -> None:
     rig = Rig()
     for kind, name in ((Reader, "r"), (Writer, "w"), (Reader, "s")):
-        rig.come(kind, name)
+        rig.enter(kind, name)
     assert rig.log == ["r", "w", "s"]
     assert not rig.gate.closed
 
 
-def test_the_line_is_called_in_order_up_to_the_next_freeze() -> None:
+def test_waiters_resume_in_order_until_next_freezer() -> None:
     rig = Rig()
-    rig.come(Freezer, "f1")
+    rig.enter(Freezer, "f1")
     for kind, name in ((Reader, "r1"), (Writer, "w1"), (Freezer, "f2"), (Reader, "r2")):
-        rig.come(kind, name)
+        rig.enter(kind, name)
     assert rig.log == ["f1"] and rig.gate.waiting == 4
     rig.thaw()
     assert rig.log == ["f1", "r1", "w1", "f2"] and rig.gate.state == HELD and rig.gate.waiting == 1
@@ -131,49 +131,49 @@ def test_the_line_is_called_in_order_up_to_the_next_freeze() -> None:
     assert rig.log[-1] == "r2" and rig.gate.state == OPEN and not rig.gate.closed
 
 
-def test_who_comes_while_the_line_is_called_goes_to_its_end() -> None:
+def test_arrival_during_drain_is_queued_last() -> None:
     rig = Rig()
-    rig.come(Freezer, "f")
+    rig.enter(Freezer, "f")
     for number in range(5):
-        rig.come(Reader, f"r{number}")
+        rig.enter(Reader, f"r{number}")
     assert rig.thaw(at_most=2) == 2
     assert rig.gate.state == DRAINING and rig.gate.closed
-    rig.come(Reader, "late")
+    rig.enter(Reader, "late")
     assert rig.gate.drain(2) == 2
     assert rig.gate.drain(100) == 2
     assert rig.log == ["f", "r0", "r1", "r2", "r3", "r4", "late"]
     assert rig.gate.state == OPEN
 
 
-def test_a_line_called_to_its_last_needs_one_more_call_to_open() -> None:
+def test_exactly_full_batch_needs_another_drain() -> None:
     rig = Rig()
-    rig.come(Freezer, "f")
-    rig.come(Reader, "r")
+    rig.enter(Freezer, "f")
+    rig.enter(Reader, "r")
     assert rig.thaw(at_most=1) == 1
     assert rig.gate.state == DRAINING and rig.gate.drain(1) == 0 and rig.gate.state == OPEN
 
 
-def test_who_gave_up_is_not_called_and_keeps_nobody() -> None:
+def test_cancelled_waiter_is_skipped() -> None:
     rig = Rig()
-    rig.come(Freezer, "f1")
-    gone = rig.come(Freezer, "f2")
-    rig.come(Reader, "r")
+    rig.enter(Freezer, "f1")
+    gone = rig.enter(Freezer, "f2")
+    rig.enter(Reader, "r")
     gone.leave_queue()
-    gone.leave_queue()  # twice is once
+    gone.leave_queue()  # idempotent
     assert rig.gate.waiting == 1
     rig.thaw()
     assert rig.log == ["f1", "r"] and not rig.gate.closed
 
 
-def test_a_fault_of_one_does_not_leave_the_gate_ajar() -> None:
+def test_failing_waiter_keeps_gate_consistent() -> None:
     class Broken(Reader):
         def resume(self) -> None:
             raise ArithmeticError
 
     rig = Rig()
-    rig.come(Freezer, "f")
-    rig.come(Broken, "b")
-    rig.come(Reader, "r")
+    rig.enter(Freezer, "f")
+    rig.enter(Broken, "b")
+    rig.enter(Reader, "r")
     with pytest.raises(ArithmeticError):
         rig.thaw()
     assert rig.gate.closed and rig.gate.state == DRAINING
@@ -181,23 +181,23 @@ def test_a_fault_of_one_does_not_leave_the_gate_ajar() -> None:
     assert rig.log == ["f", "r"] and not rig.gate.closed
 
 
-def test_a_thaw_needs_a_hold() -> None:
+def test_thaw_requires_hold() -> None:
     with pytest.raises(RuntimeError, match="'thaw' for a gate that is open"):
         Gate("g").thaw()
     assert (OPEN, THAW) not in TRANSITIONS
 
 
-def test_a_cleared_gate_is_open_and_names_those_who_waited() -> None:
+def test_clear_opens_gate_and_returns_waiters() -> None:
     rig = Rig()
-    rig.come(Freezer, "f")
-    waiting = [rig.come(Reader, "r"), rig.come(Writer, "w")]
-    rig.come(Reader, "gone").leave_queue()
+    rig.enter(Freezer, "f")
+    waiting = [rig.enter(Reader, "r"), rig.enter(Writer, "w")]
+    rig.enter(Reader, "gone").leave_queue()
     assert rig.gate.clear() == waiting
     assert not rig.gate.closed and rig.gate.waiting == 0 and rig.log == ["f"]
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_whatever_comes_the_line_is_first_come_first_served(seed: int) -> None:
+def test_random_operations_stay_fifo(seed: int) -> None:
     chance = random.Random(seed)
     rig = Rig()
     waiting: list[Reader] = []
@@ -206,7 +206,7 @@ def test_whatever_comes_the_line_is_first_come_first_served(seed: int) -> None:
         step = chance.random()
         if step < 0.7:
             kind = chance.choice([Reader, Reader, Writer, Freezer])
-            waiter = rig.come(kind, str(number))
+            waiter = rig.enter(kind, str(number))
             (waiting if waiter.gate else expected).append(waiter if waiter.gate else waiter.name)  # type: ignore[arg-type]
         elif step < 0.8 and waiting:
             waiting.pop(chance.randrange(len(waiting))).leave_queue()

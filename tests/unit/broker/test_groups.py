@@ -1,4 +1,4 @@
-"""Message groups: one consumer at a time, in order, and nothing later before what is earlier is settled."""
+"""Message groups: one consumer at a time, in order, with reassignment only after settlement."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ def place() -> OneQueue:
     return OneQueue()
 
 
-def two(place: OneQueue, credit: int = 10, **options: object) -> tuple[Taker, Taker]:
+def two_consumers(place: OneQueue, credit: int = 10, **options: object) -> tuple[Taker, Taker]:
     first = place.taker(credit, **options)
     second = place.taker(credit, **options)
     return first, second
 
 
-def test_one_consumer_owns_a_group(place: OneQueue) -> None:
-    first, second = two(place)
+def test_one_consumer_owns_group(place: OneQueue) -> None:
+    first, second = two_consumers(place)
     place.send("a1", "a2", "a3", group="a")
     place.send("b1", "b2", group="b")
     place.send("m1", "m2")
@@ -33,24 +33,24 @@ def test_one_consumer_owns_a_group(place: OneQueue) -> None:
     place.send("b3", group="b")
     place.send("a4", group="a")
     place.run()
-    assert first.bodies() == "m2 a4" and second.bodies() == "b1 b2 m1 b3", "it owns it on when nothing is left of it"
+    assert first.bodies() == "m2 a4" and second.bodies() == "b1 b2 m1 b3", "an empty group keeps its owner"
 
 
-def test_the_group_of_a_busy_consumer_waits(place: OneQueue) -> None:
-    first, second = two(place, 1)
+def test_group_waits_for_busy_owner(place: OneQueue) -> None:
+    first, second = two_consumers(place, 1)
     place.send("a1", group="a")
     place.send("b1", group="b")
     place.run()
     place.send("a2", "a3", group="a")
     second.flow(10)
     place.run()
-    assert second.bodies() == "b1", "it has credit, but the messages are not for it"
+    assert second.bodies() == "b1", "group a belongs to the first consumer"
     first.flow(10)
     place.run()
     assert first.bodies() == "a1 a2 a3"
 
 
-def test_messages_without_a_group_pass(place: OneQueue) -> None:
+def test_ungrouped_messages_overtake_waiting_group(place: OneQueue) -> None:
     first = place.taker(1)
     place.send("a1", "a2", group="a")
     place.send("m1")
@@ -58,8 +58,7 @@ def test_messages_without_a_group_pass(place: OneQueue) -> None:
     assert first.bodies() == "a1" and place.taker(5).bodies() == "m1"
 
 
-def test_s160_a_closed_consumer(place: OneQueue) -> None:
-    """160: what the closed one held comes to the next owner marked, before the later ones of the group."""
+def test_next_owner_gets_redeliveries_first(place: OneQueue) -> None:
     first = place.taker(1)
     place.send("1", "2", group="ONE")
     place.send("3", group="TWO")
@@ -70,7 +69,7 @@ def test_s160_a_closed_consumer(place: OneQueue) -> None:
     first.leave()
     second.flow(10)
     place.run()
-    assert second.bodies() == "3", "1 is unsettled yet: 2 and 4 wait"
+    assert second.bodies() == "3", "2 and 4 wait until 1 is settled"
     first.fail("1")
     place.run()
     assert second.bodies() == "3 1 2 4"
@@ -91,7 +90,7 @@ def test_rolled_back_messages_precede_later_ones(place: OneQueue) -> None:
     assert first.bodies() == "1 2 3 4 5"
 
 
-def test_ownership_passes_only_when_all_is_settled(place: OneQueue) -> None:
+def test_reassignment_waits_for_settlement(place: OneQueue) -> None:
     first = place.taker(3)
     place.send(*"12345", group="a")
     place.run()
@@ -106,8 +105,8 @@ def test_ownership_passes_only_when_all_is_settled(place: OneQueue) -> None:
     assert second.bodies() == "2 4 5"
 
 
-def test_within_a_session_the_group_passes_at_once(place: OneQueue) -> None:
-    """A session that closes a consumer with messages unacknowledged reads on with the next (testRedel7)."""
+def test_reassignment_within_session_is_immediate(place: OneQueue) -> None:
+    """A session may close a consumer with unacknowledged messages and continue with a new one."""
     session = object()
     first = place.taker(1, session=session)
     place.send(*"123", group="a")
@@ -125,7 +124,7 @@ def test_within_a_session_the_group_passes_at_once(place: OneQueue) -> None:
     assert other.bodies() == "1 3"
 
 
-def test_a_negative_sequence_ends_the_group(place: OneQueue) -> None:
+def test_negative_sequence_closes_group(place: OneQueue) -> None:
     first = place.taker(3)
     place.send("1", "2", group="a")
     place.send("3", group="a", last=True)
@@ -142,18 +141,17 @@ def test_a_negative_sequence_ends_the_group(place: OneQueue) -> None:
     place.send("5", group="a")
     first.flow(10)
     place.run()
-    assert second.bodies() == "4 5", "a new ownership"
+    assert second.bodies() == "4 5", "the group has a new owner"
 
 
-def test_priority_counts_within_a_group(place: OneQueue) -> None:
+def test_priority_applies_within_group(place: OneQueue) -> None:
     place.send("low", group="a")
     place.send("high", priority=9, group="a")
     place.send("none", priority=5)
     assert place.taker(5).bodies() == "high none low"
 
 
-def test_s159_one_at_a_time() -> None:
-    """159: an ordering group: with a window of one the second is not to be had before the first is settled."""
+def test_window_of_one_serialises_group() -> None:
     place = OneQueue(group_window=1)
     taker = place.taker(10)
     place.send("m1", "m2", group="a")
@@ -168,8 +166,7 @@ def test_s159_one_at_a_time() -> None:
     assert taker.bodies() == "other m2"
 
 
-def test_a_redelivery_delay_holds_the_group_and_nobody_else() -> None:
-    """D10: later messages pass, except inside a group."""
+def test_redelivery_delay_blocks_only_its_group() -> None:
     place = OneQueue(redelivery_delay=5.0)
     taker = place.taker(1)
     place.send("a1", "a2", group="a")
@@ -186,7 +183,7 @@ def test_a_redelivery_delay_holds_the_group_and_nobody_else() -> None:
     assert taker.bodies() == "m2 a1 a2 m1"
 
 
-def test_the_group_goes_on_when_what_was_delayed_expires() -> None:
+def test_group_resumes_when_delayed_message_expires() -> None:
     place = OneQueue(redelivery_delay=10.0)
     taker = place.taker(1)
     place.queue.add(Arrival(b"a1", 4, History(0, place.home.now() + 5), group=("a", False)))
@@ -200,15 +197,15 @@ def test_the_group_goes_on_when_what_was_delayed_expires() -> None:
     assert taker.bodies() == "a2" and place.home.gone == [b"a1"] and place.queue.expired_count == 1
 
 
-def test_a_message_that_expires_does_not_hold_its_group(place: OneQueue) -> None:
+def test_expired_message_does_not_block_group(place: OneQueue) -> None:
     place.queue.add(Arrival(b"a1", 4, History(0, place.home.now() + 5), group=("a", False)))
     place.send("a2", group="a")
     place.home.advance(6)
     assert place.taker(5).bodies() == "a2"
 
 
-def test_undeliverable_here_leaves_the_group(place: OneQueue) -> None:
-    """The owner will not have it, so another may, and the group goes on."""
+def test_undeliverable_here_removes_message_from_group(place: OneQueue) -> None:
+    """Another consumer may take the message while the owner continues with the group."""
     first, second = place.taker(1), place.taker()
     place.send("a1", "a2", group="a")
     place.run()
@@ -219,23 +216,23 @@ def test_undeliverable_here_leaves_the_group(place: OneQueue) -> None:
     assert (first.bodies(), second.bodies()) == ("a2", "a1")
 
 
-def test_groups_can_be_switched_off() -> None:
+def test_groups_can_be_disabled() -> None:
     place = OneQueue(message_groups=False)
-    first, second = two(place)
+    first, second = two_consumers(place)
     place.send("a1", "a2", "a3", group="a")
     place.run()
     assert (first.bodies(), second.bodies()) == ("a1 a3", "a2") and place.queue.groups is None
 
 
-def test_a_property_may_name_the_group() -> None:
-    """`group_key`: the group-id says nothing then, and a message without the property is in no group."""
+def test_group_key_uses_application_property() -> None:
+    """With ``group_key``, group-id is ignored and messages without the property are ungrouped."""
     place = OneQueue(group_key="account")
-    first, second = two(place)
+    first, second = two_consumers(place)
     for body, properties in [
         ("a1", {"account": "a"}), ("b1", {"account": "b"}), ("a2", {"account": "a"}), ("m1", {"account": 7}), ("m2", {})
     ]:  # fmt: skip
-        octets = encode_message(application_properties=properties, body=(AMQP_VALUE, body))
-        place.queue.append(octets, 4)
+        payload = encode_message(application_properties=properties, body=(AMQP_VALUE, body))
+        place.queue.append(payload, 4)
     place.queue.add(Arrival(encode_message(body=(AMQP_VALUE, "m3")), 4, group=("a", False)))
     place.queue.append(b"no message at all", 4)
     place.run()
@@ -250,7 +247,7 @@ def text_of(entry: Entry) -> str:
     return "?" if entry.payload[0] else str(ReceivedMessage(entry.payload).body()[1])
 
 
-def test_a_group_that_is_not_sticky_passes_when_nothing_of_it_is_held() -> None:
+def test_non_sticky_group_is_freed_when_settled() -> None:
     place = OneQueue(sticky_groups=False)
     first, second = place.taker(1), place.taker(0)
     place.send("a1", "a2", group="a")
@@ -264,10 +261,10 @@ def test_a_group_that_is_not_sticky_passes_when_nothing_of_it_is_held() -> None:
     first.flow(10)
     place.send("a3", group="a")
     place.run()
-    assert second.bodies() == "a2 a3", "now it is the second one's, as long as it holds something of it"
+    assert second.bodies() == "a2 a3", "the second consumer owns the group while a2 is unsettled"
 
 
-def test_browsers_see_messages_of_groups(place: OneQueue) -> None:
+def test_browser_sees_grouped_messages(place: OneQueue) -> None:
     place.send("m1")
     place.send("a1", "a2", group="a")
     place.send("m2")
@@ -275,7 +272,7 @@ def test_browsers_see_messages_of_groups(place: OneQueue) -> None:
     assert place.taker(10, copies=True).shown == ["a2", "m2"]
 
 
-def test_purge_and_drop_head_reach_messages_of_groups() -> None:
+def test_purge_and_drop_head_include_groups() -> None:
     place = OneQueue(overflow="drop-head", max_messages=2)
     place.send("a1", group="a")
     place.send("m1")
@@ -287,17 +284,16 @@ def test_purge_and_drop_head_reach_messages_of_groups() -> None:
     assert place.taker(5).bodies() == "a4"
 
 
-def test_many_groups_and_many_messages_cost_no_search(place: OneQueue) -> None:
-    """What waits for a busy consumer is not walked through for the others: by the number of places looked at."""
+def test_blocked_group_backlog_is_not_scanned(place: OneQueue) -> None:
     busy = place.taker(1)
     place.send(*(f"a{number}" for number in range(5000)), group="a")
     place.run()
-    looked = 0
+    lookups = 0
     original = module.grouped_at
 
     def counting(*arguments: object) -> object:
-        nonlocal looked
-        looked += 1
+        nonlocal lookups
+        lookups += 1
         return original(*arguments)  # type: ignore[arg-type]
 
     module.grouped_at = counting  # type: ignore[assignment]
@@ -310,10 +306,10 @@ def test_many_groups_and_many_messages_cost_no_search(place: OneQueue) -> None:
             other.accept(f"b{number}")
     finally:
         module.grouped_at = original
-    assert looked < 1000 and busy.bodies() == "a0"
+    assert lookups < 1000 and busy.bodies() == "a0"
 
 
-def test_idle_groups_are_forgotten_in_the_end(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_groups_are_bounded(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 100)
     taker = place.taker()
     for number in range(500):
@@ -327,7 +323,7 @@ def test_idle_groups_are_forgotten_in_the_end(place: OneQueue, monkeypatch: pyte
     assert not place.queue.groups.by_id and not place.queue.groups.owned
 
 
-def test_what_groups_note_stays_as_small_as_the_queue(place: OneQueue) -> None:
+def test_group_index_is_bounded_by_queue_depth(place: OneQueue) -> None:
     red = place.taker(1000, selects=lambda payload, count: payload.startswith(b"red"))
     plain = place.taker()
     place.send("blue", group="a")
@@ -341,8 +337,8 @@ def test_what_groups_note_stays_as_small_as_the_queue(place: OneQueue) -> None:
     assert plain.bodies() == ""
 
 
-def test_a_selecting_consumer_owns_what_it_wants(place: OneQueue) -> None:
-    """What it does not want does not hold up what it does."""
+def test_selector_consumer_owns_group_it_matches(place: OneQueue) -> None:
+    """Messages that the owner's selector skips do not block those it matches."""
     red = place.taker(1, selects=lambda payload, count: payload.startswith(b"red"))
     place.send("blue1", "red1", "blue2", "red2", group="a")
     place.run()
@@ -357,7 +353,7 @@ def test_a_selecting_consumer_owns_what_it_wants(place: OneQueue) -> None:
     assert plain.bodies() == "blue1 blue2"
 
 
-def test_a_selecting_consumer_gets_what_it_wanted_when_the_group_passes(place: OneQueue) -> None:
+def test_selector_consumer_takes_over_group(place: OneQueue) -> None:
     first = place.taker(1)
     place.send("red1", "red2", "blue1", "red3", group="a")
     place.run()
@@ -371,7 +367,7 @@ def test_a_selecting_consumer_gets_what_it_wanted_when_the_group_passes(place: O
     assert red.bodies() == "red1 red2 red3"
 
 
-def test_a_selecting_consumer_with_a_window() -> None:
+def test_selector_consumer_with_group_window() -> None:
     place = OneQueue(group_window=1)
     red = place.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
     place.send("red1", "blue", "red2", "red3", group="a")
@@ -383,7 +379,7 @@ def test_a_selecting_consumer_with_a_window() -> None:
     assert place.queue.available == 1
 
 
-def test_a_drain_does_not_wait_for_the_groups_of_others(place: OneQueue) -> None:
+def test_drain_ignores_groups_of_other_consumers(place: OneQueue) -> None:
     place.taker(1)
     place.send("a1", "a2", group="a")
     place.run()
@@ -393,8 +389,8 @@ def test_a_drain_does_not_wait_for_the_groups_of_others(place: OneQueue) -> None
     assert (other.bodies(), other.answers) == ("", 1)
 
 
-def test_the_next_one_wanted_is_found_when_the_first_expires_unseen(place: OneQueue) -> None:
-    """The group is there for a selecting consumer again, but before it asks the first message it wants expires."""
+def test_selector_finds_next_match_after_expiry(place: OneQueue) -> None:
+    """The first match expires after the group is freed but before the consumer has credit."""
     first = place.taker(1)
     place.send("m1", group="a")
     place.run()
@@ -411,7 +407,7 @@ def test_the_next_one_wanted_is_found_when_the_first_expires_unseen(place: OneQu
     assert red.bodies() == "red2"
 
 
-def test_nothing_is_kept_of_consumers_that_have_gone(place: OneQueue) -> None:
+def test_closed_consumers_leave_no_state(place: OneQueue) -> None:
     sessions = [object() for _ in range(5)]
     place.send("stays", group="a")
     owner = place.taker(1)
@@ -432,9 +428,7 @@ def test_nothing_is_kept_of_consumers_that_have_gone(place: OneQueue) -> None:
     assert groups.by_id["a"].skipped_by == [] and set(groups._heads) <= {owner, None}
 
 
-def test_an_idle_group_that_its_owner_left_is_not_forgotten_twice(
-    place: OneQueue, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_abandoned_idle_group_is_evicted_once(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
     for name in "abcdef":
         taker = place.taker(1)
@@ -445,8 +439,7 @@ def test_an_idle_group_that_its_owner_left_is_not_forgotten_twice(
     assert place.queue.groups is not None and not place.queue.groups.by_id
 
 
-def test_a_group_with_messages_is_not_idle(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was idle for long, and then it is not: its owner keeps it."""
+def test_reactivated_group_is_not_evicted(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
     taker = place.taker(5)
     place.send("a1", group="a")
@@ -463,8 +456,8 @@ def test_a_group_with_messages_is_not_idle(place: OneQueue, monkeypatch: pytest.
     assert (taker.bodies(), other.bodies()) == ("a2", "")
 
 
-def test_what_a_selecting_consumer_had_to_leave_does_not_pile_up(place: OneQueue) -> None:
-    """It waits, while the owner of the group is given hundreds of messages that it wants too."""
+def test_skipped_entries_do_not_accumulate(place: OneQueue) -> None:
+    """The selector matches hundreds of messages that go to the group's owner."""
     owner = place.taker(1)
     red = place.taker(5, selects=lambda payload, count: payload.startswith(b"red"))
     place.send("a", group="a")

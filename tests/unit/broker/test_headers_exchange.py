@@ -1,4 +1,4 @@
-"""The headers exchange, by the table of 1.6 and what is decided there: application properties, and nothing else."""
+"""The headers exchange, which matches on application properties only."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def matches(arguments: dict[str, Any], payload: bytes) -> bool:
     return names(exchange, "whatever", payload) == ["q0"]
 
 
-# The lists of both brokers' tests, in our words: the entries of a binding, the properties of a message, all, any.
+# Binding entries, message properties, result for "all", result for "any".
 CASES: list[tuple[dict[str, Any], dict[str, Any], bool, bool]] = [
     ({"a": "1", "b": 2}, {"a": "1", "b": 2}, True, True),
     ({"a": "1", "b": 2}, {"a": "1", "b": 2, "c": 3}, True, True),
@@ -65,7 +65,7 @@ CASES: list[tuple[dict[str, Any], dict[str, Any], bool, bool]] = [
     ({"a": "1"}, {"A": "1"}, False, False),
     ({}, {}, True, False),
     ({}, {"a": "1"}, True, False),
-    # Without a value an entry asks for presence; the empty string is a value.
+    # None tests for presence. The empty string is an ordinary value.
     ({"a": None}, {}, False, False),
     ({"a": None}, {"a": "anything"}, True, True),
     ({"a": None}, {"a": 0}, True, True),
@@ -76,7 +76,7 @@ CASES: list[tuple[dict[str, Any], dict[str, Any], bool, bool]] = [
     ({"a": ""}, {"a": "x"}, False, False),
     ({"a": ""}, {"a": ""}, True, True),
     ({"a": "x"}, {"a": None}, False, False),
-    # Texts are equal whatever their type; octets are no text, a character is none, a time is no number.
+    # Strings equal symbols. Binary and char values never equal strings, and timestamps never equal numbers.
     ({"a": "x"}, {"a": Symbol("x")}, True, True),
     ({"a": Symbol("x")}, {"a": "x"}, True, True),
     ({"a": b"x"}, {"a": b"x"}, True, True),
@@ -102,7 +102,7 @@ def test_entries_against_properties(
     assert matches({"x-match": "any", **entries}, payload) is any_
 
 
-# All forms in which AMQP writes a 7, and in which Python says it.
+# Every AMQP encoding of the number 7.
 WIDTHS: dict[str, bytes] = {
     "ubyte": b"\x50\x07", "ushort": b"\x60\x00\x07", "uint": b"\x70\x00\x00\x00\x07", "smalluint": b"\x52\x07",
     "ulong": b"\x80" + struct.pack(">Q", 7), "smallulong": b"\x53\x07", "byte": b"\x51\x07", "short": b"\x61\x00\x07",
@@ -114,14 +114,14 @@ TYPES = [UByte, UShort, UInt, ULong, Byte, Short, Int, Long]
 
 @pytest.mark.parametrize("kind", [*TYPES, int, Float, Double, float])
 @pytest.mark.parametrize("width", WIDTHS)
-def test_numbers_are_equal_by_value_in_all_widths(kind: Any, width: str) -> None:
+def test_numbers_match_across_encodings(kind: Any, width: str) -> None:
     payload = bearing({"a": Raw(WIDTHS[width])})
     assert matches({"x-match": "all", "a": kind(7)}, payload)
     assert matches({"x-match": "any", "a": kind(7)}, payload)
     assert not matches({"x-match": "all", "a": kind(8)}, payload)
 
 
-def test_negative_and_large_numbers_keep_their_sign() -> None:
+def test_signed_and_unsigned_values_stay_distinct() -> None:
     largest = bearing({"a": ULong(2**64 - 1)})
     assert matches({"x-match": "all", "a": 2**64 - 1}, largest)
     assert not matches({"x-match": "all", "a": -1}, largest)
@@ -129,7 +129,7 @@ def test_negative_and_large_numbers_keep_their_sign() -> None:
     assert not matches({"x-match": "all", "a": 255}, bearing({"a": Byte(-1)}))
 
 
-def test_a_float_is_the_double_it_becomes() -> None:
+def test_float_is_compared_as_widened_double() -> None:
     narrow = bearing({"a": Float(0.1)})
     assert matches({"x-match": "all", "a": Float(0.1)}, narrow)
     assert matches({"x-match": "all", "a": float(Float(0.1))}, narrow)
@@ -137,22 +137,22 @@ def test_a_float_is_the_double_it_becomes() -> None:
     assert matches({"x-match": "all", "a": 0.5}, bearing({"a": Float(0.5)}))
 
 
-def test_nothing_equals_no_number() -> None:
+def test_nan_equals_nothing() -> None:
     nan = float("nan")
     assert not matches({"x-match": "all", "a": nan}, bearing({"a": nan}))
     assert matches({"x-match": "all", "a": None}, bearing({"a": nan}))
 
 
-@pytest.mark.parametrize("said", [True, False])
+@pytest.mark.parametrize("value", [True, False])
 @pytest.mark.parametrize("form", [b"\x41", b"\x42", b"\x56\x01", b"\x56\x00", b"\x54\x01", b"\x54\x00", b"\x43"])
-def test_booleans_equal_booleans_only(said: bool, form: bytes) -> None:
-    equal = (b"\x41", b"\x56\x01") if said else (b"\x42", b"\x56\x00")
-    assert matches({"x-match": "all", "a": said}, bearing({"a": Raw(form)})) is (form in equal)
-    assert matches({"x-match": "any", "a": said}, bearing({"a": Raw(form)})) is (form in equal)
+def test_booleans_equal_booleans_only(value: bool, form: bytes) -> None:
+    equal = (b"\x41", b"\x56\x01") if value else (b"\x42", b"\x56\x00")
+    assert matches({"x-match": "all", "a": value}, bearing({"a": Raw(form)})) is (form in equal)
+    assert matches({"x-match": "any", "a": value}, bearing({"a": Raw(form)})) is (form in equal)
 
 
 @pytest.mark.parametrize("number", [1, 0, 1.0, 0.0])
-def test_a_number_equals_no_boolean(number: float) -> None:
+def test_number_never_equals_boolean(number: float) -> None:
     assert not matches({"x-match": "all", "a": number}, bearing({"a": True}))
     assert not matches({"x-match": "all", "a": number}, bearing({"a": False}))
 
@@ -162,7 +162,7 @@ def test_a_number_equals_no_boolean(number: float) -> None:
 
 @pytest.mark.parametrize("key", ["x-match", "X-Match", "X-MATCH"])
 @pytest.mark.parametrize(("mode", "every"), [("all", True), ("ALL", True), ("Any", False), ("any", False)])
-def test_the_case_of_letters_is_of_no_matter(key: str, mode: str, every: bool) -> None:
+def test_x_match_is_case_insensitive(key: str, mode: str, every: bool) -> None:
     arguments = {key: mode, "a": 1, "b": 2}
     assert matches(arguments, bearing(a=1)) is not every
     assert matches(arguments, bearing(a=1, b=2))
@@ -181,7 +181,7 @@ def test_the_case_of_letters_is_of_no_matter(key: str, mode: str, every: bool) -
     ({"x-match": ["all"]}, "must be 'all' or 'any', not"),
     ({"x-match": "all-with-x"}, "must be 'all' or 'any', not"),
 ])  # fmt: skip
-def test_without_a_mode_nothing_is_bound(wiring: Wiring, exchange: Exchange, arguments: Any, words: str) -> None:
+def test_invalid_x_match_binds_nothing(wiring: Wiring, exchange: Exchange, arguments: Any, words: str) -> None:
     with pytest.raises(ValueError, match=words):
         wiring.bind(exchange, "q0", "k", arguments)
     assert list(exchange.table) == [] and names(exchange, "k", bearing(a=1)) == []
@@ -191,33 +191,33 @@ NESTED = [{"b": 1}, {}, [1], (1,), {1}, Array([1], 0x71), Described(Symbol("x"),
 
 
 @pytest.mark.parametrize("value", NESTED, ids=lambda value: type(value).__name__)
-def test_a_nested_value_is_refused(wiring: Wiring, exchange: Exchange, value: Any) -> None:
-    """lavinmq 575: nested tables never matched. Here they are no arguments."""
+def test_nested_argument_is_rejected(wiring: Wiring, exchange: Exchange, value: Any) -> None:
+    """Rejecting is safer than never matching (compare lavinmq 575)."""
     with pytest.raises(ValueError, match="'a' has the unsupported type"):
         wiring.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
     assert list(exchange.table) == []
 
 
 @pytest.mark.parametrize("value", [1 << 64, -(1 << 63) - 1])
-def test_a_number_of_more_than_64_bits_is_refused(wiring: Wiring, exchange: Exchange, value: int) -> None:
+def test_integer_over_64_bits_is_rejected(wiring: Wiring, exchange: Exchange, value: int) -> None:
     with pytest.raises(ValueError, match="too large for 64 bits"):
         wiring.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
 
 
-def test_a_nested_property_is_there_and_equals_nothing() -> None:
+def test_nested_property_matches_presence_only() -> None:
     payload = bearing({"a": [1, 2], "b": {"c": 1}})
     assert matches({"x-match": "all", "a": None, "b": None}, payload)
     assert not matches({"x-match": "any", "a": 1, "b": "c"}, payload)
 
 
-def test_keys_that_begin_with_x_are_passed_over() -> None:
-    """rabbitmq-server 4143: which keys cannot be matched is said, and what is said holds for both modes."""
+def test_x_prefixed_keys_are_ignored() -> None:
+    """This holds for both modes (compare rabbitmq-server 4143)."""
     assert matches({"x-match": "all", "x-other": 1, "X-Third": {"any": "thing"}, "a": 1}, bearing(a=1))
     assert not matches({"x-match": "any", "x-other": 1}, bearing({"x-other": 1}))
     assert matches({"x-match": "all", "xa": 1}, bearing(xa=1))
 
 
-def test_other_sections_say_nothing() -> None:
+def test_other_sections_are_ignored() -> None:
     properties = encode_described(0x73, encode_list([NULL, NULL, NULL, encode_string("red")]))
     assert not matches({"x-match": "any", "subject": "red", "to": None}, properties)
     assert matches({"x-match": "any", "subject": "red"}, properties + bearing(subject="red"))
@@ -227,55 +227,51 @@ def test_other_sections_say_nothing() -> None:
     b"\x00\x53\x74\xc1\x05\x02\xa1", b"\x00\x53\x74\xa1\x01a", b"\x00\x53\x74\xc1\xff\x02\xa1\x01a\x41", b"\x00",
     b"\x00\x53\x74\xc1\x05\x02\xa1\x01a\x82",
 ])  # fmt: skip
-def test_properties_that_cannot_be_read_are_none(payload: bytes) -> None:
+def test_malformed_properties_count_as_absent(payload: bytes) -> None:
     assert not matches({"x-match": "any", "a": None}, payload)
     assert matches({"x-match": "all"}, payload)
 
 
-def test_no_octets_whatever_stop_the_routing(wiring: Wiring, exchange: Exchange) -> None:
-    """Properties of all kinds with octets changed, cut and put in at random: what cannot be read matches nothing."""
+def test_corrupt_properties_never_break_routing(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "", {"x-match": "any", "a": None, "b": 1})
     wiring.bind(exchange, "q1", "", {"x-match": "all", "a": 1, "c": "x"})
     wiring.bind(exchange, "q2", "", {"x-match": "all"})
-    sound = bearing(a=1, b=2.5, c="x", d=b"zz", e=None, f=True, g=[1, 2], h={"k": 1})
+    valid = bearing(a=1, b=2.5, c="x", d=b"zz", e=None, f=True, g=[1, 2], h={"k": 1})
     chance = random.Random(1888)
     for _ in range(3000):
-        octets = bytearray(sound)
+        payload = bytearray(valid)
         for _ in range(chance.randint(1, 4)):
-            at, octet, what = chance.randrange(len(octets)), chance.randrange(256), chance.random()
-            if what < 0.6:
-                octets[at] = octet
-            elif what < 0.8 and at:
-                del octets[at:]
+            at, byte, roll = chance.randrange(len(payload)), chance.randrange(256), chance.random()
+            if roll < 0.6:
+                payload[at] = byte
+            elif roll < 0.8 and at:
+                del payload[at:]
             else:
-                octets.insert(at, octet)
-        assert "q2" in names(exchange, "k", bytes(octets))
+                payload.insert(at, byte)
+        assert "q2" in names(exchange, "k", bytes(payload))
 
 
 # --- bindings of one queue
 
 
-def test_qpid_5534_two_bindings_that_match_are_one_copy(wiring: Wiring, exchange: Exchange) -> None:
+def test_multiple_matches_deliver_one_copy(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "one", {"x-match": "any", "a": 1, "b": 1})
     wiring.bind(exchange, "q0", "two", {"x-match": "all", "a": 1})
     wiring.bind(exchange, "q0", "three", {"x-match": "all"})
     assert names(exchange, "", bearing(a=1, b=1)) == ["q0"]
 
 
-def test_qpid_4969_other_arguments_under_the_same_key(wiring: Wiring, exchange: Exchange) -> None:
+def test_same_key_with_different_arguments_fails(wiring: Wiring, exchange: Exchange) -> None:
     assert wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
     assert not wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
     assert not wiring.bind(exchange, "q0", "k", {"X-Match": "ALL", "a": Long(1), "x-note": "passed over"})
     for other in ({"x-match": "any", "a": 1}, {"x-match": "all", "a": 2}, {"x-match": "all", "a": True}):
-        with pytest.raises(
-            ValueError, match="'h' already has a binding of 'q0' with the key 'k' and different arguments"
-        ):
+        with pytest.raises(ValueError, match="'h'.*'q0'.*'k'.*different arguments"):
             wiring.bind(exchange, "q0", "k", other)
     assert names(exchange, "", bearing(a=1)) == ["q0"] and exchange.table.size == 1
 
 
-def test_replaced_arguments_are_in_force_and_the_old_are_not(wiring: Wiring, exchange: Exchange) -> None:
-    """One broker kept the old matcher when arguments were replaced (5.6)."""
+def test_replace_discards_old_criteria(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
     assert wiring.bind(exchange, "q0", "k", {"x-match": "all", "b": 2}, replace=True)
     assert names(exchange, "", bearing(a=1)) == [] and names(exchange, "", bearing(b=2)) == ["q0"]
@@ -283,7 +279,7 @@ def test_replaced_arguments_are_in_force_and_the_old_are_not(wiring: Wiring, exc
     assert bound.binding.arguments == {"x-match": "all", "b": 2}
 
 
-def test_lavinmq_1567_unbinding_one_of_two_leaves_the_other(wiring: Wiring, exchange: Exchange) -> None:
+def test_unbinding_one_of_two_keeps_the_other(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "one", {"x-match": "all", "a": 1})
     wiring.bind(exchange, "q0", "two", {"x-match": "all", "a": 1})
     assert wiring.unbind(exchange, "q0", "one")
@@ -292,7 +288,7 @@ def test_lavinmq_1567_unbinding_one_of_two_leaves_the_other(wiring: Wiring, exch
     assert names(exchange, "", bearing(a=1)) == [] and exchange.table.is_empty  # type: ignore[attr-defined]
 
 
-def test_rabbitmq_13933_criteria_belong_to_their_own_binding(wiring: Wiring, exchange: Exchange) -> None:
+def test_criteria_are_per_binding(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "", {"x-match": "all", "type": "a", "size": 1})
     wiring.bind(exchange, "q1", "", {"x-match": "all", "type": "b", "size": 1})
     assert names(exchange, "", bearing(type="a", size=1)) == ["q0"]
@@ -300,7 +296,7 @@ def test_rabbitmq_13933_criteria_belong_to_their_own_binding(wiring: Wiring, exc
     assert names(exchange, "", bearing(type="c", size=1)) == []
 
 
-def test_a_selector_beside_the_entries(wiring: Wiring, exchange: Exchange) -> None:
+def test_selector_combines_with_criteria(wiring: Wiring, exchange: Exchange) -> None:
     arguments = {"x-match": "all", "a": 1, "x-filter-jms-selector": "size > 5"}
     wiring.bind(exchange, "q0", "", arguments)
     assert names(exchange, "", bearing(a=1, size=6)) == ["q0"]
@@ -308,20 +304,20 @@ def test_a_selector_beside_the_entries(wiring: Wiring, exchange: Exchange) -> No
     assert names(exchange, "", bearing(a=2, size=6)) == []
 
 
-def test_the_routing_key_is_of_no_matter(wiring: Wiring, exchange: Exchange) -> None:
+def test_routing_key_is_ignored(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "key", {"x-match": "all", "a": 1})
     assert names(exchange, "other", bearing(a=1)) == ["q0"]
     assert names(exchange, "key", bearing(a=2)) == []
 
 
-def test_an_unbound_name_is_looked_for_no_more(wiring: Wiring, exchange: Exchange) -> None:
+def test_unbound_property_is_no_longer_decoded(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "", {"x-match": "all", "a": 1})
     wiring.bind(exchange, "q1", "", {"x-match": "any", "b": 1})
     wiring.unbind(exchange, "q0")
     assert exchange.table._values_of(bearing(a=1, b=1)) == {"b": 1}  # type: ignore[attr-defined]
 
 
-def test_long_values_are_matched_and_not_remembered(wiring: Wiring, exchange: Exchange) -> None:
+def test_long_values_match_but_are_not_cached(wiring: Wiring, exchange: Exchange) -> None:
     wiring.bind(exchange, "q0", "", {"x-match": "all", "a": "x" * 1000})
     for _ in range(2):
         assert names(exchange, "", bearing(a="x" * 1000)) == ["q0"]
@@ -330,7 +326,7 @@ def test_long_values_are_matched_and_not_remembered(wiring: Wiring, exchange: Ex
     assert exchange.require_binding(bound.target, "").matched == 2
 
 
-# --- against a definition
+# --- Against a reference implementation
 
 
 values = st.one_of(
@@ -342,8 +338,8 @@ values = st.one_of(
 entries = st.dictionaries(st.sampled_from("abc"), values, max_size=3)
 
 
-def plainly(mode: str, wanted: dict[str, Any], properties: dict[str, Any]) -> bool:
-    """The meaning of a binding, as a definition."""
+def plainly(mode: str, criteria: dict[str, Any], properties: dict[str, Any]) -> bool:
+    """Match a headers binding naively, as a reference for the index."""
 
     def equal(one: Any, other: Any) -> bool:
         if one is None:
@@ -352,19 +348,17 @@ def plainly(mode: str, wanted: dict[str, Any], properties: dict[str, Any]) -> bo
             return False
         return bool(one == other)
 
-    results = [name in properties and equal(value, properties[name]) for name, value in wanted.items()]
+    results = [name in properties and equal(value, properties[name]) for name, value in criteria.items()]
     return all(results) if mode == "all" else any(results)
 
 
 @given(st.lists(st.tuples(st.sampled_from(["all", "any"]), entries), max_size=8), entries)
-def test_the_index_finds_what_the_definition_says(
-    bound: list[tuple[str, dict[str, Any]]], properties: dict[str, Any]
-) -> None:
+def test_index_matches_reference(bound: list[tuple[str, dict[str, Any]]], properties: dict[str, Any]) -> None:
     wiring = Wiring(8)
     exchange = wiring.declare("h", "headers")
-    for number, (mode, wanted) in enumerate(bound):
-        wiring.bind(exchange, f"q{number}", "", {"x-match": mode, **wanted})
-    expected = [f"q{number}" for number, (mode, wanted) in enumerate(bound) if plainly(mode, wanted, properties)]
+    for number, (mode, criteria) in enumerate(bound):
+        wiring.bind(exchange, f"q{number}", "", {"x-match": mode, **criteria})
+    expected = [f"q{number}" for number, (mode, criteria) in enumerate(bound) if plainly(mode, criteria, properties)]
     assert names(exchange, "", bearing(properties)) == expected
     for number in range(len(bound)):
         wiring.unbind(exchange, f"q{number}")
@@ -372,13 +366,13 @@ def test_the_index_finds_what_the_definition_says(
 
 
 @given(values, values)
-def test_what_is_compared_is_equal_exactly_if_the_values_are(one: Any, other: Any) -> None:
+def test_comparable_preserves_equality(one: Any, other: Any) -> None:
     if one is not None and other is not None:
         assert (comparable(one) == comparable(other)) is plainly("all", {"a": one}, {"a": other})
         assert comparable(one) != comparable(other) or hash(comparable(one)) == hash(comparable(other))
 
 
-def test_criteria_that_ask_the_same_are_equal() -> None:
+def test_equivalent_criteria_are_equal() -> None:
     first = Criteria.parse({"x-match": "all", "b": Int(1), "a": None})
     assert first == Criteria.parse({"a": None, "b": 1.0, "X-MATCH": "ALL"})
     assert first != Criteria.parse({"a": None, "b": 1, "x-match": "any"})

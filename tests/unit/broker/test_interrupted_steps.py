@@ -1,4 +1,4 @@
-"""A step ends in the middle, by a fault or by Ctrl-C over ``vm://``: what was not done in it is done in the next."""
+"""Work left over when an error or Ctrl-C (over ``vm://``) aborts a step is done in a later step."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ def bodies(deliveries: list[Any]) -> list[str]:
     return [body_of(each.payload) for each in deliveries]
 
 
-def three(world: World) -> tuple[dict[str, Any], dict[str, Any]]:
-    """A sender and a receiver of each of three queues."""
+def attach_three_queues(world: World) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Attach a sender and a receiver to each of three queues."""
     peer = world.connect("peer")
     return {name: peer.sender(name) for name in "abc"}, {name: peer.receiver(name, credit=10) for name in "abc"}
 
@@ -25,11 +25,13 @@ def interrupted(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def test_a_fault_in_serving_one_queue_leaves_no_other_unserved(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They were marked as those that are going to be served, so that nobody marked them again: they stood still for
-    good. The one that has the fault is not tried again at once: it would have it at the next step of anybody."""
-    senders, receivers = three(world)
-    failures = [RuntimeError("of ours")]
+def test_error_in_one_queue_does_not_stall_others(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Queues still marked as scheduled would never be scheduled again.
+
+    The failing queue is not retried immediately, since it would break the next step too.
+    """
+    senders, receivers = attach_three_queues(world)
+    failures = [RuntimeError("injected failure")]
 
     def failing(queue: Any, *arguments: Any) -> None:
         if failures:
@@ -47,7 +49,7 @@ def test_a_fault_in_serving_one_queue_leaves_no_other_unserved(world: World, mon
         assert bodies(receivers[name].take()) == [f"one of {name}", f"two of {name}"]
 
 
-WHERE = [
+INTERRUPT_POINTS = [
     "server.broker.serve",
     "queues.dispatch._serve_consumers",
     "queues.dispatch._answer_drains",
@@ -57,10 +59,9 @@ WHERE = [
 ]
 
 
-@pytest.mark.parametrize("where", WHERE)
-def test_after_an_interrupt_no_queue_stays_unserved(world: World, where: str) -> None:
-    """Whatever was half done: who waits is found by asking each consumer."""
-    senders, receivers = three(world)
+@pytest.mark.parametrize("where", INTERRUPT_POINTS)
+def test_no_queue_stalls_after_interrupt(world: World, where: str) -> None:
+    senders, receivers = attach_three_queues(world)
     other = world.connect("other").receiver("d")
     with pytest.MonkeyPatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(f"jmsish.broker.{where}", interrupted)

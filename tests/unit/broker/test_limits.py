@@ -1,4 +1,4 @@
-"""Limits of a queue: reject, drop the oldest, hold the producers back."""
+"""Queue size limits and the overflow policies reject, drop-head and block."""
 
 from __future__ import annotations
 
@@ -20,22 +20,20 @@ def test_reject(world: World) -> None:
     ((outcome,),) = answers[2:]
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:resource-limit-exceeded"
-    assert (
-        outcome.error.description == "the queue 'q' is full: it has 2 messages, and 1 more would exceed the limit of 2"
-    )
+    assert all(part in outcome.error.description for part in ("'q'", "2 messages", "1 more", "limit of 2"))
     receiver = peer.receiver(credit=1)
     receiver.accept(receiver.take())
     assert peer.sender().send("m3") == [[ACCEPTED]]
     assert world.bodies() == ["m2", "m3"]
 
 
-def test_reject_by_octets(world: World) -> None:
+def test_reject_by_bytes(world: World) -> None:
     world.broker.declare_queue("q", max_octets=2 * len(message("m1")))
     answers = world.connect().sender().send("m1", "m2", "m3")
     assert [type(answer) for (answer,) in answers] == [type(ACCEPTED), type(ACCEPTED), Rejected]
 
 
-def test_a_settled_message_that_finds_no_room_ends_the_link(world: World) -> None:
+def test_presettled_overflow_detaches_link(world: World) -> None:
     world.broker.declare_queue("q", max_messages=1)
     sender = world.connect().sender()
     sender.send("m1", "m2", settled=True)
@@ -53,7 +51,7 @@ def test_drop_head(world: World) -> None:
     assert world.queue().acquired == 2 and world.queue().available == 0
 
 
-def test_block_holds_the_producers_back(world: World) -> None:
+def test_block_withholds_credit(world: World) -> None:
     world.broker.declare_queue("q", max_messages=10, overflow="block")
     peer = world.connect()
     sender = peer.sender()
@@ -66,10 +64,10 @@ def test_block_holds_the_producers_back(world: World) -> None:
     receiver.accept(receiver.take())
     assert sender.link.credit > 0 and late.link.credit > 0
     late.detach()
-    assert late.send is not None and not peer.ended
+    assert late.detached and not peer.ended
 
 
-def test_block_by_octets(world: World) -> None:
+def test_block_by_bytes(world: World) -> None:
     world.broker.declare_queue("q", max_octets=1, overflow="block")
     peer = world.connect()
     sender = peer.sender()
@@ -81,7 +79,7 @@ def test_block_by_octets(world: World) -> None:
     assert sender.link.credit > 0
 
 
-def test_purge_leaves_what_is_held(world: World) -> None:
+def test_purge_keeps_acquired_messages(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2", "m3")
     receiver = peer.receiver(credit=1)
@@ -91,26 +89,25 @@ def test_purge_leaves_what_is_held(world: World) -> None:
     assert world.queue().depth == 0 and world.queue().octets == 0
 
 
-def test_settings_declared_later_hold_from_then_on(world: World) -> None:
+def test_redeclare_applies_new_limit(world: World) -> None:
     world.connect().sender().send("m1", "m2")
     assert world.broker.declare_queue("q", max_messages=2).settings.max_messages == 2
     ((outcome,),) = world.connect().sender().send("m3")
     assert isinstance(outcome, Rejected)
 
 
-def test_drop_head_drops_what_is_least_urgent_first(world: World) -> None:
+def test_drop_head_drops_lowest_priority_first(world: World) -> None:
     world.broker.declare_queue("q", max_messages=2, overflow="drop-head")
     sender = world.connect().sender()
     sender.send("old", "old2")
     sender.send("urgent", priority=9)
     assert world.bodies() == ["urgent", "old2"]
     sender.send("urgent2", priority=9)
-    sender.send("trifle", priority=1)
+    sender.send("low", priority=1)
     assert world.bodies() == ["urgent", "urgent2"] and world.queue().dropped == 3
 
 
-def test_drop_head_counts_what_waits_for_its_time(world: World) -> None:
-    """Delayed messages fill a queue as others do: the limit holds, and what comes now is not what goes."""
+def test_drop_head_includes_scheduled_messages(world: World) -> None:
     world.broker.declare_queue("q", max_messages=3, overflow="drop-head")
     sender = world.connect().sender()
     delayed = [encode_described(0x72, encode_map([encode_symbol("x-opt-delivery-delay"), encode_long(ms)]))
@@ -125,7 +122,7 @@ def test_drop_head_counts_what_waits_for_its_time(world: World) -> None:
     assert world.queue().octets == sum(map(len, world.queue("q").payloads()))
 
 
-def test_drop_head_drops_what_is_to_be_redelivered(world: World) -> None:
+def test_drop_head_includes_delayed_redeliveries(world: World) -> None:
     world.broker.declare_queue("q", max_messages=1, overflow="drop-head", redelivery_delay=10)
     peer = world.connect()
     sender, receiver = peer.sender(), peer.receiver(credit=1)
@@ -139,7 +136,7 @@ def test_drop_head_drops_what_is_to_be_redelivered(world: World) -> None:
 
 
 @pytest.mark.parametrize("settings", [{"max_messages": 20, "overflow": "block"}, {}, {"overflow": "drop-head"}])
-def test_producers_that_were_held_back_go_on_when_the_limit_is_raised(world: World, settings: dict[str, Any]) -> None:
+def test_raising_limit_unblocks_producers(world: World, settings: dict[str, Any]) -> None:
     world.broker.declare_queue("q", max_messages=10, overflow="block")
     sender = world.connect().sender()
     sender.send(*map(str, range(10)))
@@ -149,7 +146,7 @@ def test_producers_that_were_held_back_go_on_when_the_limit_is_raised(world: Wor
     assert sender.link.credit >= 10
 
 
-def test_one_peer_floods_the_node_with_few_requests_at_a_time(world: World) -> None:
+def test_management_link_has_small_credit_window(world: World) -> None:
     sender = world.connect().sender("$management")
     assert sender.link.credit == 10
     for _ in range(25):

@@ -1,4 +1,4 @@
-"""Links of the broker: credit, drain, browsing, anonymous relay, temporary nodes, refusals."""
+"""Broker links: credit, drain, browsing, anonymous relay, temporary queues and attach errors."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ from tests.support.broker.world import (
 )
 
 
-def test_a_queue_is_made_on_first_use_from_either_side(world: World) -> None:
+def test_sender_or_receiver_auto_creates_queue(world: World) -> None:
     peer = world.connect()
     peer.receiver("from a receiver")
     peer.sender("from a sender")
     assert {view.name for view in world.broker.queues()} == {"from a receiver", "from a sender"}
 
 
-def test_without_auto_create_an_unknown_address_is_not_found() -> None:
+def test_unknown_address_without_auto_create() -> None:
     world = World({"policy": {"auto_create": False}, "queues": {"q": {}}})
     peer = world.connect()
     assert not peer.sender("q").detached
@@ -61,12 +61,12 @@ def test_without_auto_create_an_unknown_address_is_not_found() -> None:
     assert outcome.error.condition == "amqp:not-found"
 
 
-def test_an_accepted_post_is_settled(world: World) -> None:
+def test_transfer_is_accepted(world: World) -> None:
     (answers,) = world.connect().sender().send("m1")
     assert answers == [ACCEPTED]
 
 
-def test_posting_settles_second_where_asked(world: World) -> None:
+def test_broker_settles_second_on_request(world: World) -> None:
     peer = world.connect()
     sender = peer.sender(rcv_settle_mode=1)
     (answers,) = sender.send("m1")
@@ -78,7 +78,7 @@ def test_posting_settles_second_where_asked(world: World) -> None:
     assert world.bodies() == ["m1"] and not peer.connection.engine.sessions[0].incoming
 
 
-def test_senders_never_run_out_of_credit(world: World) -> None:
+def test_sender_credit_is_replenished(world: World) -> None:
     sender = world.connect().sender()
     for number in range(3000):
         sender.send(str(number), run=number % 100 == 99)
@@ -87,7 +87,7 @@ def test_senders_never_run_out_of_credit(world: World) -> None:
 
 
 @pytest.mark.parametrize("settled", [False, True])
-def test_an_aborted_post_leaves_nothing(world: World, settled: bool) -> None:
+def test_aborted_transfer_is_discarded(world: World, settled: bool) -> None:
     peer = world.connect()
     sender = peer.sender()
     handle = encode_uint(sender.link.handle)
@@ -100,7 +100,7 @@ def test_an_aborted_post_leaves_nothing(world: World, settled: bool) -> None:
     assert world.queue().depth == 0 and not peer.ended and not sender.detached
 
 
-def test_what_came_before_the_detach_counts(world: World) -> None:
+def test_transfers_before_detach_are_enqueued(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("m1", run=False)
@@ -112,7 +112,7 @@ def test_what_came_before_the_detach_counts(world: World) -> None:
 # --- credit and drain
 
 
-def test_no_credit_no_message(world: World) -> None:
+def test_delivery_requires_credit(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     receiver = peer.receiver()
@@ -124,7 +124,7 @@ def test_no_credit_no_message(world: World) -> None:
     assert receiver.receive() == []
 
 
-def test_drain_is_answered_after_everything_available_was_sent(world: World) -> None:
+def test_drain_sends_all_available_messages(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send(*map(str, range(50)))
@@ -142,7 +142,7 @@ def test_drain_of_an_empty_queue(world: World) -> None:
     assert receiver.link.credit == 0 and receiver.receive() == []
 
 
-def test_drain_with_messages_barred_for_this_link(world: World) -> None:
+def test_drain_skips_undeliverable_messages(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     receiver = peer.receiver(credit=2)
@@ -151,8 +151,7 @@ def test_drain_with_messages_barred_for_this_link(world: World) -> None:
     assert receiver.link.credit == 0 and receiver.receive() == []
 
 
-def test_a_drained_consumer_does_not_hog(world: World) -> None:
-    """153: a pull that timed out leaves no credit."""
+def test_drained_consumer_has_no_credit_left(world: World) -> None:
     first, second = world.connect().receiver(), world.connect().receiver()
     first.flow(1)
     first.flow(1, drain=True)
@@ -161,7 +160,7 @@ def test_a_drained_consumer_does_not_hog(world: World) -> None:
     assert first.receive() == [] and second.receive() == ["m1"]
 
 
-def test_output_is_bounded_and_goes_on_when_taken(world: World) -> None:
+def test_output_buffer_applies_backpressure(world: World) -> None:
     sender = world.connect().sender()
     body = "x" * 200
     for _ in range(20):
@@ -182,7 +181,7 @@ def test_output_is_bounded_and_goes_on_when_taken(world: World) -> None:
     assert receiver.link.credit == 0 and len(receiver.take()) == 10_000
 
 
-def test_a_closed_session_window_holds_messages_in_the_queue(world: World) -> None:
+def test_closed_session_window_keeps_messages_queued(world: World) -> None:
     world.connect().sender().send(*map(str, range(100)))
     peer = world.connect(incoming_window=10)
     receiver = peer.receiver()
@@ -194,7 +193,7 @@ def test_a_closed_session_window_holds_messages_in_the_queue(world: World) -> No
     assert receiver.receive() == [str(number) for number in range(100)]
 
 
-def test_large_messages_pass_octet_for_octet(world: World) -> None:
+def test_large_message_is_unchanged(world: World) -> None:
     payload = encode_described(0x77, b"\xb1" + (3 << 20).to_bytes(4, "big") + b"z" * (3 << 20))
     peer = world.connect()
     peer.sender().transfer(payload)
@@ -204,11 +203,11 @@ def test_large_messages_pass_octet_for_octet(world: World) -> None:
     assert delivery.payload == payload
 
 
-# --- header on the way (W17, ttl)
+# --- Message header
 
 
 @pytest.mark.parametrize("header", [{}, {"durable": True, "priority": 7}, {"priority": 4}])
-def test_first_delivery_is_what_came_octet_for_octet(world: World, header: dict[str, Any]) -> None:
+def test_first_and_released_deliveries_are_unchanged(world: World, header: dict[str, Any]) -> None:
     payload = message("m1", **header)
     peer = world.connect()
     peer.sender().transfer(payload)
@@ -223,7 +222,7 @@ def test_first_delivery_is_what_came_octet_for_octet(world: World, header: dict[
 # --- browsing
 
 
-def test_a_browser_sees_what_is_available_and_takes_nothing(world: World) -> None:
+def test_browser_sees_only_available_messages(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("a", "b", "c", "d")
@@ -240,7 +239,7 @@ def test_a_browser_sees_what_is_available_and_takes_nothing(world: World) -> Non
     assert world.depth() == (3, 1)
 
 
-def test_a_browser_goes_by_priority_and_in_pieces(world: World) -> None:
+def test_browser_follows_priority_and_credit(world: World) -> None:
     sender = world.connect().sender()
     for body, priority in (("1", 4), ("2", 4), ("9", 9), ("0", 0)):
         sender.send(body, priority=priority)
@@ -250,7 +249,7 @@ def test_a_browser_goes_by_priority_and_in_pieces(world: World) -> None:
     assert browser.drain() == ["0"]
 
 
-def test_an_unsettled_browser_may_say_what_it_likes(world: World) -> None:
+def test_browser_outcomes_have_no_effect(world: World) -> None:
     peer = world.connect()
     peer.sender().send("a", "b")
     browser = peer.receiver(distribution_mode="copy")
@@ -263,7 +262,7 @@ def test_an_unsettled_browser_may_say_what_it_likes(world: World) -> None:
     assert world.depth() == (2, 0)
 
 
-def test_a_browser_sees_what_is_barred_for_others(world: World) -> None:
+def test_browser_sees_messages_undeliverable_elsewhere(world: World) -> None:
     peer = world.connect()
     peer.sender().send("a", "b")
     receiver = peer.receiver(credit=1)
@@ -282,7 +281,7 @@ def _relay(sender: Sender, to: str | None, kind: int | None = None, **options: A
     return sender.send("m1", annotations=annotations, properties=fields, **options)
 
 
-def test_the_relay_goes_where_each_message_says(world: World) -> None:
+def test_relay_routes_by_to_field(world: World) -> None:
     sender = world.connect().sender(None)
     assert _relay(sender, "a") == [[ACCEPTED]]
     assert _relay(sender, "b", kind=0) == [[ACCEPTED]]
@@ -293,25 +292,25 @@ def test_the_relay_goes_where_each_message_says(world: World) -> None:
     (None, None, "amqp:precondition-failed"),
     ("jmsish.temporary.gone", None, "amqp:not-found"),
 ])  # fmt: skip
-def test_the_relay_rejects_what_has_no_place(world: World, to: str | None, kind: int | None, condition: str) -> None:
+def test_relay_rejects_unroutable_message(world: World, to: str | None, kind: int | None, condition: str) -> None:
     sender = world.connect().sender(None)
     ((outcome,),) = _relay(sender, to, kind)
     assert isinstance(outcome, Rejected) and outcome.error is not None and outcome.error.condition == condition
     assert not sender.detached
 
 
-def test_the_relay_detaches_where_nothing_can_be_rejected(world: World) -> None:
+def test_relay_detaches_when_it_cannot_reject(world: World) -> None:
     peer = world.connect()
     sender = peer.sender(None)
     _relay(sender, "jmsish.temporary.gone", settled=True)
     assert sender.detached and sender.error is not None and sender.error.info is not None
     assert sender.error.condition == "amqp:not-found" and "delivery-tag" in sender.error.info
-    picky = peer.sender(None, source=Source(outcomes=("amqp:accepted:list",)))
-    _relay(picky, "jmsish.temporary.gone")
-    assert picky.detached and picky.error is not None and picky.error.condition == "amqp:not-found"
+    accept_only = peer.sender(None, source=Source(outcomes=("amqp:accepted:list",)))
+    _relay(accept_only, "jmsish.temporary.gone")
+    assert accept_only.detached and accept_only.error is not None and accept_only.error.condition == "amqp:not-found"
 
 
-def test_the_relay_in_a_transaction(world: World) -> None:
+def test_relay_in_transaction(world: World) -> None:
     peer = world.connect()
     sender, controller = peer.sender(None), peer.controller()
     txn = controller.declare()
@@ -326,7 +325,7 @@ def test_the_relay_in_a_transaction(world: World) -> None:
 
 
 @pytest.mark.parametrize("payload", [b"hello", b"\x00\x53\x70\xc0\xff", b"\x00\x53\x99\x40"])
-def test_broken_messages_are_rejected(world: World, payload: bytes) -> None:
+def test_malformed_message_is_rejected(world: World, payload: bytes) -> None:
     sender = world.connect().sender()
     answers = sender.transfer(payload)
     world.run()
@@ -355,7 +354,7 @@ def _temporary_target(world: World) -> tuple[Sender, str]:
     return sender, target.address
 
 
-def test_a_dynamic_source(world: World) -> None:
+def test_dynamic_source(world: World) -> None:
     receiver = _temporary_source(world)
     address = receiver.link.remote_source.address  # type: ignore[union-attr]
     receiver.flow(1)
@@ -370,15 +369,15 @@ def test_only_the_creating_connection_consumes(world: World) -> None:
     other = world.connect()
     assert not other.sender(address).detached
     for mode in ("move", "copy"):
-        stranger = other.receiver(address, distribution_mode=mode)
-        assert stranger.detached and stranger.error is not None
-        assert stranger.error.condition == "amqp:resource-locked"
+        foreign = other.receiver(address, distribution_mode=mode)
+        assert foreign.detached and foreign.error is not None
+        assert foreign.error.condition == "amqp:resource-locked"
     other.sender(address).send("m1")
     assert creator.peer.receiver(address, credit=1).receive() == ["m1"]
 
 
 @pytest.mark.parametrize("way", ["close", "connection", "cut"])
-def test_a_temporary_queue_goes_with_its_creator(world: World, way: str) -> None:
+def test_temporary_queue_is_deleted_with_creator(world: World, way: str) -> None:
     creator, address = _temporary_target(world)
     other = world.connect()
     user = other.sender(address)
@@ -395,12 +394,12 @@ def test_a_temporary_queue_goes_with_its_creator(world: World, way: str) -> None
     assert world.broker.queues() == []
 
 
-def test_a_mere_detach_keeps_the_temporary_queue(world: World) -> None:
+def test_non_closing_detach_keeps_temporary_queue(world: World) -> None:
     creator, address = _temporary_target(world)
     creator.detach(closed=False)
     assert world.queue(address).is_temporary
     assert not creator.peer.receiver(address).detached
-    # The same link, attached again and closed, takes it away.
+    # Reattaching and closing the same link deletes the queue.
     creator.peer.session.sender(creator.name(), source=Source(), target=Target(address=address), context=creator)
     world.run()
     assert world.queue(address).is_temporary
@@ -409,7 +408,7 @@ def test_a_mere_detach_keeps_the_temporary_queue(world: World) -> None:
     assert world.broker.queues() == []
 
 
-def test_a_message_too_large_for_a_receiver_is_for_others(world: World) -> None:
+def test_message_too_large_for_receiver_is_skipped(world: World) -> None:
     peer = world.connect()
     peer.sender().send("x" * 200, "small")
     small = peer.receiver(credit=5, max_message_size=100)
@@ -417,35 +416,35 @@ def test_a_message_too_large_for_a_receiver_is_for_others(world: World) -> None:
     assert peer.receiver().drain() == ["x" * 200]
 
 
-def test_an_address_with_a_dynamic_wish_is_refused(world: World) -> None:
+def test_dynamic_source_with_address_is_rejected(world: World) -> None:
     receiver = world.connect().receiver(source=Source(address="mine", dynamic=True))
     assert receiver.detached and receiver.error is not None and receiver.error.condition == "amqp:invalid-field"
 
 
-# --- refusals and ends
+# --- Errors
 
 
-def test_null_termini_are_refused(world: World) -> None:
+def test_null_termini_are_rejected(world: World) -> None:
     peer = world.connect()
-    nobody = peer.receiver(source=Source())
-    assert nobody.error is not None and nobody.error.condition == "amqp:invalid-field"
-    lookup = peer.session.receiver("sub|global", source=None, target=Target(), context=nobody)
-    nobody.error = None
+    receiver = peer.receiver(source=Source())
+    assert receiver.error is not None and receiver.error.condition == "amqp:invalid-field"
+    lookup = peer.session.receiver("sub|global", source=None, target=Target(), context=receiver)
+    receiver.error = None
     world.run()
-    assert nobody.error is not None and nobody.error.condition == "amqp:not-found"  # type: ignore[unreachable]
+    assert receiver.error is not None and receiver.error.condition == "amqp:not-found"  # type: ignore[unreachable]
     assert lookup.remote_source is None
-    nowhere = peer.sender(target=None)
-    assert nowhere.error is not None and nowhere.error.condition == "amqp:invalid-field"
+    no_target = peer.sender(target=None)
+    assert no_target.error is not None and no_target.error.condition == "amqp:invalid-field"
 
 
-def test_an_unknown_terminus_is_refused(world: World) -> None:
+def test_unknown_terminus_is_rejected(world: World) -> None:
     peer = world.connect()
     end = Sender(peer, peer.session, "q", {"target": UnknownState(ULong(0x99), [])})
     world.run()
     assert end.detached and end.error is not None and end.error.condition == "amqp:invalid-field"
 
 
-def test_deleting_a_queue_detaches_its_consumers_and_producers(world: World) -> None:
+def test_queue_deletion_detaches_links(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("m1", "m2")
@@ -462,8 +461,8 @@ def test_deleting_a_queue_detaches_its_consumers_and_producers(world: World) -> 
     assert world.bodies() == ["m4"]
 
 
-def test_a_session_error_leaves_other_sessions_alone(world: World) -> None:
-    """W14: an unknown handle ends the session; its deliveries are put back, the rest goes on."""
+def test_session_error_does_not_affect_other_sessions(world: World) -> None:
+    """An unknown handle ends the session and requeues its deliveries."""
     peer = world.connect()
     peer.sender().send("m1")
     session = peer.begin()

@@ -1,4 +1,4 @@
-"""The management node: requests by message, answers by message (AMQP Management 1.0, working draft 11)."""
+"""The management node (AMQP Management 1.0, working draft 11)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from jmsish.broker.management.entities import QueueEntity
 from jmsish.broker.management.operations import _TYPE_HANDLERS, process_request
 from jmsish.broker.management.request import EntityType
-from jmsish.broker.router import entities as router_kinds
+from jmsish.broker.router import entities as router_entities
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, DATA, ReceivedMessage, encode_message
 from jmsish.codec.transactions import ACCEPTED, Target
 from jmsish.types import Int, ULong
@@ -31,40 +31,40 @@ def request(
 
 
 def ask(world: World, *args: Any, **named: Any) -> tuple[int, str, Any]:
-    """Status, description and body of the answer."""
-    reply_to, octets = process_request(world.broker, request(*args, **named))
+    """Process a request without a connection. Return the response's status, description and body."""
+    reply_to, payload = process_request(world.broker, request(*args, **named))
     assert reply_to == "back"
-    said = ReceivedMessage(octets)
-    properties = said.application_properties()
+    response = ReceivedMessage(payload)
+    properties = response.application_properties()
     assert type(properties["statusCode"]) is int  # AMQP int, not long
-    return properties["statusCode"], properties["statusDescription"], said.body()[1]
+    return properties["statusCode"], properties["statusDescription"], response.body()[1]
 
 
-def test_a_queue_is_created_read_updated_and_deleted(world: World) -> None:
-    status, _, made = ask(world, "CREATE", QUEUE, {"max_delivery_attempts": 3}, name="orders")
-    assert status == 201 and made["name"] == made["identity"] == "orders" and made["type"] == "queue"
-    assert made["max_delivery_attempts"] == 3 == world.queue("orders").settings.max_delivery_attempts
+def test_queue_lifecycle(world: World) -> None:
+    status, _, created = ask(world, "CREATE", QUEUE, {"max_delivery_attempts": 3}, name="orders")
+    assert status == 201 and created["name"] == created["identity"] == "orders" and created["type"] == "queue"
+    assert created["max_delivery_attempts"] == 3 == world.queue("orders").settings.max_delivery_attempts
     world.connect().sender("orders").send("m1")
     status, _, read = ask(world, "READ", QUEUE, identity="orders")
     assert (status, read["depth"], read["enqueued"], read["consumer_count"]) == (200, 1, 1, 0)
-    status, _, now = ask(world, "UPDATE", QUEUE, {"max_messages": 10}, name="orders")
-    assert status == 200 and now["max_messages"] == 10 and now["max_delivery_attempts"] == 3
+    status, _, updated = ask(world, "UPDATE", QUEUE, {"max_messages": 10}, name="orders")
+    assert status == 200 and updated["max_messages"] == 10 and updated["max_delivery_attempts"] == 3
     assert world.queue("orders").settings.max_messages == 10
     assert ask(world, "DELETE", QUEUE, name="orders")[0] == 204
     assert ask(world, "READ", QUEUE, name="orders")[0] == 404
 
 
-def test_a_topic_is_created_read_and_deleted(world: World) -> None:
-    status, _, made = ask(world, "CREATE", TOPIC, name="prices")
-    assert status == 201 and made["bindings"] == 0
+def test_topic_lifecycle(world: World) -> None:
+    status, _, created = ask(world, "CREATE", TOPIC, name="prices")
+    assert status == 201 and created["bindings"] == 0
     assert ask(world, "CREATE", TOPIC, name="prices")[0] == 409
     assert ask(world, "UPDATE", TOPIC, {}, name="prices")[0] == 501
     assert ask(world, "DELETE", TOPIC, name="prices")[0] == 204
     assert ask(world, "READ", TOPIC, name="prices")[0] == 404
-    assert ask(world, "DELETE", TOPIC, name="amq.topic")[0] == 400  # it is always there
+    assert ask(world, "DELETE", TOPIC, name="amq.topic")[0] == 400  # predeclared
 
 
-def test_what_exists_is_not_created_twice(world: World) -> None:
+def test_duplicate_create_conflicts(world: World) -> None:
     ask(world, "CREATE", QUEUE, {"max_messages": 1}, name="q")
     status, description, _ = ask(world, "CREATE", QUEUE, {"max_messages": 2}, name="q")
     assert status == 409 and "'q'" in description
@@ -72,13 +72,13 @@ def test_what_exists_is_not_created_twice(world: World) -> None:
 
 
 @pytest.mark.parametrize("operation", ["READ", "UPDATE", "DELETE", "PURGE"])
-def test_what_does_not_exist_is_not_found(world: World, operation: str) -> None:
+def test_missing_entity_is_not_found(world: World, operation: str) -> None:
     status, description, _ = ask(world, operation, QUEUE, name="nowhere")
     assert status == 404 and "nowhere" in description
 
 
 @pytest.mark.parametrize(
-    ("arguments", "status", "says"),
+    ("arguments", "status", "fragment"),
     [
         ((None, QUEUE), 400, "operation"),
         (("CREATE", None), 400, "type"),
@@ -88,11 +88,9 @@ def test_what_does_not_exist_is_not_found(world: World, operation: str) -> None:
         (("PURGE", TOPIC), 501, "PURGE"),
     ],
 )
-def test_a_request_that_cannot_be_done_says_why(
-    world: World, arguments: tuple[Any, Any], status: int, says: str
-) -> None:
+def test_invalid_request_is_explained(world: World, arguments: tuple[Any, Any], status: int, fragment: str) -> None:
     got, description, _ = ask(world, *arguments)
-    assert got == status and says in description
+    assert got == status and fragment in description
 
 
 @pytest.mark.parametrize(
@@ -108,14 +106,14 @@ def test_a_request_that_cannot_be_done_says_why(
         {1: 2},
     ],  # fmt: skip
 )
-def test_wrong_attributes_change_nothing(world: World, attributes: Any) -> None:
+def test_invalid_attributes_change_nothing(world: World, attributes: Any) -> None:
     assert ask(world, "CREATE", QUEUE, attributes, name="q")[0] == 400
     assert [view.name for view in world.broker.queues()] == []
     assert ask(world, "CREATE", TOPIC, {"durable": True}, name="t")[0] == 400
 
 
 @pytest.mark.parametrize(
-    ("operation", "kind", "said"),
+    ("operation", "kind", "arguments"),
     [
         ("PURGE", QUEUE, {"count": 1}),
         ("DELETE", QUEUE, {"if_empty": True}),
@@ -127,45 +125,41 @@ def test_wrong_attributes_change_nothing(world: World, attributes: Any) -> None:
         ("RESET", "policy", {"only": "links_denied"}),
     ],
 )
-def test_an_argument_that_is_not_known_is_refused_and_nothing_is_done(
-    world: World, operation: str, kind: str, said: dict[str, Any]
-) -> None:
-    """Who wants one message removed, or a queue deleted if it is empty, does not mean what is done without that."""
+def test_unknown_argument_is_rejected(world: World, operation: str, kind: str, arguments: dict[str, Any]) -> None:
+    """Ignoring an argument such as ``count`` or ``if_empty`` would delete more than the caller intended."""
     world.connect().sender("q").send("m1")
     world.broker.declare_queue("other")
     world.broker.declare_exchange("q", "direct")
     world.broker.denials.total_denials = 1
     name = {"vhost": "$default", "group": "$default/$default"}.get(kind, "q")
-    status, description, _ = ask(world, operation, kind, said, name=name)
-    assert status == 400 and f"unknown argument {next(iter(said))!r} for {operation}" in description
+    status, description, _ = ask(world, operation, kind, arguments, name=name)
+    assert status == 400 and f"unknown argument {next(iter(arguments))!r} for {operation}" in description
     assert world.queue("q").depth == 1 and world.broker.exchange("q").type == "direct"
     assert world.broker.denials.total_denials == 1 and "$default" in world.broker.admission.vhosts
     assert ask(world, "READ", "group", name="$default/$default")[0] == 200
 
 
-def test_arguments_of_other_brokers_clients_are_passed_over(world: World) -> None:
+def test_broker_j_request_ignores_unknown_arguments(world: World) -> None:
     world.broker.declare_queue("q")
     assert ask(world, "DELETE", "org.apache.qpid.Queue", {"durable": True, "actor": "me"}, name="q")[0] == 204
 
 
-def test_a_request_of_broken_octets_is_answered_too(world: World) -> None:
-    assert (
-        ask(world, "CREATE", QUEUE, b"\x00\x01", section=DATA, name="q")[0] == 201
-    )  # a body that is no map says nothing
+def test_wrongly_typed_request_gets_response(world: World) -> None:
+    assert ask(world, "CREATE", QUEUE, b"\x00\x01", section=DATA, name="q")[0] == 201  # a binary body is ignored
     assert ask(world, "QUERY", NODE, {"attributeNames": 5})[0] == 400
     assert ask(world, "QUERY", NODE, offset=Int(-1))[0] == 400
 
 
-def test_broker_j_s_form_of_create_is_understood(world: World) -> None:
-    """The name in the map only, attributes of its own: those with a meaning here are kept, others passed over."""
+def test_broker_j_create(world: World) -> None:
+    """The name is in the body. Attributes without an equivalent are ignored."""
     body = {"name": "q", "object-path": "q", "maximumDeliveryAttempts": 2, "overflowPolicy": "RING", "lvqKey": "k"}
-    status, _, made = ask(world, "CREATE", "org.apache.qpid.Queue", body)
-    assert status == 201 and made["max_delivery_attempts"] == 2 and made["overflow"] == "drop-head"
+    status, _, created = ask(world, "CREATE", "org.apache.qpid.Queue", body)
+    assert status == 201 and created["max_delivery_attempts"] == 2 and created["overflow"] == "drop-head"
     assert ask(world, "CREATE", "org.apache.qpid.TopicExchange", {"name": "t", "object-path": "t"})[0] == 201
     assert ask(world, "DELETE", "org.apache.qpid.StandardQueue", {"object-path": "q"})[0] == 204
 
 
-def test_query_gives_a_table(world: World) -> None:
+def test_query_returns_table(world: World) -> None:
     for name in ("a", "b", "c"):
         world.broker.declare_queue(name)
     world.connect().sender("b").send("m1")
@@ -184,7 +178,7 @@ def test_query_gives_a_table(world: World) -> None:
     assert "max_delivery_attempts" in every["attributeNames"] and "bindings" in every["attributeNames"]
 
 
-def test_the_node_says_what_it_manages(world: World) -> None:
+def test_introspection_operations(world: World) -> None:
     assert set(ask(world, "GET-TYPES", NODE)[2]) == {
         "queue", "topic", "exchange", "binding", "subscription", "broker", "policy", "vhost", "group",
         "connection",
@@ -194,7 +188,7 @@ def test_the_node_says_what_it_manages(world: World) -> None:
     assert ask(world, "GET-MGMT-NODES", NODE)[2] == []
 
 
-def test_subscriptions_are_read_and_deleted_by_their_queue(world: World) -> None:
+def test_subscription_is_identified_by_queue_name(world: World) -> None:
     reader = world.connect("ann").receiver("prices", capabilities=("topic",))
     _, _, table = ask(
         world, "QUERY", "subscription", {"attributeNames": ["identity", "client_id", "topic", "consumers"]}
@@ -207,7 +201,7 @@ def test_subscriptions_are_read_and_deleted_by_their_queue(world: World) -> None
     assert reader.detached and ask(world, "READ", "subscription", name=queue)[0] == 404
 
 
-def test_purge_leaves_what_somebody_holds(world: World) -> None:
+def test_purge_keeps_acquired_messages(world: World) -> None:
     peer = world.connect()
     sender, receiver = peer.sender(), peer.receiver()
     for number in range(3):
@@ -218,20 +212,20 @@ def test_purge_leaves_what_somebody_holds(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    ("message_id", "correlation_id", "said"), [("m", None, "m"), ("m", "c", "c"), (ULong(7), None, 7)]
+    ("message_id", "correlation_id", "expected"), [("m", None, "m"), ("m", "c", "c"), (ULong(7), None, 7)]
 )
-def test_the_answer_names_the_request(world: World, message_id: Any, correlation_id: Any, said: Any) -> None:
-    _, octets = process_request(
+def test_response_correlation_id(world: World, message_id: Any, correlation_id: Any, expected: Any) -> None:
+    _, payload = process_request(
         world.broker, request("GET-TYPES", NODE, message_id=message_id, correlation_id=correlation_id)
     )
-    assert ReceivedMessage(octets).property(CORRELATION_ID) == said
+    assert ReceivedMessage(payload).property(CORRELATION_ID) == expected
 
 
-# --- by links
+# --- Over links
 
 
-def post(sender: Sender, octets: bytes, **options: Any) -> list[Any]:
-    answers = sender.transfer(octets, **options)
+def post(sender: Sender, payload: bytes, **options: Any) -> list[Any]:
+    answers = sender.transfer(payload, **options)
     sender.world.run()
     return answers
 
@@ -239,12 +233,12 @@ def post(sender: Sender, octets: bytes, **options: Any) -> list[Any]:
 def replies(receiver: Any) -> list[tuple[int, Any]]:
     found = []
     for delivery in receiver.arrived:
-        said = ReceivedMessage(delivery.payload)
-        found.append((int(said.application_properties()["statusCode"]), said.property(CORRELATION_ID)))
+        response = ReceivedMessage(delivery.payload)
+        found.append((int(response.application_properties()["statusCode"]), response.property(CORRELATION_ID)))
     return found
 
 
-def test_answers_come_on_a_link_from_the_node_by_its_target_address(world: World) -> None:
+def test_reply_link_is_matched_by_target_address(world: World) -> None:
     peer, other = world.connect(), world.connect()
     mine = peer.receiver("$management", target=Target(address="back"), credit=10)
     theirs = other.receiver("$management", target=Target(address="back"), credit=10)
@@ -254,7 +248,7 @@ def test_answers_come_on_a_link_from_the_node_by_its_target_address(world: World
     assert replies(mine) == [(201, "m1")] and replies(theirs) == []
 
 
-def test_answers_come_to_a_dynamic_node(world: World) -> None:
+def test_reply_to_dynamic_node(world: World) -> None:
     peer = world.connect()
     receiver = peer.receiver(None, dynamic=True, credit=10)
     address = receiver.link.remote_source.address
@@ -262,17 +256,17 @@ def test_answers_come_to_a_dynamic_node(world: World) -> None:
     assert replies(receiver) == [(404, "m1")]
 
 
-def test_without_reply_to_it_is_done_all_the_same(world: World) -> None:
+def test_request_without_reply_to_is_executed(world: World) -> None:
     post(world.connect().sender("$management"), request("CREATE", QUEUE, name="orders", reply_to=None))
     assert world.queue("orders").depth == 0
 
 
-def test_an_answer_that_has_nowhere_to_go_makes_no_queue(world: World) -> None:
+def test_unroutable_response_creates_no_queue(world: World) -> None:
     post(world.connect().sender("$management"), request("CREATE", QUEUE, name="orders", reply_to="nowhere"))
     assert {view.name for view in world.broker.queues()} == {"orders"}
 
 
-def test_in_a_transaction_it_is_done_at_the_commit(world: World) -> None:
+def test_transactional_request_runs_at_commit(world: World) -> None:
     peer = world.connect()
     control = peer.controller()
     first, second = control.declare(), control.declare()
@@ -285,27 +279,27 @@ def test_in_a_transaction_it_is_done_at_the_commit(world: World) -> None:
     assert [view.name for view in world.broker.queues()] == ["a"]
 
 
-def test_by_the_anonymous_relay(world: World) -> None:
+def test_request_via_anonymous_relay(world: World) -> None:
     peer = world.connect()
-    octets = encode_message(
+    payload = encode_message(
         properties=["m1", None, "$management", None, None],
         application_properties={"operation": "CREATE", "type": "queue", "name": "orders"},
     )
-    post(peer.sender(None), octets)
+    post(peer.sender(None), payload)
     assert world.queue("orders").depth == 0
 
 
-def test_a_message_that_is_no_request_makes_nothing(world: World) -> None:
+def test_non_request_message_creates_nothing(world: World) -> None:
     post(world.connect().sender("$management"), message("nonsense"))
     assert world.broker.queues() == []
 
 
-def test_there_is_no_queue_of_that_name(world: World) -> None:
+def test_management_address_is_reserved(world: World) -> None:
     with pytest.raises(ValueError, match=r"\$management"):
         world.broker.declare_queue("$management")
 
 
-def test_the_broker_itself_is_read(world: World) -> None:
+def test_read_broker(world: World) -> None:
     world.connect().sender("orders").send("m1")
     status, _, read = ask(world, "READ", "broker", name="anything")
     assert status == 200 and read["type"] == "broker" and read["name"] == world.broker.name
@@ -314,13 +308,13 @@ def test_the_broker_itself_is_read(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", ["broker", "policy"])
-def test_what_there_is_one_of_needs_no_name(world: World, kind: str) -> None:
+def test_singleton_needs_no_name(world: World, kind: str) -> None:
     status, _, read = ask(world, "READ", kind)
     assert status == 200 and read["name"] == world.broker.name
 
 
-def test_statistics_as_broker_j_has_them(world: World) -> None:
-    """It names an entity by `key` and `index`, and calls what serves a hostname a virtual host."""
+def test_broker_j_statistics(world: World) -> None:
+    """Broker-J identifies entities by ``key`` and ``index``."""
     world.connect().sender("orders").send("m1")
     status, _, found = ask(
         world, "getStatistics", "org.apache.qpid.VirtualHost", key="any", index="object-path", statistics="[]"
@@ -330,13 +324,13 @@ def test_statistics_as_broker_j_has_them(world: World) -> None:
     assert ask(world, "getStatistics", "queue", name="orders")[0] == 501
 
 
-def test_an_entity_is_named_by_a_key_of_the_properties_too(world: World) -> None:
+def test_key_property_identifies_entity(world: World) -> None:
     ask(world, "CREATE", QUEUE, name="orders")
     assert ask(world, "UPDATE", QUEUE, {"max_messages": 3}, key="orders", index="object-path")[0] == 200
     assert world.queue("orders").settings.max_messages == 3
 
 
-def test_settings_as_texts_and_by_broker_js_names(world: World) -> None:
+def test_settings_accept_strings_and_broker_j_names(world: World) -> None:
     attributes = {
         "durable": "false", "maximumDeliveryAttempts": "3", "messageGroupKeyOverride": "account",
         "messageGroupType": "SHARED_GROUPS",
@@ -350,21 +344,21 @@ def test_settings_as_texts_and_by_broker_js_names(world: World) -> None:
     assert ask(world, "CREATE", QUEUE, {"max_messages": "many"}, name="other")[0] == 400
 
 
-def test_requests_that_cannot_be_read_hurt_nobody(world: World) -> None:
-    """Unreadable where the answer is to go: nobody is told. Unreadable elsewhere: 400. The broker goes on."""
+def test_undecodable_request_keeps_link_open(world: World) -> None:
+    """The response is 400, unless the properties section with the reply address is itself undecodable."""
     peer = world.connect()
-    answers, sender = peer.receiver(dynamic=True, address=None, credit=10), peer.sender("$management")
-    address = answers.link.remote_source.address
+    receiver, sender = peer.receiver(dynamic=True, address=None, credit=10), peer.sender("$management")
+    address = receiver.link.remote_source.address
     good = request("CREATE", QUEUE, name="qqqq", reply_to=address)
     assert sender.transfer(good.replace(b"m1", b"\xff\xff")) == []
     sender.transfer(good.replace(b"qqqq", b"\xff\xff\xff\xff"))
     world.run()
-    (delivery,) = answers.take()
+    (delivery,) = receiver.take()
     assert ReceivedMessage(delivery.payload).application_properties()["statusCode"] == 400
     assert not sender.detached and not peer.failed and "qqqq" not in world.broker.nodes.queues
 
 
-def test_an_unreadable_request_in_a_transaction_leaves_the_rest_of_the_commit_whole(world: World) -> None:
+def test_undecodable_request_does_not_break_commit(world: World) -> None:
     peer = world.connect()
     controller = peer.controller()
     txn_id = controller.declare()
@@ -375,14 +369,14 @@ def test_an_unreadable_request_in_a_transaction_leaves_the_rest_of_the_commit_wh
     assert controller.commit(txn_id) is None and world.bodies() == ["m1"]
 
 
-def test_a_page_of_a_query_looks_at_no_other_entities(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_page_describes_only_its_entities(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(20):
         world.broker.declare_queue(f"q{number}")
-    looked_at: list[str] = []
+    described: list[str] = []
     describe = QueueEntity.describe
-    monkeypatch.setattr(QueueEntity, "describe", lambda kind, view: looked_at.append(view.name) or describe(kind, view))
+    monkeypatch.setattr(QueueEntity, "describe", lambda kind, view: described.append(view.name) or describe(kind, view))
     table = ask(world, "QUERY", NODE, {"attributeNames": ["name"]}, offset=Int(15), count=Int(2))[2]
-    assert table["results"] == [["q15"], ["q16"]] and looked_at == ["q15", "q16"]
+    assert table["results"] == [["q15"], ["q16"]] and described == ["q15", "q16"]
     assert ask(world, "QUERY", QUEUE, offset=ULong(2**64 - 1), count=ULong(2**64 - 1))[2]["results"] == []
 
 
@@ -390,15 +384,14 @@ METHODS = {"CREATE": "create", "READ": "read", "UPDATE": "update", "DELETE": "de
            "getStatistics": "statistics"}  # fmt: skip
 
 
-def each_kind() -> list[type[EntityType[Any]]]:
-    """Those of a broker and those of a router, which the import has made."""
-    assert router_kinds
+def entity_types() -> list[type[EntityType[Any]]]:
+    """Return the broker's and the router's entity types."""
+    assert router_entities
     return sorted(EntityType.__subclasses__(), key=lambda kind: kind.__qualname__)
 
 
-@pytest.mark.parametrize("kind", each_kind(), ids=lambda kind: kind.__name__)
-def test_a_kind_can_do_all_the_operations_it_names(kind: type[EntityType[Any]]) -> None:
-    """The methods of the base are only a declaration: one that is asked for is there, and a row of a QUERY always."""
+@pytest.mark.parametrize("kind", entity_types(), ids=lambda kind: kind.__name__)
+def test_entity_type_implements_declared_operations(kind: type[EntityType[Any]]) -> None:
     asked = [operation for operation in kind.operations if (kind.name, operation) not in _TYPE_HANDLERS]
     needed = {METHODS[operation] for operation in asked if operation in METHODS} | {"entities", "describe"}
     assert [name for name in sorted(needed) if getattr(kind, name) is getattr(EntityType, name)] == []

@@ -1,4 +1,4 @@
-"""Exchanges, bindings and freezes by request: what is asked of the management node, and what it answers, and when."""
+"""Management of exchanges, bindings and freezes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BLUE = {"queue": "blue", "key": "k"}
 
 @pytest.fixture
 def world() -> World:
-    """Queues blue, green and red, and the exchange `orders`, of which each message with the key k goes to blue."""
+    """Create the queues blue, green and red, and an exchange ``orders`` that routes the key k to blue."""
     world = World()
     for name in ("blue", "green", "red"):
         world.broker.declare_queue(name)
@@ -34,52 +34,52 @@ def bound(world: World, exchange: str = "orders") -> set[tuple[str, str]]:
 
 
 class Client:
-    """A connection that asks, and hears the answers as they come."""
+    """A management client that can have several requests outstanding."""
 
     def __init__(self, world: World, peer: Peer | None = None) -> None:
         self.world = world
         self.peer = peer or world.connect()
-        self.reply_queues = self.peer.receiver(None, dynamic=True, credit=1000)
+        self.receiver = self.peer.receiver(None, dynamic=True, credit=1000)
         self.sender = self.peer.sender("$management")
-        self.address = self.reply_queues.link.remote_source.address
+        self.address = self.receiver.link.remote_source.address
         self.number = 0
 
     def post(self, operation: str, kind: str = EXCHANGE, body: Any = None, **named: Any) -> str:
-        """Ask, and give the id of the request."""
+        """Send a request and return its id."""
         self.number += 1
         name = f"r{self.number}"
-        octets = request(operation, kind, body, reply_to=self.address, message_id=name, **named)
-        assert self.sender.transfer(octets) == []
+        payload = request(operation, kind, body, reply_to=self.address, message_id=name, **named)
+        assert self.sender.transfer(payload) == []
         self.world.run()
         return name
 
-    def heard(self) -> list[tuple[str, int, Any]]:
-        """The answers since the last time: id of the request, status, and body or else what is wrong."""
+    def responses(self) -> list[tuple[str, int, Any]]:
+        """Return the new responses as (request id, status, body or error description)."""
         found = []
-        for delivery in self.reply_queues.take():
-            said = ReceivedMessage(delivery.payload)
-            properties = said.application_properties()
+        for delivery in self.receiver.take():
+            response = ReceivedMessage(delivery.payload)
+            properties = response.application_properties()
             status = int(properties["statusCode"])
-            told = said.body()[1] if status < 300 else properties["statusDescription"]
-            found.append((said.property(CORRELATION_ID), status, told))
+            result = response.body()[1] if status < 300 else properties["statusDescription"]
+            found.append((response.property(CORRELATION_ID), status, result))
         return found
 
-    def ask(self, *args: Any, **named: Any) -> tuple[int, Any]:
-        """The answer, which is there at once."""
+    def call(self, *args: Any, **named: Any) -> tuple[int, Any]:
+        """Send a request that must complete immediately and return its status and result."""
         number = self.post(*args, **named)
-        ((id, status, told),) = self.heard()
+        ((id, status, result),) = self.responses()
         assert id == number
-        return status, told
+        return status, result
 
     def freeze(self, *exchanges: str, **named: Any) -> str:
-        status, told = self.ask("FREEZE", EXCHANGE, {"exchanges": list(exchanges), **named})
-        assert status == 200, told
-        return str(told["lease"])
+        status, result = self.call("FREEZE", EXCHANGE, {"exchanges": list(exchanges), **named})
+        assert status == 200, result
+        return str(result["lease"])
 
 
 def publish(sender: Sender, body: str, key: str = "k") -> list[Any]:
-    octets = encode_message(properties=[None, None, None, key, None], body=(AMQP_VALUE, body))
-    answers = sender.transfer(octets)
+    payload = encode_message(properties=[None, None, None, key, None], body=(AMQP_VALUE, body))
+    answers = sender.transfer(payload)
     sender.world.run()
     return answers
 
@@ -87,13 +87,21 @@ def publish(sender: Sender, body: str, key: str = "k") -> list[Any]:
 # --- exchanges
 
 
-def test_an_exchange_is_created_read_changed_and_deleted(world: World) -> None:
-    status, _, made = ask(world, "CREATE", EXCHANGE, {"exchange_type": "fanout", "durable": True}, name="news")
-    assert status == 201 and (made["name"], made["type"], made["exchange_type"]) == ("news", "exchange", "fanout")
-    assert world.broker.exchange("news").settings.durable is made["durable"] is True
-    assert (made["unroutable"], made["bindings"], made["frozen"]) == ("discard", 0, False)
-    status, _, now = ask(world, "UPDATE", EXCHANGE, {"alternate": "orders", "unroutable": "reject"}, name="news")
-    assert status == 200 and (now["alternate"], now["unroutable"], now["durable"]) == ("orders", "reject", True)
+def test_exchange_lifecycle(world: World) -> None:
+    status, _, created = ask(world, "CREATE", EXCHANGE, {"exchange_type": "fanout", "durable": True}, name="news")
+    assert status == 201 and (created["name"], created["type"], created["exchange_type"]) == (
+        "news",
+        "exchange",
+        "fanout",
+    )
+    assert world.broker.exchange("news").settings.durable is created["durable"] is True
+    assert (created["unroutable"], created["bindings"], created["frozen"]) == ("discard", 0, False)
+    status, _, updated = ask(world, "UPDATE", EXCHANGE, {"alternate": "orders", "unroutable": "reject"}, name="news")
+    assert status == 200 and (updated["alternate"], updated["unroutable"], updated["durable"]) == (
+        "orders",
+        "reject",
+        True,
+    )
     status, description, _ = ask(world, "DELETE", EXCHANGE, name="orders")
     assert status == 409 and "alternate of 'news'" in description
     assert ask(world, "UPDATE", EXCHANGE, {"alternate": ""}, name="news")[2]["alternate"] is None
@@ -102,14 +110,14 @@ def test_an_exchange_is_created_read_changed_and_deleted(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", ["direct", "topic", "fanout", "headers"])
-def test_each_type_is_made_by_its_name(world: World, kind: str) -> None:
+def test_create_each_exchange_type(world: World, kind: str) -> None:
     assert ask(world, "CREATE", EXCHANGE, {"type": kind}, name="made")[0] == 201
     assert world.broker.exchange("made").type == kind
     assert ask(world, "READ", "topic", name="made")[0] == (200 if kind == "topic" else 404)
 
 
 @pytest.mark.parametrize(
-    ("attributes", "status", "says"),
+    ("attributes", "status", "text"),
     [
         ({}, 400, "exchange_type is missing"),
         ({"type": "fan"}, 400, "the type must be one of"),
@@ -119,20 +127,20 @@ def test_each_type_is_made_by_its_name(world: World, kind: str) -> None:
         ({"type": "fanout", "unroutable": "explode"}, 400, "unroutable"),
     ],
 )
-def test_an_exchange_that_cannot_be_is_not_made(world: World, attributes: Any, status: int, says: str) -> None:
+def test_invalid_exchange_is_not_created(world: World, attributes: Any, status: int, text: str) -> None:
     got, description, _ = ask(world, "CREATE", EXCHANGE, attributes, name="made")
-    assert got == status and says in description
+    assert got == status and text in description
     assert ask(world, "READ", EXCHANGE, name="made")[0] == 404
 
 
-def test_reserved_and_existing_exchanges_are_not_made_nor_deleted(world: World) -> None:
+def test_reserved_and_existing_names_are_protected(world: World) -> None:
     assert ask(world, "CREATE", EXCHANGE, {"type": "fanout"}, name="amq.mine")[0] == 400
     assert ask(world, "CREATE", EXCHANGE, {"type": "direct"}, name="orders")[0] == 409
     assert ask(world, "DELETE", EXCHANGE, name="amq.match")[0] == 400
 
 
-def test_what_an_exchange_was_made_with_stays(world: World) -> None:
-    """Only alternate and unroutable change; the rest may be said again as it is."""
+def test_immutable_settings_cannot_be_updated(world: World) -> None:
+    """Only alternate and unroutable can change. Other settings may be repeated with their current values."""
     before = ask(world, "READ", EXCHANGE, name="orders")[2]
     for attributes in ({"durable": True}, {"sequence": True}, {"type": "topic"}):
         assert ask(world, "UPDATE", EXCHANGE, attributes, name="orders")[0] == 400
@@ -140,7 +148,7 @@ def test_what_an_exchange_was_made_with_stays(world: World) -> None:
     assert ask(world, "READ", EXCHANGE, name="orders")[2] == before
 
 
-def test_a_query_has_every_exchange_with_its_counters(world: World) -> None:
+def test_query_lists_exchanges_with_counters(world: World) -> None:
     publish(world.connect().sender("orders"), "m1")
     columns = ["name", "exchange_type", "bindings", "routed"]
     table = ask(world, "QUERY", EXCHANGE, {"attributeNames": columns})[2]
@@ -153,11 +161,11 @@ def test_a_query_has_every_exchange_with_its_counters(world: World) -> None:
 # --- bindings
 
 
-def test_a_binding_is_created_read_and_deleted_by_its_attributes(world: World) -> None:
+def test_binding_lifecycle(world: World) -> None:
     attributes = {"exchange": "orders", "queue": "green", "key": "k"}
-    status, _, made = ask(world, "CREATE", BINDING, attributes)
-    assert status == 201 and made["identity"] == "orders/green/k" and made["kind"] == "queue"
-    assert ask(world, "CREATE", BINDING, attributes)[0] == 200  # bound so already: nothing changes
+    status, _, created = ask(world, "CREATE", BINDING, attributes)
+    assert status == 201 and created["identity"] == "orders/green/k" and created["kind"] == "queue"
+    assert ask(world, "CREATE", BINDING, attributes)[0] == 200  # already bound
     publish(world.connect().sender("orders"), "m1")
     status, _, read = ask(world, "READ", BINDING, name="orders/green/k")
     assert (status, read["matched"], read["durable"], read["arguments"]) == (200, 1, False, None)
@@ -166,7 +174,7 @@ def test_a_binding_is_created_read_and_deleted_by_its_attributes(world: World) -
     assert bound(world) == {("blue", "k")}
 
 
-def test_a_binding_is_named_by_exchange_queue_and_key(world: World) -> None:
+def test_binding_name_is_exchange_queue_and_key(world: World) -> None:
     assert ask(world, "CREATE", BINDING, name="orders/green/k/with/slashes")[0] == 201
     assert ask(world, "CREATE", BINDING, name="orders/red")[0] == 201
     assert bound(world) == {("blue", "k"), ("green", "k/with/slashes"), ("red", "")}
@@ -178,7 +186,7 @@ def test_a_binding_is_named_by_exchange_queue_and_key(world: World) -> None:
         assert ask(world, "READ", BINDING, name=name)[0] == status
 
 
-def test_a_name_that_may_be_two_bindings_is_refused(world: World) -> None:
+def test_ambiguous_binding_name_is_rejected(world: World) -> None:
     world.broker.declare_queue("blue/k")
     world.broker.exchange("orders").bind("blue/k", "x")
     world.broker.exchange("orders").bind("blue", "k/x")
@@ -188,32 +196,32 @@ def test_a_name_that_may_be_two_bindings_is_refused(world: World) -> None:
     assert ask(world, "DELETE", BINDING, {"exchange": "orders", "queue": "blue/k", "key": "x"})[0] == 204
 
 
-def test_an_exchange_is_bound_to_an_exchange(world: World) -> None:
+def test_exchange_to_exchange_binding(world: World) -> None:
     world.broker.declare_exchange("all", "fanout")
-    status, _, made = ask(world, "CREATE", BINDING, name="all/exchange://orders")
-    assert status == 201 and (made["kind"], made["queue"]) == ("exchange", "orders")
-    assert ask(world, "READ", BINDING, name=made["identity"])[0] == 200
+    status, _, created = ask(world, "CREATE", BINDING, name="all/exchange://orders")
+    assert status == 201 and (created["kind"], created["queue"]) == ("exchange", "orders")
+    assert ask(world, "READ", BINDING, name=created["identity"])[0] == 200
     assert ask(world, "CREATE", BINDING, {"exchange": "all", "queue": "orders", "kind": "queue"})[0] == 404
     assert ask(world, "DELETE", BINDING, {"exchange": "all", "queue": "orders", "kind": "exchange"})[0] == 204
     assert bound(world, "all") == set()
 
 
-def test_arguments_of_a_binding(world: World) -> None:
+def test_binding_arguments(world: World) -> None:
     world.broker.declare_exchange("match", "headers")
     attributes = {"exchange": "match", "queue": "blue", "arguments": {"x-match": "all", "eu": True, "size": 3}}
     assert ask(world, "CREATE", BINDING, attributes)[2]["arguments"] == attributes["arguments"]
     assert ask(world, "READ", BINDING, name="match/blue")[2]["arguments"] == attributes["arguments"]
-    other = {**attributes, "arguments": '{"x-match": "any", "eu": false}'}  # flat clients write it as a text
+    other = {**attributes, "arguments": '{"x-match": "any", "eu": false}'}  # for clients without nested maps
     status, description, _ = ask(world, "CREATE", BINDING, other)
     assert status == 409 and "'blue'" in description
     assert ask(world, "CREATE", BINDING, {**other, "replace": True})[0] == 201
     assert ask(world, "READ", BINDING, name="match/blue")[2]["arguments"] == {"x-match": "any", "eu": False}
 
 
-def test_an_update_of_a_binding_gives_it_other_arguments(world: World) -> None:
+def test_update_replaces_binding_arguments(world: World) -> None:
     selector = {"x-filter-jms-selector": "a = 1"}
-    status, _, now = ask(world, "UPDATE", BINDING, {"arguments": selector}, name="orders/blue/k")
-    assert (status, now["arguments"]) == (200, selector)
+    status, _, updated = ask(world, "UPDATE", BINDING, {"arguments": selector}, name="orders/blue/k")
+    assert (status, updated["arguments"]) == (200, selector)
     assert ask(world, "READ", BINDING, name="orders/blue/k")[2]["arguments"] == selector
     assert ask(world, "UPDATE", BINDING, {"exchange": "orders", **BLUE})[0] == 200
     assert ask(world, "READ", BINDING, name="orders/blue/k")[2]["arguments"] is None
@@ -224,7 +232,7 @@ def test_an_update_of_a_binding_gives_it_other_arguments(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    ("attributes", "status", "says"),
+    ("attributes", "status", "text"),
     [
         ({"queue": "nowhere"}, 404, "no queue 'nowhere'"),
         ({"exchange": "nowhere"}, 404, "no exchange 'nowhere'"),
@@ -238,13 +246,13 @@ def test_an_update_of_a_binding_gives_it_other_arguments(world: World) -> None:
         ({"replace": "perhaps"}, 400, "replace"),
     ],
 )
-def test_a_binding_that_cannot_be_changes_nothing(world: World, attributes: Any, status: int, says: str) -> None:
+def test_invalid_binding_changes_nothing(world: World, attributes: Any, status: int, text: str) -> None:
     got, description, _ = ask(world, "CREATE", BINDING, {"exchange": "orders", "queue": "green", **attributes})
-    assert got == status and says in description
+    assert got == status and text in description
     assert bound(world) == {("blue", "k")}
 
 
-def test_a_query_has_the_bindings_of_all_exchanges(world: World) -> None:
+def test_query_lists_all_bindings(world: World) -> None:
     world.broker.exchange("amq.fanout").bind("red")
     table = ask(world, "QUERY", BINDING, {"attributeNames": ["identity", "exchange", "queue", "key", "matched"]})[2]
     assert table["results"] == [
@@ -252,7 +260,7 @@ def test_a_query_has_the_bindings_of_all_exchanges(world: World) -> None:
     ]  # fmt: skip
 
 
-def test_bind_and_unbind_are_operations_of_an_exchange(world: World) -> None:
+def test_bind_and_unbind_operations(world: World) -> None:
     assert ask(world, "BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders")[0] == 201
     assert ask(world, "UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders")[0] == 204
     assert bound(world) == {("green", "k")}
@@ -260,18 +268,18 @@ def test_bind_and_unbind_are_operations_of_an_exchange(world: World) -> None:
     assert ask(world, "BIND", QUEUE, {"queue": "green"}, name="blue")[0] == 501
 
 
-# --- one step
+# --- Rebind
 
 
-def test_rebind_is_one_step(world: World) -> None:
+def test_rebind_adds_and_removes(world: World) -> None:
     body = {"add": [{"queue": "green", "key": "k"}, ["red", "x"]], "remove": [{"queue": "blue", "key": "k"}]}
-    status, _, said = ask(world, "REBIND", EXCHANGE, body, name="orders")
-    assert (status, said) == (200, {"exchange": "orders", "added": 2, "removed": 1, "bindings": 2})
+    status, _, response = ask(world, "REBIND", EXCHANGE, body, name="orders")
+    assert (status, response) == (200, {"exchange": "orders", "added": 2, "removed": 1, "bindings": 2})
     assert bound(world) == {("green", "k"), ("red", "x")}
 
 
 @pytest.mark.parametrize(
-    ("body", "status", "says"),
+    ("body", "status", "text"),
     [
         ({"add": [["green", "k"], ["nowhere", "k"]]}, 404, "add[1]: there is no queue 'nowhere'"),
         ({"add": [["green", "k"]], "remove": [["red", "k"]]}, 404, "remove[0] ('red', key 'k')"),
@@ -284,16 +292,16 @@ def test_rebind_is_one_step(world: World) -> None:
         ({"add": 5}, 400, "add must be a list"),
     ],
 )
-def test_a_rebind_of_which_one_item_is_illegal_changes_nothing(world: World, body: Any, status: int, says: str) -> None:
+def test_invalid_item_aborts_rebind(world: World, body: Any, status: int, text: str) -> None:
     got, description, _ = ask(world, "REBIND", EXCHANGE, {"remove": [["blue", "k"]], **body}, name="orders")
-    assert got == status and says in description
+    assert got == status and text in description
     assert bound(world) == {("blue", "k")}
 
 
-def test_no_message_sees_half_of_a_rebind(world: World) -> None:
+def test_rebind_switches_between_messages(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     publish(sender, "m1")
-    client.ask("REBIND", EXCHANGE, {"add": [["green", "k"]], "remove": [["blue", "k"]]}, name="orders")
+    client.call("REBIND", EXCHANGE, {"add": [["green", "k"]], "remove": [["blue", "k"]]}, name="orders")
     publish(sender, "m2")
     assert world.bodies("blue") == ["m1"] and world.bodies("green") == ["m2"]
 
@@ -301,182 +309,182 @@ def test_no_message_sees_half_of_a_rebind(world: World) -> None:
 # --- freezes
 
 
-def test_a_freeze_holds_messages_and_a_thaw_changes_between_them(world: World) -> None:
+def test_thaw_applies_staged_changes_before_routing(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     publish(sender, "m1")
     lease = client.freeze("orders")
     assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is True
     assert publish(sender, "m2") == []
-    assert client.ask("BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders", lease=lease)[0] == 202
-    assert client.ask("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)[0] == 204
+    assert client.call("BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders", lease=lease)[0] == 202
+    assert client.call("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)[0] == 204
     assert bound(world) == {("blue", "k")}  # staged
-    assert client.ask("THAW", EXCHANGE, lease=lease) == (200, {"lease": lease, "bindings": {"orders": 1}})
+    assert client.call("THAW", EXCHANGE, lease=lease) == (200, {"lease": lease, "bindings": {"orders": 1}})
     assert bound(world) == {("green", "k")}
     assert world.bodies("blue") == ["m1"] and world.bodies("green") == ["m2"]
 
 
-def test_a_thaw_brings_lists_with_it(world: World) -> None:
+def test_thaw_accepts_add_and_remove_lists(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders", "amq.fanout")
     wrong = {"lease": lease, "add": [{"queue": "green", "key": "k"}]}
-    status, says = client.ask("THAW", EXCHANGE, wrong)
-    assert status == 400 and "add[0]: exchange must be one of" in says
+    status, text = client.call("THAW", EXCHANGE, wrong)
+    assert status == 400 and "add[0]: exchange must be one of" in text
     body = {
         "lease": lease,
         "add": [{"exchange": "orders", "queue": "green", "key": "k"}, {"exchange": "amq.fanout", "queue": "red"}],
         "remove": [{"exchange": "orders", "queue": "blue", "key": "k"}],
     }
-    assert client.ask("THAW", EXCHANGE, body)[0] == 200  # it was held on
+    assert client.call("THAW", EXCHANGE, body)[0] == 200  # the failed THAW kept the lease
     assert bound(world) == {("green", "k")} and bound(world, "amq.fanout") == {("red", "")}
 
 
-def test_a_thaw_of_which_one_item_is_illegal_holds_on_as_it_was(world: World) -> None:
+def test_invalid_thaw_keeps_lease_and_staged_changes(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
-    client.ask("BIND", EXCHANGE, {"queue": "red", "key": "k"}, name="orders", lease=lease)
-    status, says = client.ask("THAW", EXCHANGE, {"lease": lease, "add": [["green", "k"], ["nowhere", "k"]]})
-    assert status == 404 and "add[1]" in says
-    assert client.ask("THAW", EXCHANGE, lease=lease)[0] == 200
+    client.call("BIND", EXCHANGE, {"queue": "red", "key": "k"}, name="orders", lease=lease)
+    status, text = client.call("THAW", EXCHANGE, {"lease": lease, "add": [["green", "k"], ["nowhere", "k"]]})
+    assert status == 404 and "add[1]" in text
+    assert client.call("THAW", EXCHANGE, lease=lease)[0] == 200
     assert bound(world) == {("blue", "k"), ("red", "k")}
 
 
-def test_cancel_forgets_what_was_staged(world: World) -> None:
+def test_cancel_discards_staged_changes(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
-    client.ask("REBIND", EXCHANGE, {"remove": [["blue", "k"]]}, name="orders", lease=lease)
-    assert client.ask("CANCEL", EXCHANGE, lease=lease)[0] == 204
+    client.call("REBIND", EXCHANGE, {"remove": [["blue", "k"]]}, name="orders", lease=lease)
+    assert client.call("CANCEL", EXCHANGE, lease=lease)[0] == 204
     assert bound(world) == {("blue", "k")}
     for operation in ("THAW", "CANCEL"):
-        status, says = client.ask(operation, EXCHANGE, lease=lease)
-        assert status == 410 and "has ended" in says
+        status, text = client.call(operation, EXCHANGE, lease=lease)
+        assert status == 410 and "has ended" in text
 
 
-def test_what_is_wrong_with_a_staged_change_is_said_at_once_and_forgotten(world: World) -> None:
+def test_invalid_staged_change_fails_immediately(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
     body = {"add": [["green", "k"], ["nowhere", "k"]]}
-    assert client.ask("REBIND", EXCHANGE, body, name="orders", lease=lease)[0] == 404
-    assert client.ask("BIND", EXCHANGE, {"queue": "red"}, name="amq.fanout", lease=lease)[0] == 400
-    client.ask("THAW", EXCHANGE, lease=lease)
+    assert client.call("REBIND", EXCHANGE, body, name="orders", lease=lease)[0] == 404
+    assert client.call("BIND", EXCHANGE, {"queue": "red"}, name="amq.fanout", lease=lease)[0] == 400
+    client.call("THAW", EXCHANGE, lease=lease)
     assert bound(world) == {("blue", "k")}
 
 
-def test_the_end_of_the_connection_ends_its_freeze(world: World) -> None:
+def test_disconnect_ends_freeze(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     lease = client.freeze("orders")
-    client.ask("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)
+    client.call("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)
     answers = publish(sender, "m1")
     assert answers == []
     client.peer.cut()
     assert answers == [ACCEPTED] and world.bodies("blue") == ["m1"]
 
 
-def test_the_limit_of_the_hold_ends_a_freeze_and_a_late_thaw_hears_of_it(world: World) -> None:
+def test_max_hold_expires_lease(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     lease = client.freeze("orders", max_hold=5)
-    client.ask("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)
+    client.call("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)
     answers = publish(sender, "m1")
     world.advance(4.9)
     assert answers == []
     world.advance(0.2)
     assert answers == [ACCEPTED] and bound(world) == {("blue", "k")}
-    status, says = client.ask("THAW", EXCHANGE, lease=lease)
-    assert status == 410 and "'orders'" in says and "longer than 5 s" in says
-    assert client.ask("BIND", EXCHANGE, {"queue": "red"}, name="orders", lease=lease)[0] == 410
+    status, text = client.call("THAW", EXCHANGE, lease=lease)
+    assert status == 410 and "'orders'" in text and "longer than 5 s" in text
+    assert client.call("BIND", EXCHANGE, {"queue": "red"}, name="orders", lease=lease)[0] == 410
 
 
-def test_a_lease_is_of_one_connection(world: World) -> None:
+def test_lease_belongs_to_one_connection(world: World) -> None:
     client, other = Client(world), Client(world)
     lease = client.freeze("orders")
     for operation in ("THAW", "CANCEL"):
-        assert other.ask(operation, EXCHANGE, lease=lease)[0] == 404
-    assert client.ask("THAW", EXCHANGE)[0] == 400
-    assert client.ask("THAW", EXCHANGE, lease=lease)[0] == 200
+        assert other.call(operation, EXCHANGE, lease=lease)[0] == 404
+    assert client.call("THAW", EXCHANGE)[0] == 400
+    assert client.call("THAW", EXCHANGE, lease=lease)[0] == 200
 
 
-def test_a_request_that_waits_is_answered_when_it_is_done_and_blocks_no_other(world: World) -> None:
+def test_waiting_request_does_not_block_others(world: World) -> None:
     holder, other, third = Client(world), Client(world), Client(world)
     lease = holder.freeze("orders")
     bind = other.post("BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders")
     freeze = other.post("FREEZE", EXCHANGE, name="orders")
     wrong = other.post("REBIND", EXCHANGE, {"remove": [["red", "k"]]}, name="orders")
-    assert other.heard() == []
-    assert other.ask("CREATE", QUEUE, name="made")[0] == 201  # on the same link
-    assert third.ask("READ", EXCHANGE, name="orders")[1]["waiting"] == 3
-    holder.ask("THAW", EXCHANGE, lease=lease)
-    (first, status, _), (second, _, told) = other.heard()
+    assert other.responses() == []
+    assert other.call("CREATE", QUEUE, name="made")[0] == 201  # on the same link
+    assert third.call("READ", EXCHANGE, name="orders")[1]["waiting"] == 3
+    holder.call("THAW", EXCHANGE, lease=lease)
+    (first, status, _), (second, _, result) = other.responses()
     assert (first, status, second) == (bind, 201, freeze)
     assert world.broker.exchange("orders").is_frozen
-    other.post("THAW", EXCHANGE, lease=told["lease"])
-    assert sorted((id, status) for id, status, _ in other.heard()) == [(wrong, 404), ("r5", 200)]
+    other.post("THAW", EXCHANGE, lease=result["lease"])
+    assert sorted((id, status) for id, status, _ in other.responses()) == [(wrong, 404), ("r5", 200)]
 
 
-def test_who_does_not_want_to_wait_says_how_long(world: World) -> None:
+def test_waiting_request_times_out(world: World) -> None:
     holder, other = Client(world), Client(world)
     lease = holder.freeze("orders")
-    assert other.ask("FREEZE", EXCHANGE, {"timeout": 0}, name="orders")[0] == 408
+    assert other.call("FREEZE", EXCHANGE, {"timeout": 0}, name="orders")[0] == 408
     for operation, body in [("FREEZE", {}), ("BIND", {"queue": "red"}), ("DELETE", {})]:
         number = other.post(operation, EXCHANGE, {"timeout": 2, **body}, name="orders")
         world.advance(1.9)
-        assert other.heard() == []
+        assert other.responses() == []
         world.advance(0.2)
-        ((id, status, says),) = other.heard()
-        assert (id, status) == (number, 408) and "'orders'" in says
-    holder.ask("THAW", EXCHANGE, lease=lease)
-    assert bound(world) == {("blue", "k")} and other.heard() == []
+        ((id, status, text),) = other.responses()
+        assert (id, status) == (number, 408) and "'orders'" in text
+    holder.call("THAW", EXCHANGE, lease=lease)
+    assert bound(world) == {("blue", "k")} and other.responses() == []
 
 
-def test_the_holder_that_would_wait_for_itself_is_told(world: World) -> None:
+def test_holder_request_without_lease_conflicts(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
-    status, says = client.ask("BIND", EXCHANGE, {"queue": "red"}, name="orders")
-    assert status == 409 and "through the freeze" in says
-    status, says = client.ask("FREEZE", EXCHANGE, {"exchanges": ["amq.fanout", "orders"]})
-    assert status == 409 and lease in says
-    assert client.ask("THAW", EXCHANGE, lease=lease)[0] == 200
+    status, text = client.call("BIND", EXCHANGE, {"queue": "red"}, name="orders")
+    assert status == 409 and "through the freeze" in text
+    status, text = client.call("FREEZE", EXCHANGE, {"exchanges": ["amq.fanout", "orders"]})
+    assert status == 409 and lease in text
+    assert client.call("THAW", EXCHANGE, lease=lease)[0] == 200
 
 
-def test_several_freezes_of_one_connection_are_several_leases(world: World) -> None:
+def test_connection_can_hold_several_leases(world: World) -> None:
     client = Client(world)
     first, second = client.freeze("orders"), client.freeze("amq.fanout")
     assert first != second
-    assert client.ask("CANCEL", EXCHANGE, lease=second)[0] == 204
+    assert client.call("CANCEL", EXCHANGE, lease=second)[0] == 204
     assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is True
-    assert client.ask("THAW", EXCHANGE, lease=first)[0] == 200
+    assert client.call("THAW", EXCHANGE, lease=first)[0] == 200
 
 
-def test_the_holder_may_delete_what_it_holds(world: World) -> None:
+def test_holder_can_delete_exchange(world: World) -> None:
     client, other = Client(world), Client(world)
     lease = client.freeze("orders", "amq.fanout")
     number = other.post("BIND", EXCHANGE, {"queue": "red"}, name="orders")
-    assert client.ask("DELETE", EXCHANGE, name="orders")[0] == 204
-    assert [(id, status) for id, status, _ in other.heard()] == [(number, 404)]
-    assert client.ask("THAW", EXCHANGE, lease=lease) == (200, {"lease": lease, "bindings": {"amq.fanout": 0}})
+    assert client.call("DELETE", EXCHANGE, name="orders")[0] == 204
+    assert [(id, status) for id, status, _ in other.responses()] == [(number, 404)]
+    assert client.call("THAW", EXCHANGE, lease=lease) == (200, {"lease": lease, "bindings": {"amq.fanout": 0}})
 
 
-def test_a_deletion_of_a_frozen_exchange_waits(world: World) -> None:
+def test_deletion_by_others_waits_for_thaw(world: World) -> None:
     world.broker.declare_exchange("news", "topic")
     holder, other = Client(world), Client(world)
     lease = holder.freeze("orders", "news")
     numbers = [other.post("DELETE", EXCHANGE, name="orders"), other.post("DELETE", "topic", name="news")]
-    assert other.heard() == [] and ask(world, "READ", EXCHANGE, name="orders")[0] == 200
-    holder.ask("THAW", EXCHANGE, lease=lease)
-    assert sorted((id, status) for id, status, _ in other.heard()) == [(number, 204) for number in numbers]
+    assert other.responses() == [] and ask(world, "READ", EXCHANGE, name="orders")[0] == 200
+    holder.call("THAW", EXCHANGE, lease=lease)
+    assert sorted((id, status) for id, status, _ in other.responses()) == [(number, 204) for number in numbers]
 
 
-def test_a_queue_that_is_deleted_before_it_is_bound_makes_the_thaw_fail(world: World) -> None:
+def test_thaw_fails_if_staged_queue_was_deleted(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
-    client.ask("REBIND", EXCHANGE, {"add": [["green", "k"]], "remove": [["blue", "k"]]}, name="orders", lease=lease)
-    assert client.ask("DELETE", QUEUE, name="green")[0] == 204
-    status, says = client.ask("THAW", EXCHANGE, lease=lease)
-    assert status == 404 and "green" in says
+    client.call("REBIND", EXCHANGE, {"add": [["green", "k"]], "remove": [["blue", "k"]]}, name="orders", lease=lease)
+    assert client.call("DELETE", QUEUE, name="green")[0] == 204
+    status, text = client.call("THAW", EXCHANGE, lease=lease)
+    assert status == 404 and "green" in text
     assert bound(world) == {("blue", "k")}
     assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
 
 
 @pytest.mark.parametrize(
-    ("body", "status", "says"),
+    ("body", "status", "text"),
     [
         ({"exchanges": ["nowhere"]}, 404, "nowhere"),
         ({"exchanges": []}, 400, "exchanges must be a list"),
@@ -489,10 +497,10 @@ def test_a_queue_that_is_deleted_before_it_is_bound_makes_the_thaw_fail(world: W
         ({"exchanges": ["orders"], "max_hold": True}, 400, "max_hold"),
     ],
 )
-def test_a_freeze_that_cannot_be_says_why(world: World, body: Any, status: int, says: str) -> None:
+def test_invalid_freeze_is_explained(world: World, body: Any, status: int, text: str) -> None:
     client = Client(world)
-    got, description = client.ask("FREEZE", EXCHANGE, body)
-    assert got == status and says in description
+    got, description = client.call("FREEZE", EXCHANGE, body)
+    assert got == status and text in description
     assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
 
 
@@ -507,38 +515,35 @@ def test_a_freeze_that_cannot_be_says_why(world: World, body: Any, status: int, 
         ("FREEZE", EXCHANGE, {"max_hld": 1}),
     ],
 )
-def test_an_argument_that_is_not_known_is_no_argument_left_out(
-    world: World, operation: str, kind: str, body: Any
-) -> None:
-    """What was mistyped is said, with what was probably meant; nothing is done without it."""
+def test_misspelled_argument_is_rejected_with_suggestion(world: World, operation: str, kind: str, body: Any) -> None:
     client = Client(world)
     wrong = next(key for key in body if key in ("kee", "timeot", "ad", "max_hld"))
-    status, says = client.ask(operation, kind, body, **({} if kind == BINDING else {"name": "orders"}))
-    assert status == 400 and repr(wrong) in says and "did you mean" in says
+    status, text = client.call(operation, kind, body, **({} if kind == BINDING else {"name": "orders"}))
+    assert status == 400 and repr(wrong) in text and "did you mean" in text
     assert bound(world) == {("blue", "k")} and not world.broker.exchange("orders").is_frozen
 
 
-def test_what_was_read_of_a_binding_says_which_to_delete(world: World) -> None:
+def test_read_result_can_be_passed_to_delete(world: World) -> None:
     read = ask(world, "READ", BINDING, name="orders/blue/k")[2]
     assert ask(world, "DELETE", BINDING, read)[0] == 204
     assert bound(world) == set()
 
 
-def test_two_holders_that_want_what_the_other_has_are_told(world: World) -> None:
+def test_deadlock_between_holders_is_detected(world: World) -> None:
     one, other = Client(world), Client(world)
     first, second = one.freeze("orders"), other.freeze("amq.fanout")
     waiting = one.post("FREEZE", EXCHANGE, name="amq.fanout")
-    status, says = other.ask("FREEZE", EXCHANGE, name="orders")
-    assert status == 409 and "wait" in says
-    assert other.ask("THAW", EXCHANGE, lease=second)[0] == 200
-    ((id, status, told),) = one.heard()
+    status, text = other.call("FREEZE", EXCHANGE, name="orders")
+    assert status == 409 and "wait" in text
+    assert other.call("THAW", EXCHANGE, lease=second)[0] == 200
+    ((id, status, result),) = one.responses()
     assert (id, status) == (waiting, 200)
-    assert {one.ask("THAW", EXCHANGE, lease=lease)[0] for lease in (first, told["lease"])} == {200}
+    assert {one.call("THAW", EXCHANGE, lease=lease)[0] for lease in (first, result["lease"])} == {200}
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_holders_do_each_message_goes_one_way_and_in_order(world: World, seed: int) -> None:
-    """Connections freeze, stage a switch between blue and green, thaw, cancel, are late and die, while others send."""
+def test_random_freezes_keep_order_and_count(world: World, seed: int) -> None:
+    """Clients freeze, switch between blue and green, thaw, cancel, time out and disconnect while others send."""
     chance = random.Random(seed)
     senders = [world.connect().sender("orders") for _ in range(3)]
     clients = [Client(world) for _ in range(3)]
@@ -546,21 +551,21 @@ def test_whatever_holders_do_each_message_goes_one_way_and_in_order(world: World
     sent: list[list[Any]] = []
     statuses: set[int] = set()
     for number in range(300):
-        turn, client = chance.random(), chance.choice(clients)
-        if turn < 0.5:
+        roll, client = chance.random(), chance.choice(clients)
+        if roll < 0.5:
             each = chance.randrange(3)
             sent.append(publish(senders[each], f"{each}-{number}"))
-        elif turn < 0.55:
+        elif roll < 0.55:
             client.peer.cut()
             leases.pop(client, None)
             clients[clients.index(client)] = Client(world)
-        elif turn < 0.65:
+        elif roll < 0.65:
             world.advance(2)
         elif client not in leases:
             client.post("FREEZE", EXCHANGE, {"max_hold": 1, "exchanges": ["orders", "amq.fanout"]})
         else:
             new, old = ("green", "blue") if ("blue", "k") in bound(world) else ("blue", "green")
-            # Items of two exchanges that are frozen say of which they are.
+            # With two exchanges frozen, each item must name its exchange.
             items = [{"exchange": "orders", "queue": queue, "key": "k"} for queue in (new, old)]
             body = {"lease": leases.pop(client), "add": items[:1], "remove": items[1:]}
             if chance.random() < 0.3:
@@ -568,11 +573,11 @@ def test_whatever_holders_do_each_message_goes_one_way_and_in_order(world: World
             else:
                 client.post("THAW", EXCHANGE, body)
         for each_client in clients:
-            for _, status, told in each_client.heard():
+            for _, status, result in each_client.responses():
                 statuses.add(status)
                 assert status in (200, 204, 409, 410)
-                if status == 200 and "exchanges" in told:
-                    leases[each_client] = told["lease"]
+                if status == 200 and "exchanges" in result:
+                    leases[each_client] = result["lease"]
     for client in clients:
         client.peer.cut()
     assert all(answers == [ACCEPTED] for answers in sent)
@@ -585,20 +590,20 @@ def test_whatever_holders_do_each_message_goes_one_way_and_in_order(world: World
             assert numbers == sorted(numbers)
 
 
-def test_a_freeze_needs_a_connection(world: World) -> None:
+def test_freeze_requires_connection(world: World) -> None:
     assert ask(world, "FREEZE", EXCHANGE, name="orders")[0] == 400
 
 
-def test_a_freeze_that_waits_goes_with_its_connection(world: World) -> None:
+def test_disconnect_cancels_pending_freeze(world: World) -> None:
     holder, other = Client(world), Client(world)
     lease = holder.freeze("orders")
     other.post("FREEZE", EXCHANGE, name="orders")
     other.peer.cut()
-    holder.ask("THAW", EXCHANGE, lease=lease)
+    holder.call("THAW", EXCHANGE, lease=lease)
     assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
 
 
-def test_in_a_transaction_a_freeze_begins_at_the_commit(world: World) -> None:
+def test_transactional_freeze_starts_at_commit(world: World) -> None:
     client = Client(world)
     control = client.peer.controller()
     id = control.declare()
@@ -609,25 +614,25 @@ def test_in_a_transaction_a_freeze_begins_at_the_commit(world: World) -> None:
     assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
     control.commit(id)
     world.run()
-    ((_, status, told),) = client.heard()
-    assert status == 200 and client.ask("THAW", EXCHANGE, lease=told["lease"])[0] == 200
+    ((_, status, result),) = client.responses()
+    assert status == 200 and client.call("THAW", EXCHANGE, lease=result["lease"])[0] == 200
 
 
-def test_only_so_many_leases_that_are_over_are_remembered(world: World) -> None:
+def test_ended_leases_are_bounded(world: World) -> None:
     client = Client(world)
     leases = []
     for _ in range(MAX_ENDED_LEASES + 10):
         leases.append(client.freeze("orders"))
-        assert client.ask("THAW", EXCHANGE, lease=leases[-1])[0] == 200
-    assert client.ask("THAW", EXCHANGE, lease=leases[0])[0] == 404
-    assert client.ask("THAW", EXCHANGE, lease=leases[-1])[0] == 410
+        assert client.call("THAW", EXCHANGE, lease=leases[-1])[0] == 200
+    assert client.call("THAW", EXCHANGE, lease=leases[0])[0] == 404
+    assert client.call("THAW", EXCHANGE, lease=leases[-1])[0] == 410
 
 
 # --- Broker-J
 
 
 @pytest.mark.parametrize(
-    ("type", "made"),
+    ("type", "created"),
     [
         ("org.apache.qpid.DirectExchange", "direct"),
         ("org.apache.qpid.TopicExchange", "topic"),
@@ -635,26 +640,26 @@ def test_only_so_many_leases_that_are_over_are_remembered(world: World) -> None:
         ("org.apache.qpid.HeadersExchange", "headers"),
     ],
 )
-def test_an_exchange_in_broker_js_form(world: World, type: str, made: str) -> None:
+def test_broker_j_exchange_lifecycle(world: World, type: str, created: str) -> None:
     body = {
         "name": "x", "object-path": "x", "durable": "true", "unroutableMessageBehaviour": "REJECT",
         "alternateBinding": {"destination": "orders"}, "lifetimePolicy": "PERMANENT",
     }  # fmt: skip
     assert ask(world, "CREATE", type, body)[0] == 201
     exchange = world.broker.exchange("x")
-    assert (exchange.type, exchange.settings.durable) == (made, True)
+    assert (exchange.type, exchange.settings.durable) == (created, True)
     assert (exchange.settings.alternate, exchange.settings.unroutable) == ("orders", "reject")
-    assert ask(world, "READ", "org.apache.qpid.Exchange", {"object-path": "x"})[2]["exchange_type"] == made
+    assert ask(world, "READ", "org.apache.qpid.Exchange", {"object-path": "x"})[2]["exchange_type"] == created
     assert ask(world, "DELETE", "org.apache.qpid.Exchange", {"object-path": "x"})[0] == 204
 
 
-def test_the_type_of_an_exchange_is_in_broker_js_body(world: World) -> None:
+def test_broker_j_exchange_type_in_body(world: World) -> None:
     assert ask(world, "CREATE", "org.apache.qpid.Exchange", {"type": "fanout", "name": "x"})[0] == 201
     assert world.broker.exchange("x").type == "fanout"
 
 
-def test_bind_and_unbind_as_broker_j_has_them(world: World) -> None:
-    """Arguments in the body or among the properties, the exchange by `key` and `index`; answered with a boolean."""
+def test_broker_j_bind_and_unbind(world: World) -> None:
+    """Arguments are in the body or the properties, and the response is a boolean."""
     kind, named = "org.apache.qpid.DirectExchange", {"key": "orders", "index": "object-path"}
     binding = {"destination": "green", "bindingKey": "k"}
     assert ask(world, "bind", kind, binding, **named)[::2] == (200, True)
@@ -669,18 +674,17 @@ def test_bind_and_unbind_as_broker_j_has_them(world: World) -> None:
     assert ask(world, "bind", kind, {"destination": "nowhere"}, **named)[0] == 404
 
 
-def test_broker_js_destination_may_be_an_exchange(world: World) -> None:
+def test_broker_j_destination_can_be_exchange(world: World) -> None:
     world.broker.declare_exchange("all", "fanout")
     assert ask(world, "bind", "org.apache.qpid.Exchange", {"destination": "orders"}, name="all")[::2] == (200, True)
     (binding,) = world.broker.exchange("all").bindings()
     assert (binding.kind, binding.queue) == ("exchange", "orders")
 
 
-def test_an_answer_that_waits_finds_its_way_without_a_connection(world: World) -> None:
-    """What `answer` gives then is a promise of octets."""
+def test_deferred_response_is_future(world: World) -> None:
     client = Client(world)
     lease = client.freeze("orders")
     _, later = process_request(world.broker, request("BIND", EXCHANGE, {"queue": "red"}, name="orders"))
     assert not isinstance(later, bytes) and not later.done()
-    client.ask("THAW", EXCHANGE, lease=lease)
+    client.call("THAW", EXCHANGE, lease=lease)
     assert ReceivedMessage(later.result()).application_properties()["statusCode"] == 201
