@@ -1,4 +1,4 @@
-"""Words that reach the broker in one piece mean what they mean one by one: cases that the property tests found."""
+"""Frames that arrive in one read have the same effect as when they arrive separately."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from jmsish.types import Symbol
 from tests.support.broker.world import World, in_transaction
 
 
-def test_a_flow_that_follows_at_once_leaves_the_transaction(world: World) -> None:
-    """T91: a flow without properties says nothing about the transaction to acquire under (4.4.3)."""
+def test_second_flow_keeps_transaction_id(world: World) -> None:
+    """A flow without properties does not change the acquiring transaction (AMQP 4.4.3)."""
     peer = world.connect()
     peer.sender().send("m1")
     txn = peer.controller().declare()
@@ -22,9 +22,7 @@ def test_a_flow_that_follows_at_once_leaves_the_transaction(world: World) -> Non
 
 @pytest.mark.parametrize("second", [ACCEPTED, RELEASED, Rejected(), None])
 @pytest.mark.parametrize("settled", [False, True])
-def test_a_second_outcome_for_a_rejected_message_is_too_late(
-    world: World, second: DeliveryState | None, settled: bool
-) -> None:
+def test_second_outcome_after_reject_is_ignored(world: World, second: DeliveryState | None, settled: bool) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(credit=1)
@@ -35,7 +33,7 @@ def test_a_second_outcome_for_a_rejected_message_is_too_late(
     assert world.depth() == (0, 0) and world.bodies("DLQ") == ["m1"]
 
 
-def test_a_second_word_on_a_copy_is_too_late(world: World) -> None:
+def test_second_outcome_from_browser_is_ignored(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     browser = peer.receiver(credit=1, distribution_mode="copy")
@@ -46,7 +44,7 @@ def test_a_second_word_on_a_copy_is_too_late(world: World) -> None:
     assert world.depth() == (1, 0) and seen.remote_settled
 
 
-def test_a_rejection_committed_as_its_session_ends_dies_once(world: World) -> None:
+def test_commit_then_session_end_dead_letters_once(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller, session = peer.controller(), peer.begin()
@@ -60,8 +58,8 @@ def test_a_rejection_committed_as_its_session_ends_dies_once(world: World) -> No
     assert world.depth() == (0, 0) and world.bodies("DLQ") == ["m1"]
 
 
-def test_what_was_settled_by_then_names_no_unknown_transaction(world: World) -> None:
-    """The plain outcome ends the control link (T78), and settles: the words behind it are about nothing any more."""
+def test_disposition_of_settled_delivery_is_ignored(world: World) -> None:
+    """The plain outcome ends the transaction and settles the delivery, so the next frame is not an error."""
     peer = world.connect()
     peer.sender().send("m1", "m2")
     txn = peer.controller().declare()

@@ -1,4 +1,4 @@
-"""Connections: who gets in, what the broker says of itself, and how they end."""
+"""Opening and closing connections."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SOLE = "sole-connection-for-container"
 USERS = {"users": {"alice": {"password": "secret"}, "bob": {"password": "hidden"}}}
 
 
-def test_m33_m34_the_broker_introduces_itself(world: World) -> None:
+def test_open_reports_capabilities_and_product(world: World) -> None:
     remote = world.connect().engine.remote
     assert remote is not None
     assert set(remote.offered_capabilities) >= {SOLE, "ANONYMOUS-RELAY", "DELAYED_DELIVERY", "SHARED-SUBS"}
@@ -31,13 +31,13 @@ def test_m33_m34_the_broker_introduces_itself(world: World) -> None:
     ],
 )
 @pytest.mark.parametrize("trusted", [True, False])
-def test_without_users_everybody_gets_in(world: World, sasl: SaslClient, identity: str, trusted: bool) -> None:
+def test_any_login_succeeds_without_users(world: World, sasl: SaslClient, identity: str, trusted: bool) -> None:
     peer = world.connect(sasl=sasl, trusted=trusted)
     assert not peer.failed and world.broker.connections()[0].identity == identity
 
 
 @pytest.mark.parametrize(
-    ("sasl", "enters"),
+    ("sasl", "succeeds"),
     [
         (SaslClient(username="alice", password="secret"), True),
         (SaslClient(username="bob", password="hidden"), True),
@@ -48,18 +48,18 @@ def test_without_users_everybody_gets_in(world: World, sasl: SaslClient, identit
         (SaslClient(mechanisms=["ANONYMOUS"]), False),
     ],
 )
-def test_with_users_only_they_get_in(sasl: SaslClient, enters: bool) -> None:
+def test_only_configured_users_can_log_in(sasl: SaslClient, succeeds: bool) -> None:
     world = World(USERS)
     peer = world.connect(sasl=sasl, trusted=False)
-    assert bool(peer.failed) is not enters
-    assert len(world.broker.connections()) == enters
-    if not enters:
+    assert bool(peer.failed) is not succeeds
+    assert len(world.broker.connections()) == succeeds
+    if not succeeds:
         assert peer.failed[0].condition == "amqp:unauthorized-access"
         peer.cut()
         assert peer.connection.closed
 
 
-def test_inside_the_process_nobody_is_asked() -> None:
+def test_in_process_connection_skips_password_check() -> None:
     world = World(USERS)
     peer = world.connect(sasl=SaslClient(username="anybody", password="x"), trusted=True)
     assert not peer.failed and world.broker.connections()[0].identity == "anybody"
@@ -70,7 +70,9 @@ def _container(world: World, **options: Any) -> Any:
 
 
 @pytest.mark.parametrize(("first", "second"), [((), (SOLE,)), ((SOLE,), ()), ((SOLE,), (SOLE,))])
-def test_m35_m36_a_sole_container_is_alone(world: World, first: tuple[str, ...], second: tuple[str, ...]) -> None:
+def test_sole_container_rejects_second_connection(
+    world: World, first: tuple[str, ...], second: tuple[str, ...]
+) -> None:
     one = _container(world, desired_capabilities=first)
     two = _container(world, desired_capabilities=second)
     (error,) = two.closed
@@ -82,12 +84,11 @@ def test_m35_m36_a_sole_container_is_alone(world: World, first: tuple[str, ...],
     assert not _container(world, desired_capabilities=second).closed
 
 
-def test_containers_that_do_not_mind_may_come_twice(world: World) -> None:
+def test_duplicate_container_id_is_allowed_by_default(world: World) -> None:
     assert not _container(world).closed and not _container(world).closed
 
 
-def test_m32_views_of_connections(world: World) -> None:
-    """The container-id is what JMS calls the client id."""
+def test_connection_view(world: World) -> None:
     peer = world.connect("c1")
     peer.sender()
     peer.receiver()
@@ -100,7 +101,7 @@ def test_m32_views_of_connections(world: World) -> None:
     assert world.broker.connections() == []
 
 
-def test_the_stop_of_the_broker_says_so(world: World) -> None:
+def test_broker_close_forces_connections_closed(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     peer.receiver(credit=1)
@@ -112,8 +113,7 @@ def test_the_stop_of_the_broker_says_so(world: World) -> None:
     assert world.depth() == (1, 0)
 
 
-def test_everything_in_one_go(world: World) -> None:
-    """Open, begin, attach, a settled transfer and close in one piece of input: all is done, in order."""
+def test_transfer_pipelined_with_close_is_enqueued(world: World) -> None:
     peer = world.connect()
     peer.sender()
     late = world.connect("pipelined")
@@ -125,10 +125,10 @@ def test_everything_in_one_go(world: World) -> None:
     assert late.connection.closed and world.bodies() == ["m1"]
 
 
-def test_garbage_ends_its_own_connection_only(world: World) -> None:
-    victim = world.connect()
-    victim.sender().send("m1")
-    held = victim.receiver(credit=1)
+def test_garbage_closes_only_its_connection(world: World) -> None:
+    healthy = world.connect()
+    healthy.sender().send("m1")
+    held = healthy.receiver(credit=1)
     garbage = world.connect()
     garbage.connection.receive(b"\x00\x00\x00\x08\x02\x00\x00\x00garbage that is no frame at all")
     world.run()
@@ -138,7 +138,7 @@ def test_garbage_ends_its_own_connection_only(world: World) -> None:
     assert world.queue().depth == 0
 
 
-def test_a_peer_that_goes_away_twice_is_gone_once(world: World) -> None:
+def test_repeated_eof_is_harmless(world: World) -> None:
     peer = world.connect()
     peer.close()
     peer.connection.receive_eof()

@@ -1,4 +1,4 @@
-"""The order of a queue by itself: places, blocks, put-back, and their cost at depth."""
+"""Block storage of one priority level: FIFO order and requeueing in place."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ def _level(count: int) -> Level:
     return level
 
 
-def _give_back(level: Level, entry: Entry) -> None:
+def _requeue(level: Level, entry: Entry) -> None:
     entry.state = RETURNED
     level.open(entry)
 
 
-def test_first_in_first_out_over_many_blocks() -> None:
+def test_fifo_across_blocks() -> None:
     level = _level(5 * BLOCK_SIZE + 3)
     assert [level.take().payload for _ in range(5 * BLOCK_SIZE + 3)] == [b"%d" % n for n in range(5 * BLOCK_SIZE + 3)]
     assert level.free == 0
 
 
-def test_what_comes_back_stands_where_it_stood() -> None:
+def test_requeue_restores_position() -> None:
     level = _level(3 * BLOCK_SIZE)
     taken = [level.take() for _ in range(2 * BLOCK_SIZE)]
     for index in (2 * BLOCK_SIZE - 1, 0, BLOCK_SIZE, 1):
-        _give_back(level, taken[index])
+        _requeue(level, taken[index])
     assert [level.take().payload for _ in range(5)] == [
         b"%d" % number for number in (0, 1, BLOCK_SIZE, 2 * BLOCK_SIZE - 1, 2 * BLOCK_SIZE)
     ]
 
 
-def test_emptied_blocks_are_let_go() -> None:
+def test_empty_blocks_are_freed() -> None:
     level = _level(0)
     for _ in range(20 * BLOCK_SIZE):
         level.append(b"x")
@@ -46,14 +46,14 @@ def test_emptied_blocks_are_let_go() -> None:
     assert len(level.free_blocks.numbers) - level.free_blocks.start <= 2
 
 
-def test_a_message_without_a_past_is_its_octets_alone() -> None:
+def test_entry_without_history_is_stored_as_bytes() -> None:
     level = _level(1)
     entry = level.take()
-    _give_back(level, entry)
+    _requeue(level, entry)
     assert entry.block.slots[entry.index] == b"0"
     entry = level.take()
     entry.history = History(1)
-    _give_back(level, entry)
+    _requeue(level, entry)
     assert entry.block.slots[entry.index] is entry
     again = level.take()
     assert again is not entry and again.history is entry.history
@@ -90,7 +90,7 @@ steps = st.lists(
 
 @settings(deadline=None)
 @given(steps)
-def test_a_level_against_a_sorted_list(script: list[tuple[str, int]]) -> None:
+def test_level_matches_model(script: list[tuple[str, int]]) -> None:
     level = Level(4)
     names = 0
     available: dict[tuple[int, int], bytes] = {}
@@ -122,7 +122,7 @@ def test_a_level_against_a_sorted_list(script: list[tuple[str, int]]) -> None:
                 barred.add(key)
             elif entry.history is not None and entry.history.barred:
                 barred.add(key)
-            _give_back(level, entry)
+            _requeue(level, entry)
             available[key] = entry.payload
         _check(level, available, barred)
 

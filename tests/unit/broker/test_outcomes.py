@@ -1,4 +1,4 @@
-"""Outcomes, counts and limits on the wire: redelivery (a) H, 135-147."""
+"""Delivery outcomes, delivery counts and the limit on delivery attempts."""
 
 from __future__ import annotations
 
@@ -28,11 +28,9 @@ from tests.support.broker.world import SETTLED, World, count_of, in_transaction,
 @pytest.mark.parametrize(
     ("outcome", "again"),
     [(RELEASED, "m1"), (MODIFIED_FAILED, "m1+1"), (Modified(), "m1"), (None, "m1")],
-    ids=["s135-released", "s136-modified-failed", "s137-modified", "s179-settled-without-state"],
+    ids=["released", "modified-failed", "modified", "settled-without-state"],
 )
-def test_s135_s136_s137_s179_m91_an_outcome_puts_back_with_its_count(
-    world: World, outcome: DeliveryState | None, again: str
-) -> None:
+def test_outcome_determines_delivery_count(world: World, outcome: DeliveryState | None, again: str) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(credit=1)
@@ -41,7 +39,7 @@ def test_s135_s136_s137_s179_m91_an_outcome_puts_back_with_its_count(
     assert receiver.receive(1) == [again]
 
 
-def test_s138_m91_undeliverable_here_is_per_link(world: World) -> None:
+def test_undeliverable_here_is_per_link(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     a = peer.receiver(credit=1)
@@ -54,12 +52,10 @@ def test_s138_m91_undeliverable_here_is_per_link(world: World) -> None:
 
 
 @pytest.mark.parametrize("settled", [False, True])
-def test_links_that_come_and_go_leave_no_marks_on_what_they_would_not_have(world: World, settled: bool) -> None:
-    """Undeliverable here is said of a link, and forgotten with it: receivers that come again and again would else fill
-    the memory."""
+def test_undeliverable_marks_of_closed_links_are_pruned(world: World, settled: bool) -> None:
     peer = world.connect()
     peer.sender().send("m1")
-    patient = peer.receiver(credit=0)
+    idle = peer.receiver(credit=0)
     outcome = Modified(undeliverable_here=True)
     for _ in range(50):
         if settled:
@@ -72,10 +68,10 @@ def test_links_that_come_and_go_leave_no_marks_on_what_they_would_not_have(world
         receiver.detach()
     [(_, history)] = world.broker.nodes.queues["q"].messages(False)
     assert history is not None and history.barred is not None and len(history.barred) <= 10
-    assert patient.receive(1) == ["m1"]
+    assert idle.receive(1) == ["m1"]
 
 
-def test_undeliverable_here_for_both_links_waits_for_a_third(world: World) -> None:
+def test_message_refused_by_two_links_goes_to_third(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     a, b = peer.receiver(), peer.receiver()
@@ -87,14 +83,14 @@ def test_undeliverable_here_for_both_links_waits_for_a_third(world: World) -> No
     assert peer.receiver(credit=1).receive() == ["m1+2"]
 
 
-def test_s139_m91_rejected_goes_to_the_dead_letters(world: World) -> None:
+def test_rejected_message_is_dead_lettered(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", priority=7)
     receiver = peer.receiver(credit=1)
     receiver.dispose(receiver.take(), Rejected(AmqpError("app:bad", "no such customer")))
     assert receiver.drain() == []
     assert world.queue().depth == 0
-    (dead,) = (delivery.payload for delivery in _all(world, "DLQ"))
+    (dead,) = (delivery.payload for delivery in _receive_all(world, "DLQ"))
     annotations = ReceivedMessage(dead).message_annotations()
     assert annotations is not None
     assert annotations["x-opt-dead-letter-from"] == "q"
@@ -105,12 +101,12 @@ def test_s139_m91_rejected_goes_to_the_dead_letters(world: World) -> None:
     assert world.queue().dead_lettered == 1
 
 
-def _all(world: World, name: str) -> list[object]:
+def _receive_all(world: World, name: str) -> list[object]:
     receiver = world.connect().receiver(name, credit=100)
     return receiver.take()
 
 
-def test_rejected_in_the_dead_letter_queue_is_dropped(world: World) -> None:
+def test_rejection_in_dead_letter_queue_drops_message(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     for name in ("q", "DLQ"):
@@ -119,7 +115,7 @@ def test_rejected_in_the_dead_letter_queue_is_dropped(world: World) -> None:
     assert world.queue("DLQ").depth == 0
 
 
-def test_dead_letters_can_have_another_place_or_none(world: World) -> None:
+def test_dead_letter_queue_can_be_changed_or_disabled(world: World) -> None:
     world.broker.declare_queue("a", dead_letter="a.dead")
     world.broker.declare_queue("b", dead_letter="")
     peer = world.connect()
@@ -131,7 +127,7 @@ def test_dead_letters_can_have_another_place_or_none(world: World) -> None:
     assert {view.name for view in world.broker.queues()} == {"a", "b", "a.dead"}
 
 
-def test_s143_limit_exact_boundary_and_order(world: World) -> None:
+def test_max_attempts_boundary_and_order(world: World) -> None:
     world.broker.declare_queue("q", max_delivery_attempts=10)
     peer = world.connect()
     bodies = [f"m{number}" for number in range(5)]
@@ -148,7 +144,7 @@ def test_s143_limit_exact_boundary_and_order(world: World) -> None:
     assert world.bodies("DLQ") == bodies
 
 
-def test_s144_limit_mixed(world: World) -> None:
+def test_max_attempts_with_mixed_outcomes(world: World) -> None:
     world.broker.declare_queue("q", max_delivery_attempts=2)
     peer = world.connect()
     peer.sender().send(*"01234")
@@ -166,7 +162,7 @@ def test_s144_limit_mixed(world: World) -> None:
     assert world.bodies("DLQ") == list("024")
 
 
-def test_s145_browsing_does_not_count(world: World) -> None:
+def test_browsing_is_not_an_attempt(world: World) -> None:
     world.broker.declare_queue("q", max_delivery_attempts=2)
     peer = world.connect()
     peer.sender().send("m1")
@@ -178,7 +174,7 @@ def test_s145_browsing_does_not_count(world: World) -> None:
     assert peer.receiver(credit=1).receive() == ["m1"]
 
 
-def test_s146_count_follows_acknowledged_and_rolled_back_passes_only(world: World) -> None:
+def test_rollback_counts_only_retired_deliveries(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller = peer.controller()
@@ -200,7 +196,7 @@ def test_s146_count_follows_acknowledged_and_rolled_back_passes_only(world: Worl
         assert world.connect().receiver(distribution_mode="copy", snd_settle_mode=1).drain() == [f"m1+{count + 1}"]
 
 
-def test_the_count_the_message_came_with_goes_on(world: World) -> None:
+def test_incoming_delivery_count_is_continued(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", delivery_count=2)
     receiver = peer.receiver(credit=1)
@@ -209,7 +205,7 @@ def test_the_count_the_message_came_with_goes_on(world: World) -> None:
     assert receiver.receive(1) == ["m1+3"]
 
 
-def test_modified_merges_its_annotations(world: World) -> None:
+def test_modified_merges_annotations(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(credit=1)
@@ -221,8 +217,8 @@ def test_modified_merges_its_annotations(world: World) -> None:
     assert world.queue().octets == len(delivery.payload)
 
 
-def test_receivers_do_not_make_a_message_as_large_as_they_like(world: World) -> None:
-    """What they add is left out where it would be too much; the outcome holds all the same."""
+def test_annotation_growth_is_bounded(world: World) -> None:
+    """Annotations beyond the limit are dropped, but the outcome still applies."""
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver()
@@ -243,11 +239,11 @@ def test_receivers_do_not_make_a_message_as_large_as_they_like(world: World) -> 
 
 
 @pytest.mark.parametrize("outcome", [Rejected(), Modified(True, False, {Symbol("x-opt-note"): 2})])
-def test_annotations_of_names_that_are_no_symbols_stay(world: World, outcome: Any) -> None:
-    """Some write the names as strings, against 3.2.10; in other letters than ASCII none can be a symbol."""
+def test_string_annotation_keys_are_preserved(world: World, outcome: Any) -> None:
+    """Some clients use string keys despite AMQP 3.2.10, and a non-ASCII key cannot become a symbol."""
     peer = world.connect()
-    strange = encode_described(0x72, encode_map([encode_string("größe"), encode_string("XL")]))
-    peer.sender().transfer(message("m1", annotations=strange))
+    section = encode_described(0x72, encode_map([encode_string("größe"), encode_string("XL")]))
+    peer.sender().transfer(message("m1", annotations=section))
     receiver = peer.receiver(credit=1)
     receiver.dispose(receiver.take(), outcome)
     (payload,) = world.queue("DLQ" if isinstance(outcome, Rejected) else "q").payloads()
@@ -255,7 +251,7 @@ def test_annotations_of_names_that_are_no_symbols_stay(world: World, outcome: An
     assert annotations["größe"] == "XL" and (isinstance(outcome, Rejected) or annotations["x-opt-note"] == 2)
 
 
-def test_a_state_that_is_no_outcome_changes_nothing_until_it_is_settled(world: World) -> None:
+def test_non_terminal_state_waits_for_settlement(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(credit=1)
@@ -266,7 +262,7 @@ def test_a_state_that_is_no_outcome_changes_nothing_until_it_is_settled(world: W
     assert receiver.receive(1) == ["m1"]
 
 
-def test_settling_second_is_answered_with_a_settlement(world: World) -> None:
+def test_broker_settles_unsettled_outcome(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     receiver = peer.receiver(credit=2, rcv_settle_mode=1)
@@ -280,7 +276,7 @@ def test_settling_second_is_answered_with_a_settlement(world: World) -> None:
     assert not peer.session.incoming
 
 
-def test_a_second_disposition_of_one_delivery_is_ignored(world: World) -> None:
+def test_duplicate_disposition_is_ignored(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     receiver = peer.receiver(credit=2)
@@ -294,7 +290,7 @@ def test_a_second_disposition_of_one_delivery_is_ignored(world: World) -> None:
     assert world.depth() == (0, 1)
 
 
-def test_redelivery_delay_lets_later_messages_pass(world: World) -> None:
+def test_later_messages_overtake_delayed_redelivery(world: World) -> None:
     world.broker.declare_queue("q", redelivery_delay=10)
     peer = world.connect()
     peer.sender().send("m1", "m2")

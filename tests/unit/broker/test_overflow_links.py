@@ -1,4 +1,4 @@
-"""The three overflows, by messages and by octets, on every kind of link that leads to a queue, and in transactions."""
+"""Overflow policies by count and by size, for every kind of sender link and in transactions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def payload(kind: str, body: str) -> bytes:
 
 
 def sender_to(world: World, kind: str) -> Sender:
-    """A link of that kind, all messages of which go to the queue `q`."""
+    """Attach a sender of the given kind whose messages all reach queue ``q``."""
     broker = world.broker
     broker.declare_exchange("x", "direct").bind("q", "k")
     broker.exchange("amq.topic").bind("q", "news")
@@ -37,13 +37,13 @@ def limits(kind: str, by: str, overflow: str) -> dict[str, Any]:
     return {"overflow": overflow, **({"max_messages": LIMIT} if by == "messages" else {"max_octets": LIMIT * size})}
 
 
-@pytest.fixture(params=["messages", "octets"])
+@pytest.fixture(params=["messages", "bytes"])
 def by(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_reject_says_so_and_takes_no_more(world: World, kind: str, by: str) -> None:
+def test_reject_refuses_excess(world: World, kind: str, by: str) -> None:
     world.broker.declare_queue("q", **limits(kind, by, "reject"))
     sender = sender_to(world, kind)
     answers = [sender.transfer(payload(kind, f"m{number}")) for number in range(LIMIT + 2)]
@@ -55,7 +55,7 @@ def test_reject_says_so_and_takes_no_more(world: World, kind: str, by: str) -> N
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_drop_head_takes_all_and_keeps_the_newest(world: World, kind: str, by: str) -> None:
+def test_drop_head_keeps_newest(world: World, kind: str, by: str) -> None:
     world.broker.declare_queue("q", **limits(kind, by, "drop-head"))
     sender = sender_to(world, kind)
     answers = [sender.transfer(payload(kind, f"m{number}")) for number in range(LIMIT + 2)]
@@ -65,7 +65,7 @@ def test_drop_head_takes_all_and_keeps_the_newest(world: World, kind: str, by: s
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_block_takes_credit_away_until_there_is_room(world: World, kind: str, by: str) -> None:
+def test_block_withholds_credit(world: World, kind: str, by: str) -> None:
     world.broker.declare_queue("q", **limits(kind, by, "block"))
     sender = sender_to(world, kind)
     sent = 0
@@ -83,8 +83,7 @@ def test_block_takes_credit_away_until_there_is_room(world: World, kind: str, by
     assert sender.link.credit > 0
 
 
-def test_an_anonymous_sender_is_held_back_by_each_full_queue_it_last_sent_to(world: World) -> None:
-    """What was sent before is not remembered: a queue that is full holds back who sends there, nobody else."""
+def test_anonymous_sender_is_blocked_by_recent_targets(world: World) -> None:
     world.broker.declare_queue("full", max_messages=1, overflow="block")
     world.broker.declare_queue("free")
     sender = world.connect().sender(None)
@@ -112,8 +111,8 @@ def test_an_anonymous_sender_is_held_back_by_each_full_queue_it_last_sent_to(wor
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("overflow", ["reject", "drop-head", "block"])
-def test_in_a_transaction_the_limit_is_asked_at_the_commit(world: World, kind: str, overflow: str, by: str) -> None:
-    """Reject: the transaction fails. Drop-head: the newest stay. Block: what is held back is the next message."""
+def test_transaction_limit_applies_at_commit(world: World, kind: str, overflow: str, by: str) -> None:
+    """With ``block``, the commit succeeds and later sends lose their credit."""
     world.broker.declare_queue("q", **limits(kind, by, overflow))
     sender = sender_to(world, kind)
     controller = sender.peer.controller()
@@ -134,7 +133,7 @@ def test_in_a_transaction_the_limit_is_asked_at_the_commit(world: World, kind: s
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_is_rejected_in_a_transaction_is_told_at_once_where_the_queue_is_full(world: World, kind: str) -> None:
+def test_post_to_full_queue_is_rejected_immediately(world: World, kind: str) -> None:
     world.broker.declare_queue("q", max_messages=1)
     sender = sender_to(world, kind)
     assert sender.send_octets(payload(kind, "m0")) == [ACCEPTED]
@@ -146,8 +145,7 @@ def test_what_is_rejected_in_a_transaction_is_told_at_once_where_the_queue_is_fu
 
 
 @pytest.mark.parametrize("overflow", ["reject", "block"])
-def test_one_full_queue_of_several_holds_the_others_back_too(world: World, overflow: str) -> None:
-    """All or none, on an anonymous link as on one to the exchange."""
+def test_one_full_queue_affects_all_targets(world: World, overflow: str) -> None:
     world.broker.declare_queue("q", max_messages=1, overflow=overflow)
     world.broker.declare_queue("wide")
     sender = sender_to(world, "anonymous to exchange")

@@ -1,4 +1,4 @@
-"""Messages beyond the maximum size: what is refused, what becomes of the rest, and what is counted (DISPATCH-975)."""
+"""Messages over the maximum size: rejection, side effects and counters (compare DISPATCH-975)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.unit.broker.test_management import request
 LIMIT = 1000
 EXCEEDED = "amqp:link:message-size-exceeded"
 MODES = ["connection", "link"]
-TAKEN_WITH_TEN = 10
+BACKLOG = 10
 
 
 def limited(limit: int = LIMIT, on_oversize: str = "connection", **more: Any) -> World:
@@ -36,7 +36,7 @@ def limited(limit: int = LIMIT, on_oversize: str = "connection", **more: Any) ->
 
 
 def sized(size: int, to: str | None = None) -> bytes:
-    """A message of so many octets."""
+    """Encode a message of exactly ``size`` bytes."""
     head = b"" if to is None else encode_described(0x73, b"\xc0" + bytes([len(to) + 5, 3]) + b"\x40\x40" + _text(to))
     rest = size - len(head) - 8
     body = b"\x00\x53\x77\xb1" + rest.to_bytes(4, "big") + b"x" * rest
@@ -74,22 +74,22 @@ def ended_for_size(sender: Any) -> bool:
     return (sender.error.condition, sender.error.description) == (EXCEEDED, "Message size exceeded")
 
 
-# -- what is too large -------------------------------------------------------------------------------------------------
+# --- Measuring
 
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("settled", [False, True])
-@pytest.mark.parametrize(("size", "taken"), [(LIMIT - 1, True), (LIMIT, True), (LIMIT + 1, False)])
-def test_exactly_the_limit_passes_and_one_octet_more_does_not(size: int, taken: bool, settled: bool, mode: str) -> None:
+@pytest.mark.parametrize(("size", "accepted"), [(LIMIT - 1, True), (LIMIT, True), (LIMIT + 1, False)])
+def test_limit_boundary(size: int, accepted: bool, settled: bool, mode: str) -> None:
     world = limited(on_oversize=mode)
     peer = world.connect()
     sender = peer.sender()
     answers = post(sender, size, settled=settled)
-    assert world.queue().depth == (1 if taken else 0)
-    if taken:
+    assert world.queue().depth == (1 if accepted else 0)
+    if accepted:
         assert answers == ([] if settled else [ACCEPTED]) and not sender.detached and not peer.closed
         return
-    # Of a message sent settled only the link and the connection can tell (exchanges and policy, 3.4).
+    # A pre-settled message gets no disposition; only the detach and the close report the error.
     assert answers == [] if settled else rejected_for_size(answers)
     assert ended_for_size(sender)
     assert peer.closed == [] if mode == "link" else closed_for_size(peer)
@@ -97,23 +97,22 @@ def test_exactly_the_limit_passes_and_one_octet_more_does_not(size: int, taken: 
 
 @pytest.mark.parametrize("section", ["annotations", "properties", "footer"])
 def test_all_sections_count(section: str) -> None:
-    """Header, annotations, properties, body and footer: a body of one octet may be too much around it."""
     code, filling = {"annotations": 0x72, "properties": 0x74, "footer": 0x78}[section], LIMIT - 100
     entry = (b"\xa3\x01k" if section != "properties" else b"\xa1\x01k") + encode_string("v" * filling)
     around = encode_described(code, b"\xd1" + (len(entry) + 4).to_bytes(4, "big") + b"\0\0\0\x02" + entry)
     body = encode_described(0x77, encode_string("b"))
     payload = body + around if section == "footer" else around + body
-    for limit, taken in ((len(payload), True), (len(payload) - 1, False)):
+    for limit, accepted in ((len(payload), True), (len(payload) - 1, False)):
         world = limited(limit)
         sender = world.connect().sender()
         sender.transfer(payload)
         world.run()
-        assert sender.detached is not taken and world.queue().depth == taken
+        assert sender.detached is not accepted and world.queue().depth == accepted
 
 
 @pytest.mark.parametrize("limit", [2**31, 2**32, 2**63 - 1, 2**64 - 1])
-def test_limits_of_more_than_31_bits_let_small_messages_pass(limit: int) -> None:
-    """DISPATCH-1645: a signed count of 32 bits refused everything."""
+def test_limit_over_31_bits_accepts_small_messages(limit: int) -> None:
+    """DISPATCH-1645: a signed 32-bit limit rejected everything."""
     world = limited(limit)
     sender = world.connect().sender()
     assert sender.link.remote_max_message_size == limit
@@ -121,25 +120,24 @@ def test_limits_of_more_than_31_bits_let_small_messages_pass(limit: int) -> None
 
 
 @pytest.mark.parametrize("wrong", [-1, -(2**31), 2**64, True, "1000", 1.5, None])
-def test_what_is_no_size_is_refused_at_load(wrong: Any) -> None:
+def test_invalid_size_setting_is_rejected(wrong: Any) -> None:
     with pytest.raises((ValueError, TypeError), match="max_message_size"):
         limited(wrong)
 
 
-def test_what_is_no_mode_is_refused_at_load() -> None:
+def test_invalid_mode_setting_is_rejected() -> None:
     with pytest.raises(ValueError, match="on_oversize"):
         limited(on_oversize="session")
 
 
-def test_without_a_limit_nothing_is_too_large_and_nothing_is_announced() -> None:
+def test_zero_means_unlimited() -> None:
     world = limited(0)
     sender = world.connect().sender()
     assert sender.link.remote_max_message_size == 0
     assert post(sender, 3_000_000) == [ACCEPTED]
 
 
-def test_the_peer_s_own_field_says_nothing_of_what_it_may_send() -> None:
-    """A sender that announces 10 octets, or 2^40, is measured by the broker's limit."""
+def test_sender_max_message_size_is_ignored() -> None:
     world = limited()
     for own in (10, 1 << 40):
         sender = world.connect().sender(max_message_size=own)
@@ -148,8 +146,8 @@ def test_the_peer_s_own_field_says_nothing_of_what_it_may_send() -> None:
         assert ended_for_size(sender)
 
 
-def test_what_a_receiver_announces_is_obeyed_when_sending_to_it() -> None:
-    """It limits what goes out on its link and nothing else (2.7.3)."""
+def test_receiver_max_message_size_is_honoured() -> None:
+    """It limits only deliveries on that link (AMQP 2.7.3)."""
     world = limited()
     peer = world.connect()
     small, sender = peer.receiver(credit=5, max_message_size=300), peer.sender()
@@ -157,8 +155,8 @@ def test_what_a_receiver_announces_is_obeyed_when_sending_to_it() -> None:
     assert [len(delivery.payload) for delivery in small.take()] == [300]
 
 
-def test_a_browser_is_not_shown_what_is_more_than_it_takes() -> None:
-    """It would have to end the link for it, and would never see what is behind."""
+def test_browser_skips_oversized_messages() -> None:
+    """The browser would otherwise detach and never see the later messages."""
     world = limited()
     peer = world.connect()
     sender = peer.sender()
@@ -171,9 +169,8 @@ def test_a_browser_is_not_shown_what_is_more_than_it_takes() -> None:
 
 
 @pytest.mark.parametrize("mode", ["copy", "move"])
-def test_what_is_more_than_a_receiver_takes_holds_nobody_up_and_leaves_no_trace(mode: str) -> None:
-    """A slice of a deep queue at a time, as where it selects; and nothing is kept of it for each message, or those that
-    come and go again and again would fill the memory."""
+def test_skipping_oversized_is_batched_and_stateless(mode: str) -> None:
+    """Per-message state would grow without bound as receivers reconnect."""
     world = limited()
     peer = world.connect()
     sender = peer.sender()
@@ -195,8 +192,8 @@ def test_what_is_more_than_a_receiver_takes_holds_nobody_up_and_leaves_no_trace(
     assert queue.barred == 0 and all(history is None for _, history in queue.messages(False))
 
 
-def test_a_header_that_a_message_got_here_counts_for_its_receiver() -> None:
-    """Of exactly the size at first; given back as failed it has a count, and is for others."""
+def test_added_header_counts_toward_receiver_limit() -> None:
+    """The message fits exactly until a failed delivery adds a header."""
     world = limited()
     peer = world.connect()
     post(peer.sender(), 300)
@@ -210,8 +207,7 @@ def test_a_header_that_a_message_got_here_counts_for_its_receiver() -> None:
     assert 300 < len(delivery.payload) <= 320
 
 
-def test_of_a_group_what_is_more_than_its_owner_takes_is_passed_over() -> None:
-    """As what it does not select."""
+def test_group_owner_skips_oversized_messages() -> None:
     world = limited()
     peer = world.connect()
     sender = peer.sender()
@@ -224,8 +220,8 @@ def test_of_a_group_what_is_more_than_its_owner_takes_is_passed_over() -> None:
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize(("size", "counted"), [(LIMIT, 0), (LIMIT + 1, 1)])
-def test_what_comes_with_the_open_and_is_taken_back_is_measured(mode: str, size: int, counted: int) -> None:
-    """Before the limit of this connection was known: "an abort beyond the limit is still oversize" (W10)."""
+def test_aborted_transfer_pipelined_with_open_is_measured(mode: str, size: int, counted: int) -> None:
+    """The transfer arrives before the connection's limit is known."""
     world = limited(on_oversize=mode)
     peer = RawPeer(MemoryLine(world.broker, trusted=True))
     target = composite("target", address="q")
@@ -246,11 +242,10 @@ def test_what_comes_with_the_open_and_is_taken_back_is_measured(mode: str, size:
     assert world.depth() == (0, 0)
 
 
-# -- where it is announced ---------------------------------------------------------------------------------------------
+# --- Advertising
 
 
-def test_every_link_on_which_the_peer_sends_says_so_and_no_other() -> None:
-    """The relay, the management node and the coordinator make no exception: Part 4 names none for its link."""
+def test_limit_is_advertised_to_all_senders_only() -> None:
     world = limited()
     peer = world.connect()
     for sender in (peer.sender("q"), peer.sender(None), peer.sender("$management"), peer.sender("amq.topic/a"),
@@ -260,45 +255,42 @@ def test_every_link_on_which_the_peer_sends_says_so_and_no_other() -> None:
         assert receiver.link.remote_max_message_size == 0
 
 
-# -- what ends ---------------------------------------------------------------------------------------------------------
+# --- Scope of the error
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_other_links_and_sessions_of_the_connection(mode: str) -> None:
-    """With the connection they all go; in link mode they go on as if nothing had been."""
+def test_other_links_survive_only_in_link_mode(mode: str) -> None:
     world = limited(on_oversize=mode)
     peer = world.connect()
     second = peer.begin()
-    here, there, guilty = peer.sender("a"), peer.sender("b", session=second), peer.sender("c")
+    here, there, offending = peer.sender("a"), peer.sender("b", session=second), peer.sender("c")
     reader = peer.receiver("a", credit=10)
-    post(guilty, LIMIT + 1)
+    post(offending, LIMIT + 1)
     if mode == "connection":
         assert closed_for_size(peer) and world.broker.connections() == []
         return
-    assert guilty.detached and not here.detached and not there.detached
+    assert offending.detached and not here.detached and not there.detached
     assert post(here, LIMIT) == [ACCEPTED] and post(there, LIMIT) == [ACCEPTED]
     assert len(reader.take()) == 1
     assert post(peer.sender("c"), LIMIT) == [ACCEPTED]
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_what_was_sent_before_keeps_its_outcome_and_what_came_after_is_nowhere(mode: str) -> None:
-    """All in one write. A link that is closed takes nothing, nor a connection."""
+def test_earlier_transfers_are_kept_and_later_dropped(mode: str) -> None:
     world = limited(on_oversize=mode)
     peer = world.connect()
     sender, other = peer.sender(), peer.sender("other")
     before = [sender.transfer(sized(100)) for _ in range(3)]
-    guilty = sender.transfer(sized(LIMIT + 1))
+    offending = sender.transfer(sized(LIMIT + 1))
     after = [sender.transfer(sized(100)) for _ in range(3)]
     beside = other.transfer(sized(100))
     world.run()
-    assert before == [[ACCEPTED]] * 3 and after == [[]] * 3 and rejected_for_size(guilty)
+    assert before == [[ACCEPTED]] * 3 and after == [[]] * 3 and rejected_for_size(offending)
     assert world.queue().depth == 3
     assert (beside, world.queue("other").depth) == (([ACCEPTED], 1) if mode == "link" else ([], 0))
 
 
-def test_nothing_dropped_is_kept_with_its_session() -> None:
-    """What was read behind a refused message and dropped with its link does not stay until the session ends."""
+def test_dropped_transfers_are_not_retained_by_session() -> None:
     world = limited(on_oversize="link")
     peer = world.connect()
     for _ in range(5):
@@ -313,7 +305,7 @@ def test_nothing_dropped_is_kept_with_its_session() -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_new_connection_or_link_sends_the_next_message(mode: str) -> None:
+def test_sending_resumes_on_new_link_or_connection(mode: str) -> None:
     world = limited(on_oversize=mode)
     peer = world.connect("same")
     post(peer.sender(), LIMIT + 1)
@@ -323,14 +315,13 @@ def test_a_new_connection_or_link_sends_the_next_message(mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_source_without_rejected_hears_of_it_by_the_link_alone(mode: str) -> None:
+def test_only_detach_if_rejected_is_unsupported(mode: str) -> None:
     world = limited(on_oversize=mode)
     sender = world.connect().sender(source=Source(address="here", outcomes=("amqp:accepted:list",)))
     assert post(sender, LIMIT + 1) == [] and ended_for_size(sender)
 
 
-def test_what_the_connection_had_received_goes_back() -> None:
-    """To be closed for a message too large is a loss like others: what was unsettled is there again."""
+def test_oversize_close_requeues_unsettled_deliveries() -> None:
     world = limited()
     peer = world.connect()
     sender = peer.sender()
@@ -341,11 +332,11 @@ def test_what_the_connection_had_received_goes_back() -> None:
     assert world.depth() == (1, 0)
 
 
-# -- the end of the connection -----------------------------------------------------------------------------------------
+# --- Close handshake
 
 
-def test_who_does_not_answer_the_close_is_waited_for_no_longer_than_a_second() -> None:
-    """What it still sends is read and dropped meanwhile (W10)."""
+def test_unanswered_close_times_out() -> None:
+    """Input that arrives meanwhile is discarded."""
     world = limited()
     peer = world.connect()
     sender = peer.sender()
@@ -364,18 +355,18 @@ def test_who_does_not_answer_the_close_is_waited_for_no_longer_than_a_second() -
     assert connection.closed and "q" not in [queue.name for queue in world.broker.queues() if queue.depth]
 
 
-def test_who_answers_the_close_is_not_waited_for() -> None:
+def test_answered_close_ends_immediately() -> None:
     world = limited()
     peer = world.connect()
     post(peer.sender(), LIMIT + 1)
     assert peer.connection.closed and peer.connection.tick(world.monotonic) is None
 
 
-# -- transactions ------------------------------------------------------------------------------------------------------
+# --- Transactions
 
 
 @pytest.mark.parametrize("settled", [False, True])
-def test_a_transaction_ends_with_its_connection(settled: bool) -> None:
+def test_oversize_close_rolls_back_transaction(settled: bool) -> None:
     world = limited()
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
@@ -386,8 +377,8 @@ def test_a_transaction_ends_with_its_connection(settled: bool) -> None:
     assert closed_for_size(peer) and world.broker.transactions() == [] and world.queue().depth == 0
 
 
-def test_t57_a_settled_message_that_is_too_large_lets_its_transaction_no_longer_commit() -> None:
-    """In link mode the connection stays, and with it the transaction: its other message must not go alone."""
+def test_presettled_oversized_post_fails_commit() -> None:
+    """In link mode the transaction survives, and its other post must not commit alone."""
     world = limited(on_oversize="link")
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
@@ -398,7 +389,7 @@ def test_t57_a_settled_message_that_is_too_large_lets_its_transaction_no_longer_
     assert controller.commit(txn) == "amqp:transaction:rollback" and world.queue().depth == 0
 
 
-def test_t58_who_is_told_that_it_is_rejected_may_commit_the_rest() -> None:
+def test_rejected_oversized_post_allows_commit() -> None:
     world = limited(on_oversize="link")
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
@@ -411,14 +402,14 @@ def test_t58_who_is_told_that_it_is_rejected_may_commit_the_rest() -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_one_in_an_unknown_transaction_is_too_large_first(mode: str) -> None:
+def test_size_error_precedes_unknown_transaction(mode: str) -> None:
     world = limited(on_oversize=mode)
     sender = world.connect().sender()
     assert rejected_for_size(post(sender, LIMIT + 1, state=in_transaction(b"none"))) and ended_for_size(sender)
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_control_message_that_is_too_large_ends_its_link_and_what_was_declared(mode: str) -> None:
+def test_oversized_control_message_rolls_back(mode: str) -> None:
     world = limited(on_oversize=mode)
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
@@ -433,8 +424,7 @@ def test_a_control_message_that_is_too_large_ends_its_link_and_what_was_declared
 
 
 @pytest.mark.parametrize("limit", [64, 100])
-def test_declare_and_discharge_are_small(limit: int) -> None:
-    """No limit under which messages are of any use stands in the way of transactions."""
+def test_transactions_work_with_small_limit(limit: int) -> None:
     world = limited(limit)
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
@@ -444,11 +434,11 @@ def test_declare_and_discharge_are_small(limit: int) -> None:
     assert controller.command(Declare()) != []
 
 
-# -- relay, management, topics -----------------------------------------------------------------------------------------
+# --- Relay, management and topics
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_the_anonymous_relay(mode: str) -> None:
+def test_anonymous_relay(mode: str) -> None:
     world = limited(on_oversize=mode)
     sender = world.connect().sender(None)
     answers = [sender.transfer(sized(size, to="q")) for size in (LIMIT, LIMIT + 1)]
@@ -458,24 +448,24 @@ def test_the_anonymous_relay(mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_request_to_the_management_node(mode: str) -> None:
+def test_management_request(mode: str) -> None:
     world = limited(on_oversize=mode)
     peer = world.connect()
-    answers = peer.receiver("$management", credit=5, target=Target(address="back"))
+    replies = peer.receiver("$management", credit=5, target=Target(address="back"))
     sender = peer.sender("$management")
     small = request("CREATE", "queue", {}, name="made")
     large = request("CREATE", "queue", {"dead_letter": "x" * LIMIT}, name="not-made")
     assert len(small) <= LIMIT < len(large)
-    told = [sender.transfer(payload) for payload in (small, large)]
+    results = [sender.transfer(payload) for payload in (small, large)]
     world.run()
-    assert told[0] == [ACCEPTED] and rejected_for_size(told[1]) and ended_for_size(sender)
+    assert results[0] == [ACCEPTED] and rejected_for_size(results[1]) and ended_for_size(sender)
     assert [queue.name for queue in world.broker.queues() if "made" in queue.name] == ["made"]
-    assert len(answers.take()) == (1 if mode == "link" else 0)
+    assert len(replies.take()) == (1 if mode == "link" else 0)
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_of_three_subscribers_none_gets_a_part_and_one_amid_a_message_is_unhurt(mode: str) -> None:
-    """Nothing is forwarded before it is whole, so there is no copy to be aborted; the third has no credit at all."""
+def test_subscribers_are_unaffected_by_oversized_publish(mode: str) -> None:
+    """Messages are forwarded only when complete, so no subscriber sees an aborted transfer."""
     world = limited(200_000, on_oversize=mode)
     publisher = world.connect().sender("news", target=Target(address="news", capabilities=("topic",)))
     slow_peer = world.connect(max_frame_size=512, incoming_window=20)
@@ -486,7 +476,7 @@ def test_of_three_subscribers_none_gets_a_part_and_one_amid_a_message_is_unhurt(
     slow_peer.speak()
     world.broker.step()
     slow_peer.hear()
-    assert slow.link.current is not None, "it has begun to receive"
+    assert slow.link.current is not None, "the transfer is in progress"
     publisher.transfer(sized(200_001))
     world.run()
     assert ended_for_size(publisher)
@@ -501,23 +491,22 @@ def test_of_three_subscribers_none_gets_a_part_and_one_amid_a_message_is_unhurt(
     assert [len(each.payload) for each in slow.take()] == [len(each.payload) for each in fast.take()] == [200_000]
 
 
-def test_a_blocked_receiver_changes_nothing() -> None:
-    """The count moves with what comes in, whoever takes it out."""
+def test_limit_is_independent_of_blocked_receiver() -> None:
     world = limited()
     peer = world.connect()
     peer.receiver(credit=0)
     sender = world.connect().sender()
-    for _ in range(TAKEN_WITH_TEN):
+    for _ in range(BACKLOG):
         assert post(sender, LIMIT) == [ACCEPTED]
     post(sender, LIMIT + 1)
-    assert ended_for_size(sender) and world.queue().depth == TAKEN_WITH_TEN and peer.closed == []
+    assert ended_for_size(sender) and world.queue().depth == BACKLOG and peer.closed == []
 
 
-# -- counted -----------------------------------------------------------------------------------------------------------
+# --- Counters
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_each_refusal_counts_once(mode: str) -> None:
+def test_each_rejection_counts_once(mode: str) -> None:
     world = limited(on_oversize=mode)
     denials = world.broker.denials
     for number in range(1, 4):
@@ -530,7 +519,7 @@ def test_each_refusal_counts_once(mode: str) -> None:
     assert (denials.max_message_size_denied, denials.total_denials, vhost.max_message_size_denied) == (0, 0, 0)
 
 
-def test_no_error_shows_what_was_in_the_message() -> None:
+def test_error_does_not_contain_message_content() -> None:
     world = limited(on_oversize="link")
     sender = world.connect().sender()
     post(sender, LIMIT + 1)

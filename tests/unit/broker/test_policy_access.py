@@ -1,4 +1,4 @@
-"""Which addresses a group may use: lists with `*` at the end, patterns of words, and the user's name in both."""
+"""Address access lists: prefix items, word patterns and the ``${user}`` placeholder."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from jmsish.broker.config.acl import AccessList, check_item, check_pattern
         (("prices/eu.*",), "prices/eu.fr", True),
         (("prices/eu.*",), "prices", False),
         (("prices",), "prices/eu.fr", False),
-        # An address with wildcards is a topic of many: all of them have to be allowed.
+        # A wildcard address is allowed only if every address it matches is allowed.
         (("a.*",), "a.#", False),
         (("a*",), "a.#", True),
         (("a.b*",), "a.b.*", True),
@@ -51,14 +51,14 @@ def test_lists(items: tuple[str, ...], address: str, allowed: bool) -> None:
         (("x-${user}-y",), "joe", "x-joe-y", True),
         (("${user}",), "joe*", "joe", False),
         (("${user}",), "joe*", "joe*", True),
-        # Whoever is called like a wildcard has no more by that.
+        # Wildcard characters in a user name grant nothing extra.
         (("${user}",), "*", "*", False),
         (("${user}",), "#", "#", False),
         (("${user}*",), "#", "#", False),
         (("a.${user}",), "#", "a.#", False),
     ],
 )
-def test_the_user_in_lists(items: tuple[str, ...], user: str, address: str, allowed: bool) -> None:
+def test_user_placeholder_in_lists(items: tuple[str, ...], user: str, address: str, allowed: bool) -> None:
     assert AccessList(items=items).predicate_for(user)(address) is allowed
 
 
@@ -102,12 +102,12 @@ def test_patterns(patterns: tuple[str, ...], address: str, allowed: bool) -> Non
         ("${user}", "a.#", "a.b", False),
     ],
 )
-def test_the_user_in_patterns(pattern: str, user: str, address: str, allowed: bool) -> None:
+def test_user_placeholder_in_patterns(pattern: str, user: str, address: str, allowed: bool) -> None:
     assert AccessList(patterns=(pattern,)).predicate_for(user)(address) is allowed
 
 
 @pytest.mark.parametrize("item", ["", "*a", "a*b", "**", "${user}${user}", "${user}.${user}*"])
-def test_items_that_are_refused(item: str) -> None:
+def test_invalid_items(item: str) -> None:
     with pytest.raises(ValueError):
         check_item(item)
 
@@ -115,18 +115,18 @@ def test_items_that_are_refused(item: str) -> None:
 @pytest.mark.parametrize(
     "pattern", ["", "${user}.${user}", "a.${user}.b", "a${user}", "${user}b.c", ".".join("#" * 300)]
 )
-def test_patterns_that_are_refused(pattern: str) -> None:
+def test_invalid_patterns(pattern: str) -> None:
     with pytest.raises(ValueError):
         check_pattern(pattern)
 
 
 @pytest.mark.parametrize("item", ["a", "*", "a*", "${user}", "${user}*", "x-${user}-*", "a.#"])
-def test_items_that_are_taken(item: str) -> None:
+def test_valid_items(item: str) -> None:
     check_item(item)
 
 
 @pytest.mark.parametrize("pattern", ["a", "*", "#", "${user}", "${user}.#", "a/${user}", "a.*.#"])
-def test_patterns_that_are_taken(pattern: str) -> None:
+def test_valid_patterns(pattern: str) -> None:
     check_pattern(pattern)
 
 
@@ -137,26 +137,26 @@ KEYS = st.lists(st.sampled_from(["a", "b", "c"]), min_size=1, max_size=6).map(".
 @given(WORDS, WORDS, KEYS)
 @example("a.*", "a.#", "a")
 @example("#.*", "*", "a")
-def test_what_a_pattern_covers_it_matches(pattern: str, other: str, key: str) -> None:
-    """No subscription collects what its user may not have: whatever the other matches, the pattern does."""
+def test_covering_pattern_matches_superset(pattern: str, other: str, key: str) -> None:
+    """Otherwise a subscription could collect messages that its user may not receive."""
     if covers(normalised(pattern), normalised(other)) and matches(other, key):
         assert matches(pattern, key)
 
 
 @given(WORDS)
-def test_a_pattern_covers_itself(pattern: str) -> None:
+def test_pattern_covers_itself(pattern: str) -> None:
     assert covers(normalised(pattern), normalised(pattern))
 
 
 @given(WORDS, WORDS, KEYS)
-def test_no_address_with_wildcards_is_allowed_where_one_it_stands_for_is_not(item: str, address: str, key: str) -> None:
+def test_wildcard_address_cannot_widen_access(item: str, address: str, key: str) -> None:
     for access in (
         AccessList(items=(f"{item}*",)),
         AccessList(items=(item,)),
         AccessList(patterns=(normalised(item),)),
     ):
         if item == address and access.items:
-            continue  # what is written out is meant
+            continue  # an address that is listed literally is allowed
         is_allowed = access.predicate_for("joe")
         if is_allowed(address) and matches(address, key) and "#" not in item and "*" not in item:
             assert is_allowed(key)

@@ -1,4 +1,4 @@
-"""Who is let in: the order of section 4 of the facts, row by row, with what is counted."""
+"""Connection admission checks, in the order that the broker applies them, and their counters."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ def denials(world: World, vhost: str = "$default") -> VhostDenials:
     return world.broker.denials.vhosts[vhost]
 
 
-def test_without_policy_everybody_is_let_in_and_counted() -> None:
-    """W12: without `vhosts` an open `$default` is implied."""
+def test_default_policy_admits_and_counts_everyone() -> None:
     world = World()
     peer = world.connect(hostname="anything")
     grant = world.broker.admission.evaluate("joe", "1.2.3.4", None)
@@ -26,39 +25,39 @@ def test_without_policy_everybody_is_let_in_and_counted() -> None:
     assert denials(world) == VhostDenials(connections_approved=1, connections_current=1)
     peer.close()
     assert denials(world).connections_current == 0
-    counted = world.broker.denials
-    assert (counted.connections_processed, counted.connections_current, counted.total_denials) == (1, 0, 0)
+    counters = world.broker.denials
+    assert (counters.connections_processed, counters.connections_current, counters.total_denials) == (1, 0, 0)
 
 
-def test_an_open_virtual_host_is_implied_where_only_users_are_configured() -> None:
+def test_users_without_vhosts_get_default_vhost() -> None:
     world = World({"users": {"alice": {"password": "secret"}}})
     assert world.broker.admission.evaluate("alice", "1.2.3.4", "x").vhost == "$default"
 
 
-# --- (1) connections of the whole broker
+# --- Broker connection limit
 
 
-def test_max_connections_of_the_broker_closes_the_socket_without_a_word() -> None:
+def test_broker_limit_closes_socket_silently() -> None:
     world = World({"policy": {"max_connections": 2}})
     first, second = world.connect(), world.connect()
     third = world.connect()
     assert third.connection.closed and third.connection.take_output() == b"" and third.engine.remote is None
-    counted = world.broker.denials
-    assert (counted.connections_processed, counted.connections_denied, counted.connections_current) == (3, 1, 2)
-    assert counted.total_denials == 1 and not first.closed
+    counters = world.broker.denials
+    assert (counters.connections_processed, counters.connections_denied, counters.connections_current) == (3, 1, 2)
+    assert counters.total_denials == 1 and not first.closed
     second.close()
-    assert is_let_in(world.connect()) and counted.connections_current == 2
+    assert is_let_in(world.connect()) and counters.connections_current == 2
     third.cut()
-    assert counted.connections_current == 2
+    assert counters.connections_current == 2
 
 
-def test_max_connections_of_the_broker_counts_who_has_not_opened_yet() -> None:
+def test_broker_limit_counts_pending_connections() -> None:
     world = World({"policy": {"max_connections": 1}})
     world.broker.accept(trusted=False, peer="10.0.0.1:1")
     assert world.broker.accept(trusted=False, peer="10.0.0.1:2").closed
 
 
-# --- (2) the virtual host
+# --- Virtual host
 
 TWO: dict[str, Any] = {
     "vhosts": {
@@ -72,7 +71,7 @@ TWO: dict[str, Any] = {
     ("hostname", "vhost"),
     [("shop", "shop"), ("SHOP.example.com", "shop"), ("fr.eu", "*.eu"), ("other", None), (None, None)],
 )
-def test_the_virtual_host_is_chosen_by_the_hostname_of_the_open(hostname: str | None, vhost: str | None) -> None:
+def test_hostname_selects_vhost(hostname: str | None, vhost: str | None) -> None:
     world = World(TWO)
     peer = world.connect(hostname=hostname)
     assert is_let_in(peer) is (vhost is not None)
@@ -82,12 +81,12 @@ def test_the_virtual_host_is_chosen_by_the_hostname_of_the_open(hostname: str | 
         assert world.broker.denials.connections_denied == world.broker.denials.total_denials == 1
 
 
-def test_who_names_none_gets_the_default_virtual_host() -> None:
+def test_unknown_hostname_uses_default_vhost() -> None:
     world = World({"policy": {"default_vhost": "shop"}, **TWO})
     assert world.connect(hostname="other").connection.grant.vhost == "shop"
 
 
-# --- (3) the group of the user
+# --- User group
 
 GROUPS: dict[str, Any] = {
     "vhosts": {
@@ -100,7 +99,7 @@ GROUPS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize(("user", "name"), [("alice", "staff"), ("carl", "guests"), ("eve", None), ("*", None)])
-def test_a_user_is_in_the_group_that_names_it(user: str, name: str | None) -> None:
+def test_user_gets_listed_group(user: str, name: str | None) -> None:
     world = World(GROUPS)
     peer = as_user(world, user)
     assert is_let_in(peer) is (name is not None)
@@ -110,47 +109,47 @@ def test_a_user_is_in_the_group_that_names_it(user: str, name: str | None) -> No
         assert denials(world).connections_denied == 1
 
 
-def test_a_group_for_everybody_takes_whom_no_other_names() -> None:
+def test_wildcard_group_takes_unlisted_users() -> None:
     world = World(config(GROUPS["vhosts"]["$default"] | {"groups": {**GROUPS["vhosts"]["$default"]["groups"],
                   "all": group()}, "allow_unknown_user": True}))  # fmt: skip
     assert as_user(world, "alice").connection.grant.group == "staff"
     assert as_user(world, "eve").connection.grant.group == "all"
 
 
-def test_unknown_users_fall_into_the_group_default_where_they_are_allowed() -> None:
+def test_allowed_unknown_user_gets_default_group() -> None:
     vhost = {"allow_unknown_user": True, "groups": {"staff": {"users": ["alice"], **OPEN},
              "$default": {**OPEN, "max_senders": 1}}}  # fmt: skip
     grant = as_user(World({"vhosts": {"$default": vhost}}), "eve").connection.grant
     assert (grant.group, grant.max_senders) == ("$default", 1)
 
 
-def test_unknown_users_are_denied_where_they_are_not_allowed_even_with_a_group_default() -> None:
+def test_default_group_requires_allow_unknown_user() -> None:
     vhost = {"groups": {"$default": dict(OPEN)}}
     assert not is_let_in(as_user(World({"vhosts": {"$default": vhost}}), "eve"))
 
 
-def test_where_unknown_users_are_allowed_and_no_group_is_theirs_all_is_open_but_the_policy() -> None:
+def test_implied_default_group_cannot_administer() -> None:
     vhost = {"allow_unknown_user": True, "max_message_size": 5, "groups": {"staff": {"users": ["alice"], **OPEN}}}
     grant = as_user(World({"vhosts": {"$default": vhost}}), "eve").connection.grant
     assert grant.group == "$default" and grant.max_message_size == 5 and grant.may_send_to("a")
     assert not grant.may_administer
 
 
-def test_who_gives_no_name_is_anonymous() -> None:
+def test_user_without_name_is_anonymous() -> None:
     world = World({"vhosts": {"$default": {"groups": {"x": {"users": ["anonymous"], **OPEN}}}}})
     assert world.connect().connection.grant.user == "anonymous"
     assert not is_let_in(as_user(world, "joe"))
 
 
-def test_in_the_process_the_name_that_is_given_is_the_user_for_policy() -> None:
+def test_in_process_user_name_selects_group() -> None:
     assert as_user(World(GROUPS), "alice", trusted=True).connection.grant.group == "staff"
 
 
-# --- (4) the remote host
+# --- Remote host
 
 
 @pytest.mark.parametrize(
-    ("hosts", "peer", "enters"),
+    ("hosts", "peer", "admitted"),
     [
         (["*"], "10.0.0.1:4000", True),
         ([], "10.0.0.1:4000", False),
@@ -162,16 +161,16 @@ def test_in_the_process_the_name_that_is_given_is_the_user_for_policy() -> None:
         ([], "vm://test", False),
     ],
 )
-def test_remote_hosts(hosts: list[str], peer: str, enters: bool) -> None:
+def test_remote_hosts(hosts: list[str], peer: str, admitted: bool) -> None:
     made = world(remote_hosts=hosts)
-    assert is_let_in(made.connect(peer=peer)) is enters
-    assert denials(made).connections_denied == (not enters)
+    assert is_let_in(made.connect(peer=peer)) is admitted
+    assert denials(made).connections_denied == (not admitted)
 
 
-# --- (5) how many are there
+# --- Virtual host connection limits
 
 
-def test_max_connections_of_a_virtual_host() -> None:
+def test_vhost_connection_limit() -> None:
     made = world({"max_connections": 2})
     first = as_user(made, "a", peer="10.0.0.1:1")
     assert is_let_in(first) and is_let_in(as_user(made, "b", peer="10.0.0.2:1"))
@@ -181,9 +180,9 @@ def test_max_connections_of_a_virtual_host() -> None:
     assert is_let_in(as_user(made, "c"))
 
 
-@pytest.mark.parametrize(("vhost", "of_group"), [(2, None), (9, 2), (1, 2)])
-def test_max_connections_per_user_where_the_group_overrides(vhost: int, of_group: int | None) -> None:
-    settings = {} if of_group is None else {"max_connections_per_user": of_group}
+@pytest.mark.parametrize(("vhost", "group_limit"), [(2, None), (9, 2), (1, 2)])
+def test_group_overrides_per_user_limit(vhost: int, group_limit: int | None) -> None:
+    settings = {} if group_limit is None else {"max_connections_per_user": group_limit}
     made = world({"max_connections_per_user": vhost}, **settings)
     joe = [as_user(made, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
     assert [is_let_in(peer) for peer in joe] == [True, True, False]
@@ -192,9 +191,9 @@ def test_max_connections_per_user_where_the_group_overrides(vhost: int, of_group
     assert is_let_in(as_user(made, "joe"))
 
 
-@pytest.mark.parametrize(("vhost", "of_group"), [(2, None), (9, 2), (1, 2)])
-def test_max_connections_per_host_where_the_group_overrides(vhost: int, of_group: int | None) -> None:
-    settings = {} if of_group is None else {"max_connections_per_host": of_group}
+@pytest.mark.parametrize(("vhost", "group_limit"), [(2, None), (9, 2), (1, 2)])
+def test_group_overrides_per_host_limit(vhost: int, group_limit: int | None) -> None:
+    settings = {} if group_limit is None else {"max_connections_per_host": group_limit}
     made = world({"max_connections_per_host": vhost}, **settings)
     here = [as_user(made, f"user{number}", peer=f"10.0.0.1:{number}") for number in range(3)]
     assert [is_let_in(peer) for peer in here] == [True, True, False]
@@ -203,13 +202,13 @@ def test_max_connections_per_host_where_the_group_overrides(vhost: int, of_group
     assert is_let_in(as_user(made, "joe", peer="10.0.0.1:9"))
 
 
-def test_zero_forbids() -> None:
+def test_zero_limit_denies_all() -> None:
     for settings in ({"max_connections": 0}, {"max_connections_per_user": 0}, {"max_connections_per_host": 0}):
         assert not is_let_in(as_user(world(settings)))
 
 
-def test_who_is_denied_is_not_counted_among_those_who_are_there_and_closes_nobody_else() -> None:
-    """Policy is asked before anything is done for the sake of the newcomer."""
+def test_denied_connection_does_not_evict_existing_one() -> None:
+    """Policy is checked before sole-connection enforcement."""
     made = world({"max_connections": 1})
     sole = ("sole-connection-for-container",)
     first = as_user(made, "joe", container_id="same", desired_capabilities=sole)
@@ -220,9 +219,7 @@ def test_who_is_denied_is_not_counted_among_those_who_are_there_and_closes_nobod
 
 
 @pytest.mark.parametrize("settings", [{"users": ["joe"]}, {"max_sessions": 1, "max_senders": 0}])
-def test_a_long_name_of_a_user_does_not_make_a_long_log(
-    settings: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_long_user_name_is_truncated_in_log(settings: dict[str, Any], caplog: pytest.LogCaptureFixture) -> None:
     peer = as_user(world(**settings), "x" * 8000)
     if not peer.closed:
         peer.sender("q")
@@ -232,8 +229,7 @@ def test_a_long_name_of_a_user_does_not_make_a_long_log(
     assert caplog.records and all(len(record.getMessage()) < 1000 for record in caplog.records)
 
 
-def test_what_was_said_before_the_refusal_is_not_done() -> None:
-    """Peers begin and attach without waiting for the answer to their open."""
+def test_frames_pipelined_after_denied_open_are_ignored() -> None:
     made = world(remote_hosts=[])
     peer = made.connect()
     assert not is_let_in(peer) and made.broker.queues() == [] and made.broker.connections() == []
@@ -242,20 +238,18 @@ def test_what_was_said_before_the_refusal_is_not_done() -> None:
 # --- sizes
 
 
-@pytest.mark.parametrize("of_group", [None, 0, 3])
-@pytest.mark.parametrize("of_vhost", [None, 0, 2])
-def test_the_maximum_message_size_is_the_groups_else_the_vhosts_else_the_brokers(
-    of_vhost: int | None, of_group: int | None
-) -> None:
-    """Unset inherits, zero lifts, group over vhost over global: nine combinations."""
-    vhost = {} if of_vhost is None else {"max_message_size": of_vhost}
-    settings = {} if of_group is None else {"max_message_size": of_group}
+@pytest.mark.parametrize("group_limit", [None, 0, 3])
+@pytest.mark.parametrize("vhost_limit", [None, 0, 2])
+def test_most_specific_message_size_wins(vhost_limit: int | None, group_limit: int | None) -> None:
+    """An unset limit is inherited. Zero means unlimited."""
+    vhost = {} if vhost_limit is None else {"max_message_size": vhost_limit}
+    settings = {} if group_limit is None else {"max_message_size": group_limit}
     made = World({"policy": {"max_message_size": 1, "on_oversize": "link"}, **config(vhost, **settings)})
     grant = made.connect().connection.grant
-    assert grant.max_message_size == next(size for size in (of_group, of_vhost, 1) if size is not None)
+    assert grant.max_message_size == next(size for size in (group_limit, vhost_limit, 1) if size is not None)
     assert grant.on_oversize == "link"
 
 
 @pytest.mark.parametrize("size", [1 << 31, 1 << 32, (1 << 63) - 1, (1 << 64) - 1])
-def test_sizes_are_of_64_bits(size: int) -> None:
+def test_message_size_supports_64_bits(size: int) -> None:
     assert world(max_message_size=size).connect().connection.grant.max_message_size == size

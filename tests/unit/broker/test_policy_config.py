@@ -1,4 +1,4 @@
-"""The section `[vhosts]` of a configuration: what is taken, what is refused, and how it is told."""
+"""Parsing and validation of the ``[vhosts]`` section."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ FULL: dict[str, Any] = {
 }  # fmt: skip
 
 
-def test_a_full_one_is_read_and_told_as_it_was_written() -> None:
+def test_full_vhost_round_trips() -> None:
     vhost = BrokerConfig.from_mapping({"vhosts": {"shop": FULL}}).vhosts["shop"]
     groups = {name: each.to_mapping() for name, each in vhost.groups.items()}
     assert {**vhost.to_mapping(), "groups": {**groups, "$default": {}}} == FULL
     assert vhost.groups["$default"] == GroupSettings()
 
 
-def test_the_defaults() -> None:
+def test_defaults() -> None:
     vhost = BrokerConfig.from_mapping({"vhosts": {"shop": {"groups": {"staff": {}}}}}).vhosts["shop"]
     assert vhost == VhostSettings(groups={"staff": GroupSettings()})
     assert (vhost.max_connections, vhost.max_connections_per_user, vhost.max_connections_per_host) == (65535,) * 3
@@ -132,20 +132,20 @@ WRONG: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("config", "words"), WRONG)
-def test_what_is_wrong_is_named_by_its_place(config: dict[str, Any], words: str) -> None:
+def test_error_names_location(config: dict[str, Any], words: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping(config)
     (error,) = raised.value.errors
     assert words in error
 
 
-def test_one_pattern_may_stand_by_itself() -> None:
+def test_single_pattern_can_be_string() -> None:
     read = BrokerConfig.from_mapping(staff(source_pattern="a.#", target_pattern=["a.#"]))
     group = read.vhosts["shop"].groups["staff"]
     assert group.sources == group.targets and group.sources.patterns == ("a.#",)
 
 
-def test_all_of_it_is_told_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     config = {"vhosts": {"shop": {"max_connections": -1, "groups": {"a": {"users": ["joe"], "max_senders": -1},
               "b": {"users": ["joe"], "source": []}}}, "*.x": {"aliases": ["shop"]}}}  # fmt: skip
     with pytest.raises(ConfigurationError) as raised:
@@ -153,7 +153,7 @@ def test_all_of_it_is_told_at_once() -> None:
     assert len(raised.value.errors) == 5
 
 
-def test_an_empty_section_is_as_good_as_none() -> None:
+def test_empty_section_equals_default() -> None:
     assert BrokerConfig.from_mapping({"vhosts": {}}) == BrokerConfig()
     assert OPEN["sources"] == ["*"]
 
@@ -178,8 +178,8 @@ VALUES = st.recursive(
 @example({"exchanges": {"x": {"type": []}}, "bindings": [{"exchange": "x", "queue": "q"}]})
 @example({"policy": {"on_oversize": [], "default_vhost": {}}})
 @example({"vhosts": {"a": {"groups": {"b": {"sources": [[]], "users": [{}]}}}}})
-def test_whatever_a_configuration_is_it_is_taken_or_told_what_is_wrong(config: dict[Any, Any]) -> None:
+def test_arbitrary_input_raises_only_configuration_error(config: dict[Any, Any]) -> None:
     try:
         BrokerConfig.from_mapping(config)
     except ConfigurationError as error:
-        assert error.errors and all(isinstance(sentence, str) and sentence for sentence in error.errors)
+        assert error.errors and all(isinstance(text, str) and text for text in error.errors)

@@ -48,7 +48,7 @@ def test_exact_beats_star_beats_hash(hostname: str | None, vhost: str | None) ->
 
 
 @pytest.mark.parametrize(
-    ("names", "fault"),
+    ("names", "expected"),
     [
         ({"a": ["b"], "b": []}, "[vhosts.a] aliases: 'b' is already a name of the virtual host 'b'"),
         ({"a": ["c"], "b": ["c"]}, "[vhosts.b] aliases: 'c' is already a name of the virtual host 'a'"),
@@ -59,9 +59,9 @@ def test_exact_beats_star_beats_hash(hostname: str | None, vhost: str | None) ->
         ({"a": ["*.x"], "*.x": []}, "conflicts with the virtual host '*.x'"),
     ],
 )
-def test_names_that_are_given_twice_are_refused(names: dict[str, list[str]], fault: str) -> None:
+def test_conflicting_names_are_rejected(names: dict[str, list[str]], expected: str) -> None:
     (found,) = HostnameIndex.validate(names)
-    assert fault in found
+    assert expected in found
     with pytest.raises(ValueError):
         HostnameIndex(names)
 
@@ -104,30 +104,30 @@ def test_remote_hosts(texts: list[str], host: str, inside: bool) -> None:
     ["", "10.0.0", "10.0.0.1-", "-10.0.0.1", "10.0.0.9-10.0.0.1", "10.0.0.1-::1", "a-b", "10.0.0.1/8", "1.2.3.4-5-6",
      "broker.example.com", "10.0.0.*"],
 )  # fmt: skip
-def test_malformed_remote_hosts_are_refused(text: str) -> None:
+def test_malformed_remote_host_is_rejected(text: str) -> None:
     with pytest.raises(ValueError) as raised:
         RemoteHosts.read([text])
     assert repr(text) in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    ("said", "host"),
+    ("text", "host"),
     [("localhost", "127.0.0.1"), (" LocalHost ", "127.0.0.1"), ("10.0.0.7", "10.0.0.7"),
      ("::ffff:10.0.0.7", "10.0.0.7"), ("[::1]", "::1")],
 )  # fmt: skip
-def test_the_host_that_somebody_asks_about(said: str, host: str) -> None:
-    assert normalise_host(said) == host
+def test_normalise_host(text: str, host: str) -> None:
+    assert normalise_host(text) == host
 
 
-@pytest.mark.parametrize("said", ["", "*", "broker.example.com", "10.0.0.0/8", "10.0.0.1:5672"])
-def test_who_asks_about_a_host_by_a_name_that_is_not_looked_up_is_told_so(said: str) -> None:
+@pytest.mark.parametrize("text", ["", "*", "broker.example.com", "10.0.0.0/8", "10.0.0.1:5672"])
+def test_normalise_host_rejects_non_addresses(text: str) -> None:
     with pytest.raises(ValueError, match="names are not looked up"):
-        normalise_host(said)
+        normalise_host(text)
 
 
 @pytest.mark.parametrize("alias", ["::1", "[::1]"])
 @pytest.mark.parametrize("hostname", ["::1", "[::1]"])
-def test_an_address_of_ipv6_may_be_in_brackets(alias: str, hostname: str) -> None:
+def test_ipv6_hostname_can_be_bracketed(alias: str, hostname: str) -> None:
     assert HostnameIndex({"shop": [alias]}).find(hostname) == "shop"
     assert HostnameIndex({"[x]": []}).find("x") is None
 
@@ -145,5 +145,5 @@ def test_an_address_of_ipv6_may_be_in_brackets(alias: str, hostname: str) -> Non
         ("memory", "memory"),
     ],
 )
-def test_the_host_of_a_peer(peer: str, host: str) -> None:
+def test_host_of_peer(peer: str, host: str) -> None:
     assert host_of(peer) == host

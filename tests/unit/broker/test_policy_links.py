@@ -1,4 +1,4 @@
-"""What is granted of frames, sessions and links, row by row, with what is refused, how, and what is counted."""
+"""Policy for frames, sessions, links and messages, and the denial counters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.broker.test_management import request
 
 
 def counted(world: World) -> tuple[int, int, int, int]:
-    """Links denied in all; then of the virtual host: sessions, senders and receivers."""
+    """Return the total of denied links, then the vhost's denied sessions, senders and receivers."""
     found = world.broker.denials.vhosts["$default"]
     assert world.broker.denials.total_denials == world.broker.denials.links_denied + found.sessions_denied
     return world.broker.denials.links_denied, found.sessions_denied, found.senders_denied, found.receivers_denied
@@ -26,14 +26,14 @@ def counted(world: World) -> tuple[int, int, int, int]:
 
 
 @pytest.mark.parametrize(("size", "announced"), [(0, 1 << 17), (512, 512), (4096, 4096), (1 << 20, 1 << 20)])
-def test_max_frame_size_overrides_the_listeners_only_if_it_is_set(size: int, announced: int) -> None:
+def test_max_frame_size_overrides_default_if_set(size: int, announced: int) -> None:
     """DISPATCH-2305."""
     peer = world(max_frame_size=size).connect()
     assert peer.engine.remote is not None and peer.engine.remote.max_frame_size == announced
     assert peer.sender().send("m1") == [[ACCEPTED]]
 
 
-def test_a_frame_over_the_granted_size_is_a_framing_error() -> None:
+def test_oversized_frame_is_framing_error() -> None:
     peer = world(max_frame_size=512).connect()
     sender = peer.sender()
     peer.engine.max_frame_out = 4096
@@ -44,18 +44,18 @@ def test_a_frame_over_the_granted_size_is_a_framing_error() -> None:
     assert error is not None and error.condition == "amqp:connection:framing-error"
 
 
-@pytest.mark.parametrize(("most", "announced"), [(0, 4095), (1, 0), (3, 2), (65536, 65535)])
-def test_max_sessions_is_announced_as_channel_max(most: int, announced: int) -> None:
-    peer = world(max_sessions=most).connect()
+@pytest.mark.parametrize(("limit", "announced"), [(0, 4095), (1, 0), (3, 2), (65536, 65535)])
+def test_max_sessions_is_announced_as_channel_max(limit: int, announced: int) -> None:
+    peer = world(max_sessions=limit).connect()
     assert peer.engine.remote is not None and peer.engine.remote.channel_max == announced
 
 
-def test_a_session_too_many_is_ended_and_the_others_go_on() -> None:
+def test_excess_session_is_ended_alone() -> None:
     made = world(max_sessions=2)
     peer = made.connect()
     peer.begin()
     assert peer.engine.remote is not None
-    peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # a peer that does not look at it
+    peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # ignore the advertised limit
     peer.begin()
     (error,) = peer.ended
     assert told(error) == SESSION and not peer.closed
@@ -63,7 +63,7 @@ def test_a_session_too_many_is_ended_and_the_others_go_on() -> None:
     assert peer.sender().send("m1") == [[ACCEPTED]]
 
 
-def test_a_session_that_ended_makes_room_for_another() -> None:
+def test_ended_session_frees_slot() -> None:
     made = world(max_sessions=2)
     peer = made.connect()
     peer.begin().end()
@@ -82,8 +82,8 @@ def test_a_session_that_ended_makes_room_for_another() -> None:
         ({"max_session_window": 1 << 40}, 2048, 1 << 17),
     ],
 )
-def test_max_session_window_is_flow_control(settings: dict[str, int], frames: int, frame_size: int) -> None:
-    """In octets: so many frames of the largest size, and no frame larger than the window."""
+def test_max_session_window_sets_incoming_window(settings: dict[str, int], frames: int, frame_size: int) -> None:
+    """The setting is in bytes. It is converted to frames and also caps the frame size."""
     made = world(**settings)
     peer = made.connect()
     assert peer.engine.remote is not None and peer.engine.remote.max_frame_size == frame_size
@@ -94,34 +94,33 @@ def test_max_session_window_is_flow_control(settings: dict[str, int], frames: in
     assert sender.send("x" * 250)[0] == [ACCEPTED]
 
 
-# --- how many links
+# --- Link counts
 
 
-@pytest.mark.parametrize("most", [0, 1, 3])
-def test_max_senders(most: int) -> None:
-    """The n-th is allowed, the next refused; one that is detached makes room. Zero forbids (a fault of others)."""
-    made = world(max_senders=most)
+@pytest.mark.parametrize("limit", [0, 1, 3])
+def test_max_senders(limit: int) -> None:
+    made = world(max_senders=limit)
     peer = made.connect()
-    senders = [peer.sender(f"q{number}") for number in range(most)]
+    senders = [peer.sender(f"q{number}") for number in range(limit)]
     assert not any(sender.detached for sender in senders)
     late = peer.sender("late", session=peer.begin())
     assert late.error is not None and told(late.error) == TOO_MANY_LINKS
     assert counted(made) == (1, 0, 1, 0) and {view.name for view in made.broker.queues()} == {
-        f"q{number}" for number in range(most)
+        f"q{number}" for number in range(limit)
     }
     assert not peer.receiver("q0").detached
     if senders:
         senders[0].detach()
         assert not peer.sender("late").detached
         assert peer.sender("later").detached
-        assert not made.connect().sender("q0").detached  # counted for each connection
+        assert not made.connect().sender("q0").detached  # the limit is per connection
 
 
-@pytest.mark.parametrize("most", [0, 1, 3])
-def test_max_receivers(most: int) -> None:
-    made = world(max_receivers=most)
+@pytest.mark.parametrize("limit", [0, 1, 3])
+def test_max_receivers(limit: int) -> None:
+    made = world(max_receivers=limit)
     peer = made.connect()
-    receivers = [peer.receiver(f"q{number}") for number in range(most)]
+    receivers = [peer.receiver(f"q{number}") for number in range(limit)]
     late = peer.receiver("late")
     assert late.error is not None and told(late.error) == TOO_MANY_LINKS
     assert counted(made) == (1, 0, 0, 1) and not peer.sender("q0").detached
@@ -130,7 +129,7 @@ def test_max_receivers(most: int) -> None:
         assert not peer.receiver("late").detached
 
 
-def test_links_that_the_broker_ended_and_those_of_a_session_that_ended_make_room() -> None:
+def test_broker_detach_and_session_end_free_link_slots() -> None:
     made = world(max_senders=1, max_receivers=1)
     peer = made.connect()
     peer.sender("q"), peer.receiver("q")
@@ -143,7 +142,7 @@ def test_links_that_the_broker_ended_and_those_of_a_session_that_ended_make_room
     assert not peer.sender("s").detached and not peer.receiver("s").detached
 
 
-def test_the_coordinator_is_not_counted_and_always_allowed() -> None:
+def test_coordinator_link_is_exempt() -> None:
     peer = world(max_senders=1, targets=["q"]).connect()
     controller = peer.controller()
     txn = controller.declare()
@@ -152,7 +151,7 @@ def test_the_coordinator_is_not_counted_and_always_allowed() -> None:
     assert controller.commit(txn) is None and peer.world.queue().depth == 1
 
 
-# --- which addresses
+# --- Addresses
 
 
 @pytest.mark.parametrize(
@@ -198,7 +197,7 @@ def test_sources(settings: dict[str, Any], address: str, allowed: bool) -> None:
 
 
 @pytest.mark.parametrize(("topic", "allowed"), [("a.b", True), ("a.*", True), ("a.#", False), ("#", False)])
-def test_a_subscription_binds_no_more_than_may_be_received(topic: str, allowed: bool) -> None:
+def test_subscription_pattern_must_be_permitted(topic: str, allowed: bool) -> None:
     made = world(source_pattern=["a.*"])
     receiver = made.connect().receiver(topic, capabilities=("topic",))
     assert receiver.detached is not allowed
@@ -221,10 +220,8 @@ def test_a_subscription_binds_no_more_than_may_be_received(topic: str, allowed: 
         (["amq.fanout", "amq.fanout/a"], "amq.fanout/a", None, True),
     ],
 )
-def test_a_filter_binds_no_more_than_may_be_received(
-    sources: list[str], address: str, key: str | None, allowed: bool
-) -> None:
-    """The key of the address and that of a filter are two bindings: both are asked."""
+def test_binding_filter_must_be_permitted(sources: list[str], address: str, key: str | None, allowed: bool) -> None:
+    """The address key and the filter each create a binding, so both are checked."""
     made = world(sources=sources)
     descriptor = Symbol("apache.org:legacy-amqp-topic-binding:string")
     filter = {} if key is None else {Symbol("wanted"): Described(descriptor, key)}
@@ -235,15 +232,15 @@ def test_a_filter_binds_no_more_than_may_be_received(
 
 
 @pytest.mark.parametrize("targets", [[], ["amq.fanout"]])
-def test_what_goes_nowhere_at_a_dynamic_exchange_goes_no_further_than_its_maker_may_send(targets: list[str]) -> None:
+def test_dynamic_alternate_must_be_permitted_target(targets: list[str]) -> None:
     made = world(targets=targets)
-    wishes = {Symbol("alternate-exchange"): "amq.fanout"}
-    target = Target(dynamic=True, capabilities=("topic",), dynamic_node_properties=wishes)
+    requested = {Symbol("alternate-exchange"): "amq.fanout"}
+    target = Target(dynamic=True, capabilities=("topic",), dynamic_node_properties=requested)
     sender = made.connect().sender(target=target)
     assert sender.detached is (not targets)
 
 
-def test_the_node_answers_into_no_queue_that_its_client_may_not_send_to() -> None:
+def test_management_reply_to_must_be_permitted_target() -> None:
     made = world(may_manage=True, targets=["mine"])
     for name in ("mine", "others"):
         made.broker.declare_queue(name)
@@ -253,8 +250,7 @@ def test_the_node_answers_into_no_queue_that_its_client_may_not_send_to() -> Non
     assert (made.queue("mine").depth, made.queue("others").depth) == (1, 0)
 
 
-def test_a_subscription_is_looked_up_by_name_only_by_who_may_receive_from_its_topic() -> None:
-    """W12: a null source may look up a link by name."""
+def test_subscription_lookup_requires_topic_access() -> None:
     made = World({"vhosts": {"$default": {"groups": {
         "staff": {"users": ["alice"], "remote_hosts": ["*"], "sources": ["news"]},
         "others": {"users": ["*"], "remote_hosts": ["*"], "sources": ["sport"]},
@@ -275,7 +271,7 @@ def test_a_subscription_is_looked_up_by_name_only_by_who_may_receive_from_its_to
 
 
 def subscribed(made: World, user: str, topic: str, end: _End, **options: Any) -> Peer:
-    """A user who subscribes under the name and by the container that all of them use."""
+    """Subscribe as ``user``, with a link name and container id that all users share."""
     peer = as_user(made, user, container_id="desk")
     source = Source(address=topic, durable=2, expiry_policy="never", capabilities=("topic",), **options)
     peer.session.receiver("mine", source=source, target=Target(address="x"), context=end)
@@ -284,12 +280,10 @@ def subscribed(made: World, user: str, topic: str, end: _End, **options: Any) ->
 
 
 @pytest.mark.parametrize(
-    ("sources", "gives_way"), [(["sport"], False), (["sport", "news"], True), (["sport", "amq.topic/news"], True)]
+    ("sources", "replaced"), [(["sport"], False), (["sport", "news"], True), (["sport", "amq.topic/news"], True)]
 )
-def test_a_subscription_gives_way_to_another_only_for_who_may_receive_from_its_topic(
-    sources: list[str], gives_way: bool
-) -> None:
-    """The container-id is what a client says: by it nobody ends the subscription of somebody else with what it has."""
+def test_replacing_subscription_requires_old_topic_access(sources: list[str], replaced: bool) -> None:
+    """Any client can claim a container id, so that alone must not let it delete a subscription."""
     made = World({"vhosts": {"$default": {"groups": {
         "staff": {"users": ["alice"], "remote_hosts": ["*"], "sources": ["news"], "targets": ["*"]},
         "others": {"users": ["*"], "remote_hosts": ["*"], "sources": sources},
@@ -300,12 +294,12 @@ def test_a_subscription_gives_way_to_another_only_for_who_may_receive_from_its_t
     (queue,) = made.broker.queues()
     end = _End()
     subscribed(made, "eve", "sport", end)
-    assert end.detached is not gives_way and (gives_way or told(end.error) == LINK)
-    assert [each.depth for each in made.broker.queues()] == [0 if gives_way else 1]
+    assert end.detached is not replaced and (replaced or told(end.error) == LINK)
+    assert [each.depth for each in made.broker.queues()] == [0 if replaced else 1]
 
 
-def test_refused_links_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """All are counted; ten are told, then the 100th, the 1,000th, each in a short line."""
+def test_link_denial_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
+    """The first ten denials are logged, then the 100th, the 1,000th and so on."""
     made = world(targets=[])
     peer = made.connect()
     for number in range(120):
@@ -324,24 +318,22 @@ class _End:
 # --- dynamic and anonymous
 
 
-def test_refused_sessions_are_told_in_the_log_and_do_not_fill_it(caplog: pytest.LogCaptureFixture) -> None:
-    """The peer hears that policy refuses one, the log why."""
+def test_session_denial_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     made = world(max_sessions=1)
     peer = as_user(made)
     assert peer.engine.remote is not None
-    peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # a peer that does not look at it
+    peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # ignore the advertised limit
     for _ in range(120):
         peer.begin()
-    told = [record.getMessage() for record in caplog.records]
-    assert len(told) == 11 and counted(made)[1] == 120
-    who = "the user 'joe', in the group 'all' of '$default'"
-    assert told[0] == f"a session of memory is denied to {who}: it has 1 sessions; the limit is 1"
-    assert "100 sessions denied" in told[-1]
+    lines = [record.getMessage() for record in caplog.records]
+    assert len(lines) == 11 and counted(made)[1] == 120
+    details = ("session", "memory", "denied", "'joe'", "'all'", "'$default'", "1 sessions", "limit is 1")
+    assert all(detail in lines[0] for detail in details)
+    assert "100 sessions denied" in lines[-1]
 
 
 @pytest.mark.parametrize("allowed", [True, False])
-def test_allow_dynamic_source_is_for_sources_and_targets(allowed: bool) -> None:
-    """W12."""
+def test_allow_dynamic_source_also_covers_targets(allowed: bool) -> None:
     made = world(allow_dynamic_source=allowed)
     peer = made.connect()
     receiver = peer.receiver(None, dynamic=True)
@@ -353,7 +345,7 @@ def test_allow_dynamic_source_is_for_sources_and_targets(allowed: bool) -> None:
     assert len(made.broker.queues()) == (2 if allowed else 0)
 
 
-def test_who_made_a_temporary_queue_may_use_it_by_name_and_others_as_the_lists_say() -> None:
+def test_temporary_queue_owner_bypasses_access_lists() -> None:
     made = world(sources=[], targets=["jmsish.temporary.*"], allow_dynamic_source=True)
     peer = made.connect()
     receiver = peer.receiver(None, dynamic=True)
@@ -362,7 +354,7 @@ def test_who_made_a_temporary_queue_may_use_it_by_name_and_others_as_the_lists_s
     assert not made.connect().sender(name).detached and made.connect().receiver(name).detached
 
 
-def test_who_made_a_temporary_topic_may_use_it_with_any_key_and_others_with_none() -> None:
+def test_temporary_topic_owner_can_use_any_key() -> None:
     made = world(sources=[], targets=[])
     peer, other = made.connect(), made.connect()
     name = peer.receiver(None, dynamic=True, capabilities=("topic",)).link.remote_source.address
@@ -373,7 +365,7 @@ def test_who_made_a_temporary_topic_may_use_it_with_any_key_and_others_with_none
             assert end.error is not None and told(end.error) == LINK
 
 
-def test_a_null_source_that_is_not_dynamic_is_always_refused() -> None:
+def test_source_without_address_is_rejected() -> None:
     assert world().connect().receiver(None).detached
 
 
@@ -387,14 +379,14 @@ def test_allow_anonymous_sender(allowed: bool) -> None:
 
 
 def to(address: str | None, user: str | None = None) -> bytes:
-    said = NULL if user is None else encode_binary(user.encode())
-    return properties(NULL, said, NULL if address is None else encode_string(address))
+    user_id = NULL if user is None else encode_binary(user.encode())
+    return properties(NULL, user_id, NULL if address is None else encode_string(address))
 
 
 @pytest.mark.parametrize(
     "settings", [{"targets": ["orders", "${user}.*"]}, {"target_pattern": ["orders", "${user}.#"]}]
 )
-def test_each_message_of_an_anonymous_sender_is_checked(settings: dict[str, Any]) -> None:
+def test_anonymous_sender_is_checked_per_message(settings: dict[str, Any]) -> None:
     made = world(**settings)
     sender = as_user(made).sender(None)
     addresses = ("orders", "ann.in", "joe.in", "$management", "orders")
@@ -412,7 +404,7 @@ def test_each_message_of_an_anonymous_sender_is_checked(settings: dict[str, Any]
 
 
 @pytest.mark.parametrize("address", ["q", None, "amq.fanout"])
-def test_without_allow_user_id_proxy_a_message_with_the_user_id_of_another_is_rejected(address: str | None) -> None:
+def test_foreign_user_id_is_rejected(address: str | None) -> None:
     made = world(allow_user_id_proxy=False)
     made.broker.declare_queue("q")
     made.broker.exchange("amq.fanout").bind("q")
@@ -428,7 +420,7 @@ def test_without_allow_user_id_proxy_a_message_with_the_user_id_of_another_is_re
 
 
 @pytest.mark.parametrize(
-    "disorder",
+    "payload",
     [
         to(None, "joe") + to(None, "ann") + message("m1"),
         to(None) + to(None, "ann") + message("m1"),
@@ -441,30 +433,30 @@ def test_without_allow_user_id_proxy_a_message_with_the_user_id_of_another_is_re
     ],
     ids=["twice", "behind-none", "behind-the-body", "behind-others", "at-the-end", "behind-data", "very-many", "cut"],
 )
-def test_a_message_in_disorder_has_no_second_user_id_for_other_readers(disorder: bytes) -> None:
-    """Proton takes the last of two properties sections, wherever it stands."""
+def test_misplaced_properties_cannot_spoof_user_id(payload: bytes) -> None:
+    """Proton uses the last properties section, wherever it appears."""
     made = world(allow_user_id_proxy=False)
     sender = as_user(made).sender()
-    (outcome,) = sender.send_octets(disorder)
+    (outcome,) = sender.send_octets(payload)
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:decode-error"
     assert sender.send_octets(encode_described(0x75, b"\xa0\x01m") * 900) == [ACCEPTED]
     assert not sender.detached and made.queue().depth == 1
 
 
-def test_with_allow_user_id_proxy_a_message_may_say_to_be_anothers() -> None:
+def test_user_id_proxy_allows_foreign_user_id() -> None:
     made = world(allow_user_id_proxy=True)
     assert as_user(made).sender().send("m1", properties=to(None, "ann")) == [[ACCEPTED]]
 
 
-def test_who_cannot_hear_of_a_rejection_loses_the_link_rather_than_the_message_unnoticed() -> None:
+def test_presettled_foreign_user_id_detaches_link() -> None:
     made = world(allow_user_id_proxy=False)
     sender = as_user(made).sender()
     sender.send("m1", properties=to(None, "ann"), settled=True)
     assert sender.error is not None and sender.error.condition == "amqp:unauthorized-access"
 
 
-def test_a_message_of_a_transaction_with_the_user_id_of_another_is_told_so_in_it() -> None:
+def test_foreign_user_id_post_is_rejected_in_transaction() -> None:
     made = world(allow_user_id_proxy=False)
     peer = as_user(made)
     controller, sender = peer.controller(), peer.sender()

@@ -1,4 +1,4 @@
-"""Who may create, delete, bind, freeze, purge and manage: by request, on first use, by dynamic nodes, subscriptions."""
+"""Permissions to create, delete, bind, freeze, purge and manage, and the queue count limit."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ REQUESTS: list[tuple[str, str, str, dict[str, Any], Any]] = [
 ]
 
 
-def served(**settings: Any) -> tuple[World, Peer]:
-    """A broker with a queue, an exchange and a binding, and somebody who has all rights but some."""
+def managed_world(**settings: Any) -> tuple[World, Peer]:
+    """Create two queues, an exchange and a binding, and connect with the given permissions."""
     made = world(may_manage=True, **settings)
     for name in ("q", "r"):
         made.broker.declare_queue(name)
@@ -44,29 +44,29 @@ def served(**settings: Any) -> tuple[World, Peer]:
 
 
 def ask(peer: Peer, operation: str, kind: str, body: Any = None, **named: Any) -> tuple[int, str, Any]:
-    _, octets = process_request(peer.world.broker, request(operation, kind, body, **named), peer.connection)
-    assert isinstance(octets, bytes) or octets.done()
-    said = ReceivedMessage(octets if isinstance(octets, bytes) else octets.result())
-    properties = said.application_properties()
-    return properties["statusCode"], properties["statusDescription"], said.body()[1]
+    _, payload = process_request(peer.world.broker, request(operation, kind, body, **named), peer.connection)
+    assert isinstance(payload, bytes) or payload.done()
+    response = ReceivedMessage(payload if isinstance(payload, bytes) else payload.result())
+    properties = response.application_properties()
+    return properties["statusCode"], properties["statusDescription"], response.body()[1]
 
 
-@pytest.mark.parametrize(("right", "operation", "kind", "named", "body"), REQUESTS)
+@pytest.mark.parametrize(("permission", "operation", "kind", "named", "body"), REQUESTS)
 @pytest.mark.parametrize("allowed", [True, False])
-def test_rights_at_the_management_node(
-    right: str, operation: str, kind: str, named: dict[str, Any], body: Any, allowed: bool
+def test_management_operation_requires_permission(
+    permission: str, operation: str, kind: str, named: dict[str, Any], body: Any, allowed: bool
 ) -> None:
-    made, peer = served(**{right: allowed})
-    before = _picture(made)
+    made, peer = managed_world(**{permission: allowed})
+    before = _snapshot(made)
     status, description, _ = ask(peer, operation, kind, body, **named)
     if allowed:
         assert 200 <= status < 300, description
     else:
-        assert status == 403 and right in description and "'anonymous'" in description
-        assert _picture(made) == before
+        assert status == 403 and permission in description and "'anonymous'" in description
+        assert _snapshot(made) == before
 
 
-def _picture(made: World) -> Any:
+def _snapshot(made: World) -> Any:
     broker = made.broker
     return (
         [(view.name, view.settings, view.redirected_to) for view in broker.queues()],
@@ -74,18 +74,18 @@ def _picture(made: World) -> Any:
     )
 
 
-def test_every_operation_of_the_node_asks_for_a_right_or_only_looks() -> None:
+def test_required_permissions_cover_all_mutations() -> None:
     changing = {operation for _, operation, _, _, _ in REQUESTS} | {"THAW", "CANCEL", "bind", "unbind"}
     assert set(REQUIRED_PERMISSIONS) == changing
 
 
 @pytest.mark.parametrize("operation", ["READ", "QUERY"])
-def test_who_may_only_look_is_served(operation: str) -> None:
-    _, peer = served(**dict.fromkeys(set(REQUIRED_PERMISSIONS.values()), False))
+def test_reading_needs_no_permission(operation: str) -> None:
+    _, peer = managed_world(**dict.fromkeys(set(REQUIRED_PERMISSIONS.values()), False))
     assert ask(peer, operation, "queue", name="q")[0] == 200
 
 
-LEADING: list[tuple[str, str, dict[str, Any], Any]] = [
+BYPASSING: list[tuple[str, str, dict[str, Any], Any]] = [
     ("CREATE", "queue", {"name": "joe.new"}, {"dead_letter": "others"}),
     ("UPDATE", "queue", {"name": "joe.q"}, {"expiry_address": "others"}),
     ("CREATE", "exchange", {"name": "joe.x"}, {"exchange_type": "topic", "alternate": "prices"}),
@@ -100,7 +100,7 @@ LEADING: list[tuple[str, str, dict[str, Any], Any]] = [
     ("CREATE", "binding", {"name": "prices/joe.q/k"}, None),
     ("bind", "org.apache.qpid.Exchange", {"name": "prices"}, {"destination": "joe.q", "bindingKey": "k"}),
 ]
-"""What would lead messages past the lists of one who may use the node."""
+"""Requests that would route messages around the user's access lists."""
 NARROW = ["joe.*", "mine", "news/eu.*", "$management"]
 
 
@@ -113,14 +113,12 @@ def narrow(**settings: Any) -> tuple[World, Peer]:
     return made, as_user(made)
 
 
-@pytest.mark.parametrize(("operation", "kind", "named", "body"), LEADING)
-def test_nothing_is_led_by_request_where_one_may_not_receive_or_send(
-    operation: str, kind: str, named: dict[str, Any], body: Any
-) -> None:
+@pytest.mark.parametrize(("operation", "kind", "named", "body"), BYPASSING)
+def test_management_cannot_bypass_access_lists(operation: str, kind: str, named: dict[str, Any], body: Any) -> None:
     made, peer = narrow()
-    before = _picture(made)
+    before = _snapshot(made)
     status, description, _ = ask(peer, operation, kind, body, **named)
-    assert status == 403 and "'joe'" in description and _picture(made) == before
+    assert status == 403 and "'joe'" in description and _snapshot(made) == before
     made, peer = narrow(may_manage=True)
     status, description, _ = ask(peer, operation, kind, body, **named)
     assert 200 <= status < 300, description
@@ -136,12 +134,12 @@ def test_nothing_is_led_by_request_where_one_may_not_receive_or_send(
         ("BIND", "exchange", {"name": "news"}, {"queue": "joe.q", "key": "eu.fr"}),
     ],
 )
-def test_what_stays_within_the_lists_is_led(operation: str, kind: str, named: dict[str, Any], body: Any) -> None:
+def test_routing_within_access_lists_is_allowed(operation: str, kind: str, named: dict[str, Any], body: Any) -> None:
     status, description, _ = ask(narrow()[1], operation, kind, body, **named)
     assert 200 <= status < 300, description
 
 
-# --- the node itself
+# --- Access to the management node
 
 
 @pytest.mark.parametrize(
@@ -155,7 +153,7 @@ def test_what_stays_within_the_lists_is_led(operation: str, kind: str, named: di
         ({"sources": ["$management"], "targets": ["$management"]}, True),
     ],
 )
-def test_may_manage_lets_into_the_node_or_else_the_lists_do(settings: dict[str, Any], allowed: bool) -> None:
+def test_may_manage_overrides_access_lists(settings: dict[str, Any], allowed: bool) -> None:
     made = world(**settings)
     peer = made.connect()
     sender, receiver = peer.sender("$management"), peer.receiver("$management")
@@ -167,10 +165,10 @@ def test_may_manage_lets_into_the_node_or_else_the_lists_do(settings: dict[str, 
     assert (relayed[0][0] == ACCEPTED) is allowed
 
 
-# --- what is made without a request
+# --- Implicit creation
 
 
-def test_without_may_create_a_queue_has_to_be_there() -> None:
+def test_auto_create_requires_may_create() -> None:
     made = world(may_create=False)
     made.broker.declare_queue("there")
     peer = made.connect()
@@ -180,13 +178,13 @@ def test_without_may_create_a_queue_has_to_be_there() -> None:
         assert "may_create" in (end.error.description or "")
     assert counted(made) == (2, 0, 1, 1)
     anonymous = peer.sender(None)
-    answers = [anonymous.send("m", properties=to(name))[0][0] for name in ("there", "new")]
-    assert answers[0] == ACCEPTED and isinstance(answers[1], Rejected) and answers[1].error is not None
-    assert answers[1].error.condition == "amqp:unauthorized-access" and not anonymous.detached
+    replies = [anonymous.send("m", properties=to(name))[0][0] for name in ("there", "new")]
+    assert replies[0] == ACCEPTED and isinstance(replies[1], Rejected) and replies[1].error is not None
+    assert replies[1].error.condition == "amqp:unauthorized-access" and not anonymous.detached
     assert [view.name for view in made.broker.queues()] == ["there"]
 
 
-def test_without_may_create_there_are_no_dynamic_nodes() -> None:
+def test_dynamic_node_requires_may_create() -> None:
     made = world(may_create=False)
     peer = made.connect()
     for end in (peer.receiver(None, dynamic=True), peer.sender(target=Target(dynamic=True))):
@@ -200,7 +198,7 @@ def durable(peer: Peer, topic: str = "news", policy: str = "never") -> Any:
 
 
 @pytest.mark.parametrize("missing", ["may_create", "may_bind"])
-def test_a_durable_subscription_is_created_and_bound_and_one_that_goes_with_its_link_is_not(missing: str) -> None:
+def test_only_durable_subscribe_needs_create_and_bind(missing: str) -> None:
     made = world(**{missing: False})
     peer = made.connect()
     refused = durable(peer)
@@ -209,7 +207,7 @@ def test_a_durable_subscription_is_created_and_bound_and_one_that_goes_with_its_
     assert not durable(peer, policy="link-detach").detached
 
 
-def test_a_durable_subscription_that_is_there_may_be_read_without_these_rights() -> None:
+def test_resuming_subscription_needs_no_create_or_bind() -> None:
     made = World(config({"groups": {
         "maker": {**group(), "users": ["alice"]}, "reader": {**group(may_create=False, may_bind=False)},
     }}))  # fmt: skip
@@ -229,14 +227,14 @@ class _End:
     arrived: list[Any] = []
 
 
-# --- how many queues
+# --- Queue count
 
 
 def limited(**policy: Any) -> World:
     return World({"policy": {"max_queues": 2, **policy}, "queues": {"one": {}}})
 
 
-def test_max_queues_refuses_the_next_one_however_it_would_be_made() -> None:
+def test_max_queues_applies_to_every_way_of_creation() -> None:
     made = limited()
     peer = made.connect()
     assert not peer.sender("two").detached
@@ -255,8 +253,7 @@ def test_max_queues_refuses_the_next_one_however_it_would_be_made() -> None:
     assert not peer.sender("three").detached
 
 
-def test_who_manages_needs_no_queue_and_no_right_to_make_one() -> None:
-    """A broker with all the queues it may have, and a group that may make none, are managed as others are."""
+def test_management_replies_need_no_queue() -> None:
     made = World(
         {
             "policy": {"max_queues": 1},
@@ -265,22 +262,22 @@ def test_who_manages_needs_no_queue_and_no_right_to_make_one() -> None:
         }
     )
     peer = made.connect()
-    answers = peer.receiver("$management", credit=9, target=Target(address="me"))
+    replies = peer.receiver("$management", credit=9, target=Target(address="me"))
     sender = peer.sender("$management")
     sender.send_octets(request("DELETE", "queue", name="one", reply_to="me"))
     sender.send_octets(request("QUERY", "queue", reply_to="me"))
-    deleted, queried = (ReceivedMessage(delivery.payload) for delivery in answers.take())
+    deleted, queried = (ReceivedMessage(delivery.payload) for delivery in replies.take())
     assert deleted.application_properties()["statusCode"] == 204
-    assert queried.body()[1]["results"] == [] == made.broker.queues(), "nor is there a queue that others could see"
+    assert queried.body()[1]["results"] == [] == made.broker.queues(), "the reply queue is not listed"
     assert made.connect().receiver("$management").detached is False
-    answers.detach(closed=False)
+    replies.detach(closed=False)
     assert not peer.connection.temporaries and next(iter(peer.connection.reply_queues.values())).deleted
     again = peer.receiver("$management", credit=9, target=Target(address="me"))
     sender.send_octets(request("QUERY", "queue", reply_to="me"))
     assert len(again.take()) == 1
 
 
-def test_max_queues_does_not_lose_dead_letters() -> None:
+def test_dead_letter_queue_is_exempt_from_max_queues() -> None:
     made = limited(max_queues=1)
     made.broker.declare_queue("one", max_delivery_attempts=1)
     peer = made.connect()
@@ -290,8 +287,7 @@ def test_max_queues_does_not_lose_dead_letters() -> None:
     assert made.bodies("DLQ") == ["m1"]
 
 
-def test_a_subscription_that_would_be_made_anew_is_not_lost_for_want_of_a_queue() -> None:
-    """Another topic under its name: the old one goes as the new one comes, so there is room."""
+def test_subscription_can_be_replaced_at_max_queues() -> None:
     made = limited()
     peer = made.connect(container_id="desk")
     for topic in ("news", "sport"):

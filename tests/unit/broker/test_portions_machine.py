@@ -1,7 +1,7 @@
-"""Long jobs between whose portions anything may happen: nobody loses a message, nobody has one that another has.
+"""Stateful test: no message is lost or delivered to two receivers, whatever happens between batches.
 
-No rule carries what it began to its end: a step of the broker is a rule of its own. What is said of a message is noted
-when it is said, so at each moment the broker may have done that or not, and in the end it has.
+Stepping the broker is a rule of its own, so other rules leave their work unfinished. The model records an outcome
+when it is sent; the broker may apply it at any later step.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ QUEUES = ("q", "r")
 
 
 @dataclass
-class Line:
-    """A receiver, what it has and has said nothing of, and its queue."""
+class ModelLink:
+    """A receiver, its queue and its unsettled deliveries."""
 
     peer: Peer
     receiver: Receiver
@@ -31,18 +31,18 @@ class Line:
     held: list[tuple[Any, str]] = field(default_factory=list)
 
 
-class BetweenPortions(RuleBasedStateMachine):
+class BatchingMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.world = World({"queues": {name: {"dead_letter": f"dead-{name}"} for name in QUEUES}}, portion=2)
         self.sender = {name: self.world.connect().sender(name) for name in QUEUES}
         self.sent: dict[str, list[str]] = {name: [] for name in QUEUES}
         self.maybe_gone: set[str] = set()
-        """Acknowledged."""
+        """Accepted by a receiver, but possibly not yet removed."""
         self.maybe_dead: set[str] = set()
-        self.holder: dict[str, Line] = {}
-        """Who has a message, by what the receivers know."""
-        self.lines: list[Line] = []
+        self.holder: dict[str, ModelLink] = {}
+        """The receiver that holds each message, as the clients see it."""
+        self.links: list[ModelLink] = []
         self.ttl_over = 0.0
         for number in range(3):
             self.attach(number, number)
@@ -62,10 +62,10 @@ class BetweenPortions(RuleBasedStateMachine):
 
     @rule(pick=picks, which=picks)
     def attach(self, pick: int, which: int) -> None:
-        if len(self.lines) >= 5:
+        if len(self.links) >= 5:
             return
-        if self.lines and pick % 2:
-            peer = self.lines[pick % len(self.lines)].peer
+        if self.links and pick % 2:
+            peer = self.links[pick % len(self.links)].peer
             session = peer.engine.begin()
         else:
             peer = Peer(self.world, f"client-{pick}-{len(self.world.peers)}")
@@ -74,52 +74,52 @@ class BetweenPortions(RuleBasedStateMachine):
         name = QUEUES[which % 2]
         receiver = Receiver(peer, session, name, {"default_outcome": (RELEASED, MODIFIED_FAILED)[which % 2]})
         peer.speak()
-        self.lines.append(Line(peer, receiver, name))
+        self.links.append(ModelLink(peer, receiver, name))
 
     @rule(pick=picks, credit=st.integers(1, 8))
     def flow(self, pick: int, credit: int) -> None:
-        if self.lines:
-            line = self.lines[pick % len(self.lines)]
-            line.receiver.flow(credit, run=False)
-            line.peer.speak()
+        if self.links:
+            link = self.links[pick % len(self.links)]
+            link.receiver.flow(credit, run=False)
+            link.peer.speak()
 
     @rule(pick=picks, number=st.integers(1, 9), outcome=st.sampled_from(OUTCOMES), whole=st.booleans())
     def dispose(self, pick: int, number: int, outcome: DeliveryState, whole: bool) -> None:
-        lines = [line for line in self.lines if line.held]
-        if not lines:
+        links = [link for link in self.links if link.held]
+        if not links:
             return
-        line = lines[pick % len(lines)]
-        chosen = line.held if whole else line.held[:number]
-        line.held = line.held[len(chosen) :]
+        link = links[pick % len(links)]
+        chosen = link.held if whole else link.held[:number]
+        link.held = link.held[len(chosen) :]
         for delivery, body in chosen:
-            line.receiver.session.disposition(delivery, outcome, True)
+            link.receiver.session.disposition(delivery, outcome, True)
             if outcome == ACCEPTED:
                 self.maybe_gone.add(body)
             elif isinstance(outcome, Rejected):
                 self.maybe_dead.add(body)
             del self.holder[body]
-        line.peer.speak()
+        link.peer.speak()
 
     @rule(pick=picks, how=st.sampled_from(("link", "session", "cut", "close", "forced")))
     def end(self, pick: int, how: str) -> None:
-        if not self.lines:
+        if not self.links:
             return
-        line = self.lines[pick % len(self.lines)]
-        same = [each for each in self.lines if each.peer is line.peer]
+        link = self.links[pick % len(self.links)]
+        same = [each for each in self.links if each.peer is link.peer]
         if how in ("link", "session"):
-            session = line.receiver.session
-            (line.receiver.link.detach if how == "link" else session.end)()
-            same = [line] if how == "link" else [each for each in same if each.receiver.session is session]
-            line.peer.speak()
+            session = link.receiver.session
+            (link.receiver.link.detach if how == "link" else session.end)()
+            same = [link] if how == "link" else [each for each in same if each.receiver.session is session]
+            link.peer.speak()
         elif how == "forced":
-            line.peer.connection.close(None)
+            link.peer.connection.close(None)
         else:
-            line.peer.engine.close()
-            line.peer.speak() if how == "close" else line.peer.connection.receive_eof()
+            link.peer.engine.close()
+            link.peer.speak() if how == "close" else link.peer.connection.receive_eof()
         if how in ("cut", "forced"):
-            line.peer.cut_off = True
+            link.peer.cut_off = True
         for each in same:
-            self.lines.remove(each)
+            self.links.remove(each)
             for _, body in each.held:
                 del self.holder[body]
             each.held = []
@@ -128,11 +128,11 @@ class BetweenPortions(RuleBasedStateMachine):
     def step(self, number: int) -> None:
         for _ in range(number):
             self.world.broker.step()
-            self._hear()
+            self._collect_deliveries()
 
     @rule(seconds=st.sampled_from((0.0, 0.5, 2.0)))
     def pass_time(self, seconds: float) -> None:
-        """A closed link has a second, and then it gives back."""
+        """Advance the grace period after which closed links requeue their deliveries."""
         self.world.monotonic += seconds
         for peer in self.world.peers:
             peer.connection.tick(self.world.monotonic)
@@ -143,47 +143,47 @@ class BetweenPortions(RuleBasedStateMachine):
         alive = {body for name in QUEUES for body in self.world.bodies(name, acquired=True)}
         assert not alive & self.maybe_gone and not alive & self.maybe_dead
         assert alive == {body for name in QUEUES for body in self.sent[name]} - self.maybe_gone - self.maybe_dead
-        held = [body for line in self.lines for _, body in line.held]
+        held = [body for link in self.links for _, body in link.held]
         assert sum(self.world.depth(name)[1] for name in QUEUES) == len(held) and len(set(held)) == len(held)
 
-    # --- what holds
+    # --- Invariants
 
-    def _hear(self) -> None:
+    def _collect_deliveries(self) -> None:
         for peer in self.world.peers:
             peer.hear()
-        for line in self.lines:
-            for delivery in line.receiver.take():
+        for link in self.links:
+            for delivery in link.receiver.take():
                 body = body_of(delivery.payload)
                 assert body not in self.holder, f"{body} came to a second receiver"
                 assert body not in self.maybe_gone | self.maybe_dead
-                self.holder[body] = line
-                line.held.append((delivery, body))
+                self.holder[body] = link
+                link.held.append((delivery, body))
 
     def _settle(self) -> None:
         moved = True
         while moved or self.world.broker.unfinished:
             moved = sum(peer.speak() for peer in self.world.peers) > 0
             self.world.broker.step()
-            self._hear()
+            self._collect_deliveries()
         for seconds in (0.0, 2.0):
             self.pass_time(seconds)
         while self.world.broker.unfinished:
             self.world.broker.step()
-            self._hear()
+            self._collect_deliveries()
         self.world.run()
-        self._hear()
+        self._collect_deliveries()
 
     @invariant()
     def each_message_is_in_one_place(self) -> None:
         names = {view.name for view in self.world.broker.queues()}
         for name in QUEUES:
             view = self.world.queue(name)
-            there = self.world.bodies(name, acquired=True)
+            queued = self.world.bodies(name, acquired=True)
             dead = self.world.bodies(f"dead-{name}") if f"dead-{name}" in names else []
-            # What is to be buried stands in its queue until it is.
-            assert view.depth == view.available + view.acquired == len(there)
-            assert len(there) + len(dead) == len({*there, *dead})
-            missing = set(self.sent[name][: view.enqueued]) - set(there) - set(dead)
+            # A rejected message stays in its queue until it is dead-lettered.
+            assert view.depth == view.available + view.acquired == len(queued)
+            assert len(queued) + len(dead) == len({*queued, *dead})
+            missing = set(self.sent[name][: view.enqueued]) - set(queued) - set(dead)
             assert missing <= self.maybe_gone and set(dead) <= self.maybe_dead
 
     def teardown(self) -> None:
@@ -192,7 +192,7 @@ class BetweenPortions(RuleBasedStateMachine):
         assert all(self.world.depth(name)[1] == 0 for name in QUEUES)
 
 
-BetweenPortions.TestCase.settings = settings(
+BatchingMachine.TestCase.settings = settings(
     max_examples=examples(60), stateful_step_count=50, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-TestBetweenPortions = BetweenPortions.TestCase
+TestBatchingMachine = BatchingMachine.TestCase

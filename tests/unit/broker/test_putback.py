@@ -1,4 +1,4 @@
-"""Put-back at the original place, on the wire: redelivery (a) K, 169-181, and the traps of (b.6) at the broker."""
+"""Requeued messages return to their original position."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, Deliv
 from tests.support.broker.world import World, in_transaction
 
 
-def test_s169_one_range_disposition_for_several(world: World) -> None:
+def test_range_release_keeps_order(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2", "m3", "m4", "m5", "m6")
     a = peer.receiver(credit=5)
     held = a.take()
-    # One flow is one batch: B waits with credit for 2 when the range comes, and m6 is taken first of all.
+    # b takes m6 and is waiting with credit for two when the range is released.
     b = world.connect().receiver(credit=1)
     assert b.receive() == ["m6"]
     b.flow(2)
@@ -24,7 +24,7 @@ def test_s169_one_range_disposition_for_several(world: World) -> None:
 
 
 @pytest.mark.parametrize("outcome", [RELEASED, MODIFIED_FAILED, None])
-def test_s170_shuffled_releases(world: World, outcome: DeliveryState | None) -> None:
+def test_shuffled_releases_restore_order(world: World, outcome: DeliveryState | None) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2", "m3", "m4", "m5")
     a = peer.receiver(credit=5)
@@ -35,7 +35,7 @@ def test_s170_shuffled_releases(world: World, outcome: DeliveryState | None) -> 
     assert peer.receiver().drain() == [f"m{number}{mark}" for number in range(1, 6)]
 
 
-def test_s171_two_links_released_one_after_the_other(world: World) -> None:
+def test_releases_from_two_links_restore_order(world: World) -> None:
     peer = world.connect()
     a, b = peer.receiver(), peer.receiver()
     sender = peer.sender()
@@ -49,7 +49,7 @@ def test_s171_two_links_released_one_after_the_other(world: World) -> None:
     assert peer.receiver().drain() == list("123456")
 
 
-def test_s172_a_discharge_puts_back_as_one_step(world: World) -> None:
+def test_rollback_requeues_atomically(world: World) -> None:
     peer, other = world.connect(), world.connect()
     peer.sender().send("1", "2", "3")
     controller = peer.controller()
@@ -62,8 +62,7 @@ def test_s172_a_discharge_puts_back_as_one_step(world: World) -> None:
     assert a.receive(2) == ["2+1", "3+1"]
 
 
-def test_s173_put_back_behind_a_moved_cursor(world: World) -> None:
-    """A consumer that has looked past message 2, barred for it then, gets it once it may."""
+def test_requeue_behind_scan_position(world: World) -> None:
     peer = world.connect()
     peer.sender().send("1", "2", "3")
     a, b = peer.receiver(), peer.receiver()
@@ -76,7 +75,7 @@ def test_s173_put_back_behind_a_moved_cursor(world: World) -> None:
     assert b.drain() == ["2", "3"]
 
 
-def test_s174_new_arrivals_during_the_put_back(world: World) -> None:
+def test_rolled_back_messages_precede_new_arrivals(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("m1", "m2")
@@ -89,7 +88,7 @@ def test_s174_new_arrivals_during_the_put_back(world: World) -> None:
     assert peer.receiver().drain() == ["m1+1", "m2+1", "m3"]
 
 
-def test_s176_priority_and_put_back(world: World) -> None:
+def test_requeue_respects_priority(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("m1", "m2", "m3", priority=4)
@@ -105,7 +104,7 @@ def test_s176_priority_and_put_back(world: World) -> None:
     assert peer.receiver().drain() == ["m4", "m1+1", "m2", "m3"]
 
 
-def test_s177_expired_while_acquired(world: World) -> None:
+def test_expired_while_acquired(world: World) -> None:
     world.broker.declare_queue("q", expiry_address="late")
     peer = world.connect()
     peer.sender().send("m1", ttl=1000)
@@ -119,7 +118,7 @@ def test_s177_expired_while_acquired(world: World) -> None:
     assert world.bodies("late") == ["m1"]
 
 
-def test_s180_clean_detach_after_dispositions(world: World) -> None:
+def test_dispositions_before_detach_apply(world: World) -> None:
     peer = world.connect()
     peer.sender().send("1", "2", "3", "4")
     receiver = peer.receiver(credit=4, default_outcome=MODIFIED_FAILED)
@@ -132,7 +131,7 @@ def test_s180_clean_detach_after_dispositions(world: World) -> None:
     assert peer.receiver().drain() == ["1+1", "2+1", "3", "4"]
 
 
-def test_s181_connection_drop_counts_for_all_and_never_dead_letters(world: World) -> None:
+def test_connection_loss_counts_but_never_dead_letters(world: World) -> None:
     world.broker.declare_queue("q", max_delivery_attempts=2)
     world.connect().sender().send("1", "2", "3", "4")
     for drops in range(4):
@@ -144,8 +143,7 @@ def test_s181_connection_drop_counts_for_all_and_never_dead_letters(world: World
     assert world.depth() == (4, 0)
 
 
-def test_put_back_while_another_holds_credit_wakes_once_from_the_lowest(world: World) -> None:
-    """Releases of two sessions and a rollback in one batch of input: who waits sees the lowest first."""
+def test_requeues_in_one_read_dispatch_in_order(world: World) -> None:
     peer = world.connect()
     peer.sender().send("1", "2", "3", "4")
     second = peer.begin()
@@ -162,7 +160,7 @@ def test_put_back_while_another_holds_credit_wakes_once_from_the_lowest(world: W
     assert waiting.receive() == ["1+1", "2+1", "3", "4"]
 
 
-def test_detach_without_close_keeps_deliveries_with_the_session(world: World) -> None:
+def test_non_closing_detach_keeps_deliveries_acquired(world: World) -> None:
     peer = world.connect()
     peer.sender().send("1", "2")
     session = peer.begin()
@@ -179,8 +177,8 @@ def test_detach_without_close_keeps_deliveries_with_the_session(world: World) ->
     assert peer.receiver().drain() == ["1", "2+1"]
 
 
-def test_closed_link_leaves_a_second_for_dispositions(world: World) -> None:
-    """118: a client that closes the link first and releases afterwards."""
+def test_closed_link_accepts_dispositions_for_one_second(world: World) -> None:
+    """Some clients close the link first and release its deliveries afterwards."""
     peer = world.connect()
     peer.sender().send("1", "2", "3")
     receiver = peer.receiver(credit=3, default_outcome=MODIFIED_FAILED)
@@ -200,7 +198,7 @@ def test_closed_link_leaves_a_second_for_dispositions(world: World) -> None:
     assert world.queue().depth == 2
 
 
-def test_session_end_applies_the_default_outcome_at_once(world: World) -> None:
+def test_session_end_applies_default_outcome(world: World) -> None:
     peer = world.connect()
     peer.sender().send("1", "2")
     session = peer.begin()
@@ -211,27 +209,27 @@ def test_session_end_applies_the_default_outcome_at_once(world: World) -> None:
     assert peer.receiver().drain() == ["1", "2+1"]
 
 
-def test_competing_consumers_are_served_in_turn(world: World) -> None:
+def test_competing_consumers_are_round_robin(world: World) -> None:
     peers = [world.connect() for _ in range(3)]
     receivers = [peer.receiver(credit=10) for peer in peers]
     world.connect().sender().send(*"123456")
     assert [receiver.receive() for receiver in receivers] == [["1", "4"], ["2", "5"], ["3", "6"]]
 
 
-def test_s156_priority_order(world: World) -> None:
+def test_priority_order(world: World) -> None:
     sender = world.connect().sender()
     for body, priority in zip("abcdefghij", (0, 1, 1, 3, 3, 5, 5, 7, 7, 9), strict=True):
         sender.send(body, priority=priority)
     assert world.connect().receiver().drain() == ["j", "h", "i", "f", "g", "d", "e", "b", "c", "a"]
 
 
-def test_s155_what_is_prefetched_is_held(world: World) -> None:
+def test_prefetched_messages_are_acquired(world: World) -> None:
     world.connect().sender().send(*"123456")
     world.connect().receiver(credit=3)
     assert world.connect().receiver().drain() == ["4", "5", "6"]
 
 
-def test_commit_order_decides_not_send_order(world: World) -> None:
+def test_queue_order_follows_commit_order(world: World) -> None:
     one, two = world.connect(), world.connect()
     controller_one, controller_two = one.controller(), two.controller()
     txn_one, txn_two = controller_one.declare(), controller_two.declare()

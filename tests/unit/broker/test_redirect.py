@@ -1,7 +1,4 @@
-"""Queue redirect: two queues are paired, what is sent to either goes into the other, and back at the end (QPID-4650).
-
-The numbers are those of the cases of qpid-cpp's own test of it.
-"""
+"""Queue redirect: two paired queues receive each other's messages until the redirect ends (QPID-4650)."""
 
 from __future__ import annotations
 
@@ -36,24 +33,24 @@ def names(world: World) -> list[str | None]:
     return [world.queue(name).redirected_to for name in "abc"]
 
 
-# --- refusals
+# --- Errors
 
 
 @pytest.mark.parametrize("pair", [("none", "b"), ("a", "none"), (None, "b"), ("a", 3)])
-def test_010_020_unknown_queues_are_refused(world: World, pair: tuple[Any, Any]) -> None:
+def test_unknown_queue_is_rejected(world: World, pair: tuple[Any, Any]) -> None:
     with pytest.raises(InvalidDestinationError, match="no queue"):
         world.broker.redirect(*pair)
     assert names(world) == [None] * 3
 
 
-def test_030_a_queue_with_itself_is_refused(world: World) -> None:
+def test_redirect_to_self_is_rejected(world: World) -> None:
     with pytest.raises(ValueError, match="to itself"):
         world.broker.redirect("a", "a")
     assert names(world) == [None] * 3
 
 
 @pytest.mark.parametrize("is_source", [True, False])
-def test_040_050_a_queue_that_goes_with_its_user_is_refused(world: World, is_source: bool) -> None:
+def test_temporary_queue_is_rejected(world: World, is_source: bool) -> None:
     receiver = world.connect().receiver(None, dynamic=True)
     temporary = receiver.link.remote_source.address
     pair = (temporary, "b") if is_source else ("a", temporary)
@@ -62,26 +59,26 @@ def test_040_050_a_queue_that_goes_with_its_user_is_refused(world: World, is_sou
     assert names(world) == [None] * 3
 
 
-def test_nothing_to_end(world: World) -> None:
+def test_ending_missing_redirect_fails(world: World) -> None:
     with pytest.raises(IllegalStateError, match="'a' is not redirected"):
         world.broker.end_redirect("a")
     with pytest.raises(InvalidDestinationError):
         world.broker.end_redirect("none")
 
 
-# --- a pair
+# --- Pairing
 
 
-def test_100_a_pair_is_made_and_ended(world: World) -> None:
+def test_start_and_end_redirect(world: World) -> None:
     world.broker.redirect("a", "b")
     assert names(world) == ["b", "a", None]
     assert world.broker.end_redirect("a") == 0
     assert names(world) == [None] * 3
     world.broker.redirect("b", "a")
-    world.broker.end_redirect("a")  # either of the two will do
+    world.broker.end_redirect("a")  # either queue can end it
 
 
-def test_110_a_second_pair_is_refused(world: World) -> None:
+def test_second_redirect_is_rejected(world: World) -> None:
     world.broker.redirect("a", "b")
     for pair in (("a", "c"), ("c", "a"), ("b", "c"), ("c", "b"), ("a", "b"), ("b", "a")):
         with pytest.raises(IllegalStateError, match="already redirected"):
@@ -89,7 +86,7 @@ def test_110_a_second_pair_is_refused(world: World) -> None:
     assert names(world) == ["b", "a", None]
 
 
-def test_120_140_each_gets_what_is_sent_to_the_other(world: World) -> None:
+def test_queues_swap_incoming_messages(world: World) -> None:
     peer = world.connect()
     to_a, to_b = peer.sender("a"), peer.sender("b")
     to_a.send("a1")
@@ -101,7 +98,7 @@ def test_120_140_each_gets_what_is_sent_to_the_other(world: World) -> None:
     assert receiver.receive() == ["a2", "a3"]
 
 
-def test_at_the_end_each_gets_its_own_back_in_order(world: World) -> None:
+def test_ending_moves_messages_back_in_order(world: World) -> None:
     peer = world.connect()
     to_a, to_b = peer.sender("a"), peer.sender("b")
     to_a.send("a1", "a2")
@@ -117,7 +114,7 @@ def test_at_the_end_each_gets_its_own_back_in_order(world: World) -> None:
 
 
 @pytest.mark.parametrize("deleted", ["a", "b"])
-def test_150_deleting_either_ends_the_pair(world: World, deleted: str) -> None:
+def test_deleting_either_queue_ends_redirect(world: World, deleted: str) -> None:
     peer = world.connect()
     senders = {name: peer.sender(name) for name in "ab"}
     world.broker.redirect("a", "b")
@@ -132,10 +129,10 @@ def test_150_deleting_either_ends_the_pair(world: World, deleted: str) -> None:
     assert senders[deleted].detached and not senders[left].detached
 
 
-# --- whatever brings the messages
+# --- Message sources
 
 
-def test_bindings_lead_to_the_other(world: World) -> None:
+def test_routed_messages_are_redirected(world: World) -> None:
     world.broker.declare_exchange("x", "fanout")
     view = world.broker.exchange("x")
     view.bind("a")
@@ -151,7 +148,7 @@ def test_bindings_lead_to_the_other(world: World) -> None:
 
 
 @pytest.mark.parametrize("when", ["before", "within"])
-def test_a_commit_follows_the_pair_that_is_in_force(world: World, when: str) -> None:
+def test_commit_uses_current_redirect(world: World, when: str) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender("a")
     if when == "before":
@@ -165,7 +162,7 @@ def test_a_commit_follows_the_pair_that_is_in_force(world: World, when: str) -> 
     assert both(world) == ([], ["m1"])
 
 
-def test_a_commit_after_the_end_goes_where_it_was_sent(world: World) -> None:
+def test_commit_after_end_uses_original_queue(world: World) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender("a")
     world.broker.redirect("a", "b")
@@ -176,7 +173,7 @@ def test_a_commit_after_the_end_goes_where_it_was_sent(world: World) -> None:
     assert both(world) == (["m1"], [])
 
 
-def test_dead_letters_go_to_the_other(world: World) -> None:
+def test_dead_letters_are_redirected(world: World) -> None:
     world.broker.declare_queue("q", dead_letter="a")
     world.broker.redirect("a", "b")
     peer = world.connect()
@@ -186,7 +183,7 @@ def test_dead_letters_go_to_the_other(world: World) -> None:
     assert both(world) == ([], ["m1"])
 
 
-def test_a_message_waits_for_its_time_where_it_was_sent(world: World) -> None:
+def test_scheduled_message_is_redirected_when_due(world: World) -> None:
     sender = world.connect().sender("a")
     world.broker.redirect("a", "b")
     sender.transfer(_delayed("m1", 5000))
@@ -209,7 +206,7 @@ def _delayed(body: str, milliseconds: int) -> bytes:
 # --- limits, attempts, expiry, groups
 
 
-def test_the_limits_are_those_of_the_queue_it_goes_into(world: World) -> None:
+def test_target_queue_limits_apply(world: World) -> None:
     world.broker.declare_queue("b", max_messages=1)
     sender = world.connect().sender("a")
     world.broker.redirect("a", "b")
@@ -221,7 +218,7 @@ def test_the_limits_are_those_of_the_queue_it_goes_into(world: World) -> None:
     assert both(world) == (["m1", "m3", "m4"], [])
 
 
-def test_credit_is_that_of_the_queue_it_goes_into(world: World) -> None:
+def test_credit_follows_target_queue(world: World) -> None:
     world.broker.declare_queue("a", max_messages=1, overflow="block")
     sender = world.connect().sender("a")
     sender.send("m1")
@@ -233,7 +230,7 @@ def test_credit_is_that_of_the_queue_it_goes_into(world: World) -> None:
     assert both(world) == (["m1"], ["m2", "m3"])
 
 
-def test_attempts_and_expiry_come_along(world: World) -> None:
+def test_moving_back_keeps_count_and_expiry(world: World) -> None:
     peer = world.connect()
     sender = peer.sender("a")
     world.broker.redirect("a", "b")
@@ -248,7 +245,7 @@ def test_attempts_and_expiry_come_along(world: World) -> None:
     assert world.queue("a").expired == 1 and world.queue("b").expired == 0
 
 
-def test_groups_come_along(world: World) -> None:
+def test_moving_back_keeps_groups(world: World) -> None:
     peer = world.connect()
     sender = peer.sender("a")
     world.broker.redirect("a", "b")
@@ -262,7 +259,7 @@ def test_groups_come_along(world: World) -> None:
     assert one.receive(5) == ["m1", "m2", "m3"]
 
 
-def test_what_somebody_holds_stays_where_it_is(world: World) -> None:
+def test_acquired_messages_are_not_moved(world: World) -> None:
     peer = world.connect()
     sender = peer.sender("a")
     world.broker.redirect("a", "b")
@@ -276,7 +273,7 @@ def test_what_somebody_holds_stays_where_it_is(world: World) -> None:
     assert both(world) == (["m3"], ["m2"]) and world.queue("b").depth == 1
 
 
-def test_consumers_that_wait_are_served(world: World) -> None:
+def test_waiting_consumers_get_moved_messages(world: World) -> None:
     peer = world.connect()
     sender, at_a, at_b = peer.sender("a"), peer.receiver("a", credit=9), peer.receiver("b", credit=1)
     world.broker.redirect("a", "b")
@@ -287,23 +284,23 @@ def test_consumers_that_wait_are_served(world: World) -> None:
     assert at_a.receive() == ["m2"]
 
 
-# --- by request
+# --- Management
 
 
-def test_by_request(world: World) -> None:
-    def ask(**named: Any) -> tuple[int, Any]:
-        octets = process_request(world.broker, request("REDIRECT", "queue", reply_to="r", **named))[1]
-        assert isinstance(octets, bytes)
-        said = ReceivedMessage(octets)
-        return int(said.application_properties()["statusCode"]), said.body()[1]
+def test_redirect_operation(world: World) -> None:
+    def redirect(**named: Any) -> tuple[int, Any]:
+        payload = process_request(world.broker, request("REDIRECT", "queue", reply_to="r", **named))[1]
+        assert isinstance(payload, bytes)
+        response = ReceivedMessage(payload)
+        return int(response.application_properties()["statusCode"]), response.body()[1]
 
-    assert ask(name="a", target="b") == (200, {"redirected_to": "b"})
+    assert redirect(name="a", target="b") == (200, {"redirected_to": "b"})
     world.connect().sender("a").send("m1")
-    assert ask(name="c", target="b")[0] == 409
-    assert ask(name="none", target="b")[0] == ask(name="c", target="none")[0] == 404
-    assert ask(name="c", target="c")[0] == 400
-    assert ask(name="a") == (200, {"redirected_to": None, "moved": 1})
-    assert ask(name="a")[0] == 409
+    assert redirect(name="c", target="b")[0] == 409
+    assert redirect(name="none", target="b")[0] == redirect(name="c", target="none")[0] == 404
+    assert redirect(name="c", target="c")[0] == 400
+    assert redirect(name="a") == (200, {"redirected_to": None, "moved": 1})
+    assert redirect(name="a")[0] == 409
 
 
 # --- under traffic
@@ -312,8 +309,7 @@ STEPS = st.lists(st.sampled_from(["a", "b", "pair", "end", "take a", "take b", "
 
 
 @given(STEPS)
-def test_nothing_is_lost_or_doubled_or_comes_out_of_order(steps: list[str]) -> None:
-    """Whatever is sent, taken, paired and ended: each queue hands out each sender's messages in their order."""
+def test_random_redirects_keep_order_and_count(steps: list[str]) -> None:
     world = World()
     for name in "ab":
         world.broker.declare_queue(name)

@@ -1,4 +1,4 @@
-"""Failures by host: what counts as one host, how long one waits, and how much is remembered."""
+"""Login throttling: host keys, delays and memory bounds."""
 
 from __future__ import annotations
 
@@ -29,40 +29,40 @@ from jmsish.broker.security.throttle import (
         ("", ""),
     ],
 )
-def test_what_is_one_host(peer: str, host: str) -> None:
+def test_throttle_key(peer: str, host: str) -> None:
     assert throttle_key(peer) == host
 
 
-def test_memory_is_bounded_and_the_oldest_are_forgotten() -> None:
-    slowing = LoginThrottle()
+def test_tracked_hosts_are_bounded() -> None:
+    throttle = LoginThrottle()
     for number in range(MAX_HOSTS + 50):
-        slowing.record_attempt(str(number), False, 1.0)
-    assert len(slowing) == MAX_HOSTS
+        throttle.record_attempt(str(number), False, 1.0)
+    assert len(throttle) == MAX_HOSTS
     for _ in range(FREE_FAILURES + 1):
-        slowing.record_attempt("5", False, 1.0)
-    assert len(slowing) == MAX_HOSTS
+        throttle.record_attempt("5", False, 1.0)
+    assert len(throttle) == MAX_HOSTS
 
 
-def test_who_never_failed_is_not_remembered() -> None:
-    slowing = LoginThrottle()
-    assert slowing.record_attempt("h", True, 5.0) == 5.0 and len(slowing) == 0
+def test_host_without_failures_is_not_tracked() -> None:
+    throttle = LoginThrottle()
+    assert throttle.record_attempt("h", True, 5.0) == 5.0 and len(throttle) == 0
 
 
-def test_a_success_is_forgotten_once_its_answer_is_out() -> None:
-    slowing = LoginThrottle()
+def test_host_is_forgotten_after_delayed_success() -> None:
+    throttle = LoginThrottle()
     for _ in range(FREE_FAILURES):
-        slowing.record_attempt("h", False, 0.0)
-    assert slowing.record_attempt("h", True, 0.0) > 0 and len(slowing) == 1
-    assert slowing.record_attempt("h", True, 100.0) == 100.0 and len(slowing) == 0
+        throttle.record_attempt("h", False, 0.0)
+    assert throttle.record_attempt("h", True, 0.0) > 0 and len(throttle) == 1
+    assert throttle.record_attempt("h", True, 100.0) == 100.0 and len(throttle) == 0
 
 
 @given(st.lists(st.tuples(st.booleans(), st.floats(0, 2 * RETENTION_SECONDS)), max_size=60))
-def test_no_answer_is_early_or_later_than_the_longest_delay(attempts: list[tuple[bool, float]]) -> None:
-    slowing, now, failures = LoginThrottle(), 0.0, 0
+def test_delay_stays_within_bounds(attempts: list[tuple[bool, float]]) -> None:
+    throttle, now, failures = LoginThrottle(), 0.0, 0
     for passed, pause in attempts:
         now += pause
-        crowded = slowing.is_blocked("h", now)
-        due = slowing.record_attempt("h", passed, now)
+        blocked = throttle.is_blocked("h", now)
+        due = throttle.record_attempt("h", passed, now)
         assert now <= due <= now + MAX_DELAY
-        assert not (crowded and failures < MAX_PENDING)
+        assert not (blocked and failures < MAX_PENDING)
         failures += not passed

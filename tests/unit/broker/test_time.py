@@ -1,4 +1,4 @@
-"""Time to live, expiry addresses, delayed delivery: by a clock that is moved by hand."""
+"""Time to live, expiry addresses and delayed delivery."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _expiring_at(world: World, seconds: float) -> bytes:
     return properties(*[NULL] * 8, encode_timestamp(round((world.clock.now + seconds) * 1000)))
 
 
-def test_a_message_expires_by_its_ttl(world: World) -> None:
+def test_expiry_by_ttl(world: World) -> None:
     peer = world.connect()
     peer.sender().send("short", ttl=1000)
     peer.sender().send("long", ttl=5000)
@@ -33,7 +33,7 @@ def test_a_message_expires_by_its_ttl(world: World) -> None:
     assert world.queue().expired == 2 and world.queue().depth == 1
 
 
-def test_a_message_expires_by_its_absolute_time(world: World) -> None:
+def test_expiry_by_absolute_time(world: World) -> None:
     sender = world.connect().sender()
     sender.send("m1", properties=_expiring_at(world, 2))
     sender.send("m2", properties=_expiring_at(world, -2))
@@ -44,13 +44,13 @@ def test_a_message_expires_by_its_absolute_time(world: World) -> None:
     assert world.queue().depth == 0
 
 
-def test_no_ttl_means_none_even_where_the_property_is_zero(world: World) -> None:
+def test_zero_expiry_time_means_never(world: World) -> None:
     world.connect().sender().send("m1", properties=properties(*[NULL] * 8, encode_timestamp(0)))
     world.advance(10**6)
     assert world.bodies() == ["m1"]
 
 
-def test_expiry_at_dispatch_without_a_tick(world: World) -> None:
+def test_expiry_is_checked_at_dispatch(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", ttl=1000)
     peer.sender().send("m2")
@@ -58,7 +58,7 @@ def test_expiry_at_dispatch_without_a_tick(world: World) -> None:
     assert peer.receiver().drain() == ["m2"]
 
 
-def test_the_ttl_left_goes_along(world: World) -> None:
+def test_delivery_carries_remaining_ttl(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", ttl=10_000, priority=7, durable=True)
     world.advance(4)
@@ -73,7 +73,7 @@ def test_the_ttl_left_goes_along(world: World) -> None:
     assert header is not None and (header.ttl, header.delivery_count) == (5000, 1)
 
 
-def test_expired_messages_go_to_the_expiry_address(world: World) -> None:
+def test_expired_message_goes_to_expiry_address(world: World) -> None:
     world.broker.declare_queue("q", expiry_address="late")
     peer = world.connect()
     peer.sender().send("m1", ttl=1000, priority=6)
@@ -91,8 +91,7 @@ def test_expired_messages_go_to_the_expiry_address(world: World) -> None:
     assert world.bodies("late") == ["m1"]
 
 
-def test_a_held_message_expires_only_when_it_comes_back(world: World) -> None:
-    """What a transaction or a consumer holds does not vanish under its hands (T79)."""
+def test_acquired_message_expires_only_on_requeue(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", ttl=1000)
     peer.sender().send("m2", ttl=1000)
@@ -106,14 +105,14 @@ def test_a_held_message_expires_only_when_it_comes_back(world: World) -> None:
     assert world.depth() == (0, 1)
 
 
-def test_a_browser_does_not_see_what_has_expired(world: World) -> None:
+def test_browser_skips_expired_messages(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", ttl=1000)
     world.advance(2)
     assert peer.receiver(distribution_mode="copy", snd_settle_mode=SETTLED).drain() == []
 
 
-def test_transacted_messages_age_from_their_arrival(world: World) -> None:
+def test_transactional_ttl_starts_at_transfer(world: World) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
@@ -124,7 +123,7 @@ def test_transacted_messages_age_from_their_arrival(world: World) -> None:
 
 
 @pytest.mark.parametrize("key", ["x-opt-delivery-time", "x-opt-delivery-delay"])
-def test_m17_m18_delayed_delivery(world: World, key: str) -> None:
+def test_delayed_delivery(world: World, key: str) -> None:
     peer = world.connect()
     sender = peer.sender()
     value = round(world.clock.now * 1000) + 5000 if key.endswith("time") else 5000
@@ -141,7 +140,7 @@ def test_m17_m18_delayed_delivery(world: World, key: str) -> None:
     assert receiver.receive() == ["before", "later"]
 
 
-def test_m18_the_time_wins_over_the_delay(world: World) -> None:
+def test_delivery_time_overrides_delay(world: World) -> None:
     at = round(world.clock.now * 1000) + 60_000
     both = [encode_symbol("x-opt-delivery-delay"), encode(5000), encode_symbol("x-opt-delivery-time"), encode_long(at)]
     world.connect().sender().send("m1", annotations=encode_described(0x72, encode_map(both)))
@@ -152,8 +151,7 @@ def test_m18_the_time_wins_over_the_delay(world: World) -> None:
 
 
 @pytest.mark.parametrize("address", ["q", "amq.fanout"])
-def test_a_queue_may_take_no_message_for_later(world: World, address: str) -> None:
-    """By itself or where an exchange leads to it: refused as it comes, in a transaction too, which goes on."""
+def test_delayed_delivery_can_be_disabled(world: World, address: str) -> None:
     world.broker.declare_queue("q", delayed_delivery=False)
     world.broker.exchange("amq.fanout").bind("q")
     peer = world.connect()
@@ -169,7 +167,7 @@ def test_a_queue_may_take_no_message_for_later(world: World, address: str) -> No
     assert world.bodies() == ["m3"] and world.queue().depth == 1
 
 
-def test_delayed_messages_of_one_moment_keep_their_order(world: World) -> None:
+def test_messages_due_together_keep_order(world: World) -> None:
     sender = world.connect().sender()
     delayed = encode_described(0x72, encode_map([encode_symbol("x-opt-delivery-delay"), encode(5000)]))
     sender.send(*"abcde", annotations=delayed)
@@ -177,7 +175,7 @@ def test_delayed_messages_of_one_moment_keep_their_order(world: World) -> None:
     assert world.bodies() == list("abcde")
 
 
-def test_marks_of_consumed_messages_do_not_pile_up(world: World) -> None:
+def test_consumed_messages_leave_schedule(world: World) -> None:
     peer = world.connect()
     sender, receiver = peer.sender(), peer.receiver()
     for _ in range(20):
@@ -189,11 +187,10 @@ def test_marks_of_consumed_messages_do_not_pile_up(world: World) -> None:
     assert queue.schedule is not None and len(queue.schedule) < 400
 
 
-# --- what is waited for when nothing is left to wait for
+# --- Timer cleanup
 
 
-def test_who_has_gone_is_not_waited_for(world: World) -> None:
-    """Queues, subscriptions and transactions are let go as they end, however far off their times are."""
+def test_timers_do_not_retain_deleted_nodes(world: World) -> None:
     peer = world.connect()
     for number in range(200):
         receiver = peer.receiver(dynamic=True, address=None)
@@ -212,7 +209,7 @@ def test_who_has_gone_is_not_waited_for(world: World) -> None:
     assert len(world.broker._timers) == 0 and not world.broker.subscriptions()
 
 
-def test_the_limits_of_transactions_go_with_them() -> None:
+def test_discharge_frees_transaction_timers() -> None:
     world = World({"policy": {"transaction_timeout": 3600, "transaction_idle_timeout": 3600}})
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()

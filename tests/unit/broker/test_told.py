@@ -1,4 +1,4 @@
-"""What a peer can have the log say as often as it likes is said so often, and then counted."""
+"""Rate limiting of log records that a peer can trigger."""
 
 from __future__ import annotations
 
@@ -11,33 +11,33 @@ from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import World, in_transaction
 
 
-def test_so_many_lines_in_a_while_and_the_next_one_says_how_many_had_none() -> None:
-    told = LogRateLimiter()
-    assert [told.admit("login", 5.0) for _ in range(MAX_RECORDS + 7)] == [""] * MAX_RECORDS + [None] * 7
-    assert told.admit("login", 5.0 + WINDOW_SECONDS - 1) is None
-    assert told.admit("login", 5.0 + WINDOW_SECONDS) == " (8 similar records suppressed)"
-    assert told.admit("login", 5.0 + WINDOW_SECONDS) == ""
+def test_limiter_reports_suppressed_count() -> None:
+    limiter = LogRateLimiter()
+    assert [limiter.admit("login", 5.0) for _ in range(MAX_RECORDS + 7)] == [""] * MAX_RECORDS + [None] * 7
+    assert limiter.admit("login", 5.0 + WINDOW_SECONDS - 1) is None
+    assert limiter.admit("login", 5.0 + WINDOW_SECONDS) == " (8 similar records suppressed)"
+    assert limiter.admit("login", 5.0 + WINDOW_SECONDS) == ""
 
 
-def test_each_kind_counts_by_itself() -> None:
-    told = LogRateLimiter()
+def test_categories_are_independent() -> None:
+    limiter = LogRateLimiter()
     for _ in range(MAX_RECORDS):
-        told.admit("login", 0.0)
-    assert told.admit("login", 0.0) is None and told.admit("rollback", 0.0) == ""
+        limiter.admit("login", 0.0)
+    assert limiter.admit("login", 0.0) is None and limiter.admit("rollback", 0.0) == ""
 
 
-def test_a_clock_that_is_set_back_silences_nothing() -> None:
-    told = LogRateLimiter()
+def test_clock_going_back_resets_window() -> None:
+    limiter = LogRateLimiter()
     for _ in range(MAX_RECORDS):
-        told.admit("login", 1000.0)
-    assert told.admit("login", 10.0) == ""
+        limiter.admit("login", 1000.0)
+    assert limiter.admit("login", 10.0) == ""
 
 
 def lines(caplog: pytest.LogCaptureFixture, text: str) -> int:
     return sum(text in record.getMessage() for record in caplog.records)
 
 
-def test_logins_that_are_refused_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_logins_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World({"users": {"alice": {"password": "secret"}}})
     for number in range(MAX_RECORDS + 50):
@@ -49,7 +49,7 @@ def test_logins_that_are_refused_do_not_fill_the_log(caplog: pytest.LogCaptureFi
     assert "(50 similar records suppressed)" in caplog.records[-1].getMessage()
 
 
-def test_connections_that_policy_denies_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_policy_denials_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World({"vhosts": {"$default": {"max_connections": 0}}})
     for _ in range(MAX_RECORDS + 50):
@@ -57,7 +57,7 @@ def test_connections_that_policy_denies_do_not_fill_the_log(caplog: pytest.LogCa
     assert lines(caplog, "is denied") == MAX_RECORDS
 
 
-def test_work_that_is_undone_again_and_again_does_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_rollback_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World()
     peer = world.connect()

@@ -1,4 +1,4 @@
-"""Topics: a message goes to every subscription that wants it, one copy each, all or none; addresses, relay, limits."""
+"""Topics: fan-out, address resolution, anonymous relay, limits, transactions and temporary topics."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def subject(text: str) -> bytes:
 
 
 def sent(sender: Any, body: str, **parts: Any) -> list[Any]:
-    """Send a message with these sections; what it is answered."""
+    """Send a message with the given sections and return its delivery states."""
     answers: list[Any] = sender.transfer(message(body, **parts))
     sender.world.run()
     return answers
@@ -37,7 +37,7 @@ def test_each_subscriber_gets_each_message_once(world: World) -> None:
     assert other.receive() == []
 
 
-def test_what_nobody_subscribes_to_is_accepted_and_discarded(world: World) -> None:
+def test_message_without_subscribers_is_discarded(world: World) -> None:
     peer = world.connect()
     assert publisher(peer).send("m1") == [[ACCEPTED]]
     assert subscriber(peer).receive() == []
@@ -49,21 +49,21 @@ def test_what_nobody_subscribes_to_is_accepted_and_discarded(world: World) -> No
     ("a.*", "a.b", True), ("a.*", "a.b.c", False), ("a.#", "a", True), ("#", "anything at all", True),
     ("a.#.c", "a.c", True), ("a*", "ab", False), ("a/b.*", "a/b.c", True),
 ])  # fmt: skip
-def test_wildcards_in_the_name_of_a_subscription(world: World, topic: str, key: str, wanted: bool) -> None:
+def test_subscription_wildcards(world: World, topic: str, key: str, wanted: bool) -> None:
     peer = world.connect()
     receiver = subscriber(peer, topic)
     publisher(peer, key).send("m1")
     assert receiver.receive() == ["m1"] * wanted
 
 
-def test_wildcards_in_the_name_of_a_publishers_topic_are_ordinary_words(world: World) -> None:
+def test_publisher_wildcards_are_literal(world: World) -> None:
     peer = world.connect()
     plain, starred = subscriber(peer, "a.b"), subscriber(peer, "a.*")
     publisher(peer, "a.*").send("m1")
     assert plain.receive() == [] and starred.receive() == ["m1"]
 
 
-def test_headers_come_to_each_subscription_as_they_were_sent(world: World) -> None:
+def test_headers_are_preserved(world: World) -> None:
     peer = world.connect()
     first, second = durable(peer, "one"), durable(peer, "two")
     sender = publisher(peer)
@@ -80,12 +80,12 @@ def test_priority_orders_within_each_subscription(world: World) -> None:
     peer = world.connect()
     first, second = durable(peer, "one", credit=0), durable(peer, "two", credit=0)
     sender = publisher(peer)
-    for body, priority in (("low", 1), ("usual", 4), ("high", 9)):
+    for body, priority in (("low", 1), ("normal", 4), ("high", 9)):
         sender.send(body, priority=priority)
-    assert first.receive(10) == second.receive(10) == ["high", "usual", "low"]
+    assert first.receive(10) == second.receive(10) == ["high", "normal", "low"]
 
 
-def test_expiry_is_each_subscriptions_own(world: World) -> None:
+def test_expiry_is_per_subscription(world: World) -> None:
     peer = world.connect()
     first, second = durable(peer, "one"), durable(peer, "two", credit=0)
     publisher(peer).send("m1", ttl=1000)
@@ -95,7 +95,7 @@ def test_expiry_is_each_subscriptions_own(world: World) -> None:
     assert {view.name: view.depth for view in world.broker.subscriptions()} == {"one": 0, "two": 0}
 
 
-def test_a_delayed_message_is_routed_when_it_comes_and_visible_when_it_is_due(world: World) -> None:
+def test_delayed_message_is_routed_on_arrival(world: World) -> None:
     peer = world.connect()
     early = subscriber(peer)
     delay = encode_described(0x72, encode_map([encode_symbol("x-opt-delivery-delay"), encode(5000)]))
@@ -106,7 +106,7 @@ def test_a_delayed_message_is_routed_when_it_comes_and_visible_when_it_is_due(wo
     assert early.receive() == ["m1"] and late.receive() == []
 
 
-def test_a_count_of_one_subscription_is_not_that_of_another(world: World) -> None:
+def test_delivery_count_is_per_subscription(world: World) -> None:
     peer = world.connect()
     first, second = subscriber(peer), subscriber(peer, credit=0)
     sent(publisher(peer), "m1", delivery_count=3)
@@ -115,7 +115,7 @@ def test_a_count_of_one_subscription_is_not_that_of_another(world: World) -> Non
     assert first.receive() == ["m1+4"] and second.receive(1) == ["m1+3"]
 
 
-def test_pre_settled_messages_are_routed_too(world: World) -> None:
+def test_presettled_message_is_routed(world: World) -> None:
     peer = world.connect()
     receiver = subscriber(peer)
     publisher(peer).send("m1", settled=True)
@@ -131,7 +131,7 @@ def prices(world: World) -> World:
     return world
 
 
-def test_a_topic_is_the_exchange_of_its_name_keyed_by_subject(prices: World) -> None:
+def test_topic_named_after_exchange_routes_by_subject(prices: World) -> None:
     peer = prices.connect()
     everything = subscriber(peer, "prices")
     some = attach(peer, address="prices/eu.#")
@@ -146,7 +146,7 @@ def test_a_topic_is_the_exchange_of_its_name_keyed_by_subject(prices: World) -> 
     assert prices.broker.exchange("amq.topic").received == 0
 
 
-def test_a_key_in_the_address_is_the_key_of_every_message(prices: World) -> None:
+def test_address_key_overrides_subject(prices: World) -> None:
     peer = prices.connect()
     receiver = attach(peer, address="prices/eu.*")
     sender = peer.sender("prices/eu.stock")
@@ -157,14 +157,14 @@ def test_a_key_in_the_address_is_the_key_of_every_message(prices: World) -> None
 
 
 @pytest.mark.parametrize("address", ["amq.topic/a.b", "a.b"])
-def test_a_topic_is_a_key_of_amq_topic(world: World, address: str) -> None:
+def test_plain_topic_is_key_of_amq_topic(world: World, address: str) -> None:
     peer = world.connect()
     named, plain = subscriber(peer, "a.b"), attach(peer, address="amq.topic/a.b")
     publisher(peer, address).send("m1")
     assert named.receive() == plain.receive() == ["m1"]
 
 
-def test_an_existing_queue_comes_first_unless_a_topic_is_asked_for(prices: World) -> None:
+def test_queue_wins_name_clash_unless_topic_requested(prices: World) -> None:
     prices.broker.declare_queue("prices")
     prices.broker.declare_queue("prices/eu")
     peer = prices.connect()
@@ -176,7 +176,7 @@ def test_an_existing_queue_comes_first_unless_a_topic_is_asked_for(prices: World
     assert prices.broker.exchange("prices").received == 2
 
 
-def test_an_exchange_comes_before_a_queue_to_be_made(prices: World) -> None:
+def test_exchange_wins_over_auto_created_queue(prices: World) -> None:
     peer = prices.connect()
     receiver = peer.receiver("prices", credit=1)
     peer.sender("prices").send("m1")
@@ -185,19 +185,19 @@ def test_an_exchange_comes_before_a_queue_to_be_made(prices: World) -> None:
 
 
 @pytest.mark.parametrize("address", ["/prices", "other/prices", "prices2/x", "/"])
-def test_what_names_no_exchange_before_the_slash_is_a_queue(prices: World, address: str) -> None:
+def test_other_addresses_with_slash_name_queues(prices: World, address: str) -> None:
     prices.connect().sender(address).send("m1")
     assert prices.bodies(address) == ["m1"]
 
 
-def test_asking_for_both_kinds_asks_for_none(prices: World) -> None:
+def test_conflicting_capabilities_are_ignored(prices: World) -> None:
     peer = prices.connect()
     both = peer.sender(target=Target(address="new", capabilities=("queue", "topic")))
     both.send("m1")
     assert prices.bodies("new") == ["m1"]
 
 
-def test_a_topic_and_a_queue_of_one_name_are_two(world: World) -> None:
+def test_topic_and_queue_can_share_name(world: World) -> None:
     peer = world.connect()
     receiver = subscriber(peer, "both")
     peer.sender("both").send("to the queue")
@@ -205,7 +205,7 @@ def test_a_topic_and_a_queue_of_one_name_are_two(world: World) -> None:
     assert receiver.receive() == ["to the topic"] and world.bodies("both") == ["to the queue"]
 
 
-def test_without_auto_create_a_topic_is_a_declared_exchange() -> None:
+def test_topic_needs_exchange_without_auto_create() -> None:
     world = World({"policy": {"auto_create": False}, "exchanges": {"prices": {"type": "topic"}}})
     peer = world.connect()
     assert condition(publisher(peer, "news")) == condition(subscriber(peer, "news")) == "amqp:not-found"
@@ -217,7 +217,7 @@ def test_without_auto_create_a_topic_is_a_declared_exchange() -> None:
     assert keyed.receive() == ["m2"]
 
 
-def test_a_pattern_of_10000_words_is_refused_by_the_field(world: World) -> None:
+def test_overlong_pattern_is_rejected(world: World) -> None:
     peer = world.connect()
     refused = subscriber(peer, ".".join(["#", "a"] * 5000))
     assert condition(refused) == "amqp:invalid-field"
@@ -226,7 +226,7 @@ def test_a_pattern_of_10000_words_is_refused_by_the_field(world: World) -> None:
 
 
 @pytest.mark.parametrize("capability", ["topic", "temporary-topic"])
-def test_m45_the_capability_of_a_topic_is_echoed(world: World, capability: str) -> None:
+def test_topic_capability_is_echoed(world: World, capability: str) -> None:
     peer = world.connect()
     dynamic = capability == "temporary-topic"
     address = None if dynamic else "news"
@@ -237,7 +237,7 @@ def test_m45_the_capability_of_a_topic_is_echoed(world: World, capability: str) 
         assert terminus.address == address or (dynamic and terminus.address.startswith("jmsish.temporary."))
 
 
-def test_m45_the_other_kind_is_not_echoed(prices: World) -> None:
+def test_queue_capability_is_not_echoed_for_exchange(prices: World) -> None:
     sender = prices.connect().sender(target=Target(address="prices", capabilities=("queue",)))
     assert sender.link.remote_target.capabilities == ()
 
@@ -261,9 +261,7 @@ def annotated(key: str, value: Any) -> bytes:
     ("x-opt-routing-type", Byte(0), True), ("x-opt-routing-type", Byte(1), False),
     ("x-opt-other", Byte(1), False),
 ])  # fmt: skip
-def test_m23_m26_an_annotation_says_whether_a_relayed_message_is_for_a_topic(
-    world: World, key: str, value: Any, topic: bool
-) -> None:
+def test_relay_destination_type_comes_from_annotation(world: World, key: str, value: Any, topic: bool) -> None:
     peer = world.connect()
     receiver = subscriber(peer, "d")
     world.broker.declare_queue("d")
@@ -271,7 +269,7 @@ def test_m23_m26_an_annotation_says_whether_a_relayed_message_is_for_a_topic(
     assert (receiver.receive(), world.bodies("d")) == ((["m1"], []) if topic else ([], ["m1"]))
 
 
-def test_m26_the_routing_type_comes_first(world: World) -> None:
+def test_routing_type_annotation_takes_precedence(world: World) -> None:
     peer = world.connect()
     receiver = subscriber(peer, "d")
     both = encode_map([
@@ -281,7 +279,7 @@ def test_m26_the_routing_type_comes_first(world: World) -> None:
     assert receiver.receive() == ["m1"]
 
 
-def test_the_relay_reaches_exchanges_and_keys(prices: World) -> None:
+def test_relay_reaches_exchanges_and_keys(prices: World) -> None:
     peer = prices.connect()
     receiver = attach(peer, address="prices/eu")
     relay = peer.sender(None)
@@ -290,7 +288,7 @@ def test_the_relay_reaches_exchanges_and_keys(prices: World) -> None:
     assert receiver.receive() == ["m1", "m2"]
 
 
-def test_the_relay_without_auto_create_refuses_an_unknown_topic() -> None:
+def test_relay_rejects_unknown_topic_without_auto_create() -> None:
     world = World({"policy": {"auto_create": False}})
     relay = world.connect().sender(None)
     (outcome,) = sent(relay, "m1", annotations=annotated("x-opt-jms-dest", Byte(1)), properties=to("t"))
@@ -298,11 +296,11 @@ def test_the_relay_without_auto_create_refuses_an_unknown_topic() -> None:
     assert outcome.error.condition == "amqp:not-found" and "topic 't'" in str(outcome.error.description)
 
 
-# --- limits: all or none
+# --- Limits
 
 
 def limit(world: World, name: str, **settings: Any) -> None:
-    """Give the queue of the subscription of that name these settings."""
+    """Apply queue settings to the named subscription."""
     (view,) = [view for view in world.broker.subscriptions() if view.name == name]
     world.broker.declare_queue(view.queue, **settings)
 
@@ -311,7 +309,7 @@ def depths(world: World) -> dict[str, int]:
     return {view.name: view.depth for view in world.broker.subscriptions()}
 
 
-def test_a_full_subscription_refuses_the_message_for_all(world: World) -> None:
+def test_one_full_subscription_rejects_for_all(world: World) -> None:
     peer = world.connect()
     durable(peer, "one", credit=0)
     durable(peer, "two", credit=0)
@@ -323,7 +321,7 @@ def test_a_full_subscription_refuses_the_message_for_all(world: World) -> None:
     assert depths(world) == {"one": 1, "two": 1}
 
 
-def test_octets_are_a_limit_too(world: World) -> None:
+def test_byte_limit_rejects_for_all(world: World) -> None:
     peer = world.connect()
     durable(peer, "one", credit=0)
     durable(peer, "two", credit=0)
@@ -333,7 +331,7 @@ def test_octets_are_a_limit_too(world: World) -> None:
     assert depths(world) == {"one": 1, "two": 1}
 
 
-def test_drop_head_drops_in_the_full_one_only(world: World) -> None:
+def test_drop_head_affects_only_full_subscription(world: World) -> None:
     peer = world.connect()
     durable(peer, "one", credit=0)
     durable(peer, "two", credit=0)
@@ -342,7 +340,7 @@ def test_drop_head_drops_in_the_full_one_only(world: World) -> None:
     assert depths(world) == {"one": 2, "two": 1}
 
 
-def test_block_holds_the_publisher_back_until_there_is_room(world: World) -> None:
+def test_block_withholds_publisher_credit(world: World) -> None:
     peer = world.connect()
     durable(peer, "one", credit=0)
     slow = durable(peer, "two", credit=0)
@@ -360,7 +358,7 @@ def test_block_holds_the_publisher_back_until_there_is_room(world: World) -> Non
     assert sender.link.credit > 100
 
 
-def test_block_holds_a_publisher_by_subject_back_too(prices: World) -> None:
+def test_block_applies_to_routing_by_subject(prices: World) -> None:
     peer = prices.connect()
     slow = durable(peer, "slow", "prices/eu.#", credit=0)
     limit(prices, "slow", max_messages=2, overflow="block")
@@ -376,7 +374,7 @@ def test_block_holds_a_publisher_by_subject_back_too(prices: World) -> None:
 # --- transactions
 
 
-def test_a_post_to_a_topic_is_visible_everywhere_at_commit(world: World) -> None:
+def test_post_reaches_all_subscribers_at_commit(world: World) -> None:
     peer = world.connect()
     first, second = subscriber(peer), subscriber(world.connect())
     sender, controller = publisher(peer), peer.controller()
@@ -389,7 +387,7 @@ def test_a_post_to_a_topic_is_visible_everywhere_at_commit(world: World) -> None
     assert first.receive() == second.receive() == ["m1", "m2"]
 
 
-def test_a_post_rolled_back_is_nowhere(world: World) -> None:
+def test_rollback_discards_post(world: World) -> None:
     peer = world.connect()
     receiver = subscriber(peer)
     sender, controller = publisher(peer), peer.controller()
@@ -399,7 +397,7 @@ def test_a_post_rolled_back_is_nowhere(world: World) -> None:
     assert receiver.receive() == []
 
 
-def test_a_post_is_routed_when_it_comes_not_at_commit(world: World) -> None:
+def test_post_is_routed_at_transfer_not_commit(world: World) -> None:
     peer = world.connect()
     early = subscriber(peer)
     sender, controller = publisher(peer), peer.controller()
@@ -410,18 +408,18 @@ def test_a_post_is_routed_when_it_comes_not_at_commit(world: World) -> None:
     assert early.receive() == ["m1"] and late.receive() == []
 
 
-def test_a_subscription_that_has_gone_does_not_refuse_the_commit(world: World) -> None:
+def test_deleted_subscription_does_not_fail_commit(world: World) -> None:
     peer = world.connect()
-    goes, stays = subscriber(peer), subscriber(peer)
+    leaving, staying = subscriber(peer), subscriber(peer)
     sender, controller = publisher(peer), peer.controller()
     txn = controller.declare()
     sender.send("m1", state=in_transaction(txn))
-    goes.detach()
+    leaving.detach()
     assert controller.commit(txn) is None
-    assert stays.receive() == ["m1"]
+    assert staying.receive() == ["m1"]
 
 
-def test_a_commit_is_refused_where_one_subscription_is_full(world: World) -> None:
+def test_full_subscription_fails_commit(world: World) -> None:
     peer = world.connect()
     durable(peer, "one", credit=0)
     durable(peer, "two", credit=0)
@@ -434,7 +432,7 @@ def test_a_commit_is_refused_where_one_subscription_is_full(world: World) -> Non
     assert depths(world) == {"one": 1, "two": 1}
 
 
-def test_copies_count_for_the_size_of_a_transaction() -> None:
+def test_copies_count_toward_transaction_size() -> None:
     world = World({"policy": {"max_transaction_size": 10}})
     peer = world.connect()
     receivers = [subscriber(peer) for _ in range(4)]
@@ -446,7 +444,7 @@ def test_copies_count_for_the_size_of_a_transaction() -> None:
     assert [receiver.receive() for receiver in receivers] == [["m", "m"]] * 4
 
 
-def test_a_commit_counts_what_comes_to_a_queue_by_all_its_ways(prices: World) -> None:
+def test_commit_sums_all_routes_to_queue(prices: World) -> None:
     peer = prices.connect()
     prices.broker.declare_queue("q", max_messages=2)
     queue = prices.broker.nodes.queues["q"]
@@ -460,7 +458,7 @@ def test_a_commit_counts_what_comes_to_a_queue_by_all_its_ways(prices: World) ->
     assert prices.bodies("q") == ["m"]
 
 
-def test_what_was_taken_from_a_subscription_that_has_gone_can_be_committed(world: World) -> None:
+def test_retirement_from_deleted_subscription_commits(world: World) -> None:
     peer = world.connect()
     receiver, controller = subscriber(peer), peer.controller()
     publisher(peer).send("m1")
@@ -472,7 +470,7 @@ def test_what_was_taken_from_a_subscription_that_has_gone_can_be_committed(world
     assert world.bodies("q") == ["m2"]
 
 
-def test_a_relayed_post_to_a_topic_in_a_transaction(world: World) -> None:
+def test_relayed_post_in_transaction(world: World) -> None:
     peer = world.connect()
     receiver, controller = subscriber(peer, "d"), peer.controller()
     txn = controller.declare()
@@ -484,10 +482,10 @@ def test_a_relayed_post_to_a_topic_in_a_transaction(world: World) -> None:
     assert receiver.receive() == ["m1"]
 
 
-# --- exchanges that go
+# --- Exchange deletion
 
 
-def test_a_deleted_exchange_ends_its_links_and_subscriptions(prices: World) -> None:
+def test_exchange_deletion_ends_links_and_subscriptions(prices: World) -> None:
     peer = prices.connect()
     sender, receiver = publisher(peer, "prices"), durable(peer, topic="prices")
     prices.broker.delete_exchange("prices")
@@ -496,7 +494,7 @@ def test_a_deleted_exchange_ends_its_links_and_subscriptions(prices: World) -> N
     assert prices.broker.subscriptions() == [] and prices.broker.queues() == []
 
 
-# --- temporary topics (M103 to M106)
+# --- Temporary topics
 
 
 def temporary_topic(peer: Any, capability: str = "temporary-topic") -> tuple[Any, str]:
@@ -506,13 +504,13 @@ def temporary_topic(peer: Any, capability: str = "temporary-topic") -> tuple[Any
     return creator, address
 
 
-def test_m103_a_temporary_topic_is_made_by_a_senders_link(world: World) -> None:
+def test_dynamic_target_creates_temporary_topic(world: World) -> None:
     owner, other = world.connect(), world.connect()
     creator, address = temporary_topic(owner)
     assert address.startswith("jmsish.temporary.")
     assert creator.link.remote_target.dynamic and creator.link.remote_target.dynamic_node_properties
     receivers = [subscriber(owner, address, capabilities=("temporary-topic",)) for _ in range(2)]
-    # jms rule 144: anyone may send to it, by a link, a link that does not say topic, or the relay.
+    # Any connection can send to it: with or without the topic capability, or through the relay.
     publisher(other, address).send("m1")
     other.sender(address).send("m2")
     sent(other.sender(None), "m3", properties=to(address))
@@ -520,7 +518,7 @@ def test_m103_a_temporary_topic_is_made_by_a_senders_link(world: World) -> None:
     assert world.broker.exchange(address).is_temporary
 
 
-def test_rule_143_only_its_own_connection_subscribes_to_it(world: World) -> None:
+def test_only_owner_subscribes_to_temporary_topic(world: World) -> None:
     owner, other = world.connect(), world.connect()
     _, address = temporary_topic(owner)
     for end in (subscriber(other, address, capabilities=("temporary-topic",)), other.receiver(address)):
@@ -528,7 +526,7 @@ def test_rule_143_only_its_own_connection_subscribes_to_it(world: World) -> None
     assert world.broker.subscriptions() == []
 
 
-def test_m104_rule_146_closing_its_link_deletes_it(world: World) -> None:
+def test_closing_creator_link_deletes_temporary_topic(world: World) -> None:
     owner, other = world.connect(), world.connect()
     creator, address = temporary_topic(owner)
     sender, receiver = publisher(other, address), subscriber(owner, address)
@@ -542,7 +540,7 @@ def test_m104_rule_146_closing_its_link_deletes_it(world: World) -> None:
 
 
 @pytest.mark.parametrize("ending", ["close", "cut", "end"])
-def test_rule_142_a_temporary_topic_goes_with_its_connection(world: World, ending: str) -> None:
+def test_temporary_topic_ends_with_connection(world: World, ending: str) -> None:
     owner = world.connect()
     _, address = temporary_topic(owner)
     subscriber(owner, address)
@@ -555,14 +553,14 @@ def test_rule_142_a_temporary_topic_goes_with_its_connection(world: World, endin
     assert world.broker.queues() == [] and world.broker.subscriptions() == []
 
 
-def test_m104_detached_without_a_close_it_stays(world: World) -> None:
+def test_non_closing_detach_keeps_temporary_topic(world: World) -> None:
     owner = world.connect()
     creator, address = temporary_topic(owner)
     creator.detach(closed=False)
     assert not publisher(world.connect(), address).detached
 
 
-def test_m106_a_dynamic_source_makes_a_topic_and_subscribes_to_it(world: World) -> None:
+def test_dynamic_source_creates_topic_and_subscribes(world: World) -> None:
     owner = world.connect()
     receiver = attach(owner, dynamic=True, capabilities=("temporary-topic",))
     address = receiver.link.remote_source.address
@@ -572,7 +570,7 @@ def test_m106_a_dynamic_source_makes_a_topic_and_subscribes_to_it(world: World) 
     assert world.broker.queues() == [] and not any(view.is_temporary for view in world.broker.exchanges())
 
 
-def test_a_dynamic_topic_that_is_not_temporary_is_read_by_who_knows_its_name(world: World) -> None:
+def test_non_temporary_dynamic_topic_is_public(world: World) -> None:
     owner = world.connect()
     _, address = temporary_topic(owner, "topic")
     receiver = subscriber(world.connect(), address)
@@ -580,15 +578,15 @@ def test_a_dynamic_topic_that_is_not_temporary_is_read_by_who_knows_its_name(wor
     assert receiver.receive() == ["m1"]
 
 
-# --- offers
+# --- Capabilities
 
 
-def test_m31_m34_the_connection_offers_all_that_jms_asks_for(world: World) -> None:
+def test_connection_offers_jms_capabilities(world: World) -> None:
     offered = world.connect().engine.remote.offered_capabilities
     assert {"SHARED-SUBS", "DELAYED_DELIVERY", "ANONYMOUS-RELAY", "sole-connection-for-container"} <= set(offered)
 
 
-def test_m47_m65_a_link_offers_what_it_is_asked_for(world: World) -> None:
+def test_link_offers_supported_desired_capabilities(world: World) -> None:
     peer = world.connect()
     sender = peer.sender(desired_capabilities=("DELAYED_DELIVERY", "x"))
     receiver = peer.receiver(desired_capabilities=("SHARED-SUBS",))
@@ -596,13 +594,12 @@ def test_m47_m65_a_link_offers_what_it_is_asked_for(world: World) -> None:
     assert list(receiver.link.remote_offered_capabilities) == ["SHARED-SUBS"]
 
 
-def test_a_key_of_more_words_than_a_pattern_may_have_is_refused(world: World) -> None:
-    """The longest pattern and the longest key cost a moment; what is longer is rejected, and harms nobody."""
+def test_overlong_routing_key_is_rejected(world: World) -> None:
     peer = world.connect()
     worst = peer.receiver(".".join(["#", "a"] * 128), capabilities=("topic",), credit=10)
-    longest, endless = ".".join("a" * 256), ".".join("a" * 257)
+    longest, too_long = ".".join("a" * 256), ".".join("a" * 257)
     sender = peer.sender(None)
-    for key in (longest, endless):
+    for key in (longest, too_long):
         note = encode_described(0x72, encode_map((encode_symbol("x-opt-jms-dest"), encode(Byte(1)))))
         answers = sender.transfer(message("m", annotations=note, properties=properties(NULL, NULL, encode_string(key))))
         world.run()

@@ -1,4 +1,4 @@
-"""Topics against a model: whatever publishers, subscribers and transactions do, subscriptions hold what they should."""
+"""Model-based test of durable subscriptions with publishers, transactions and connection loss."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ KEYS = ["a", "a.b", "b", "a.c.b"]
 Identity = tuple[str | None, str]
 
 
-class Held:
-    """What the model knows of a subscription."""
+class ModelSubscription:
+    """The model's state of one subscription."""
 
     def __init__(self, pattern: str, shared: bool) -> None:
         self.pattern = pattern
@@ -32,18 +32,18 @@ class Held:
         self.readers = 0
 
 
-class Topics(RuleBasedStateMachine):
+class TopicsMachine(RuleBasedStateMachine):
     readers = Bundle("readers")
 
     def __init__(self) -> None:
         super().__init__()
         self.world = World()
-        self.model: dict[Identity, Held] = {}
+        self.model: dict[Identity, ModelSubscription] = {}
         self.count = 0
         self.peers: dict[str, Any] = {}
         self.open: dict[int, tuple[Any, Identity, str]] = {}
-        self.pending: list[tuple[str, list[Held]]] = []
-        self.poster: Any = None
+        self.pending: list[tuple[str, list[ModelSubscription]]] = []
+        self.controller: Any = None
         self.txn: bytes | None = None
 
     def peer(self, client: str) -> Any:
@@ -55,8 +55,8 @@ class Topics(RuleBasedStateMachine):
         self.count += 1
         return f"m{self.count}"
 
-    def wanting(self, key: str) -> list[Held]:
-        return [held for held in self.model.values() if matches(held.pattern, key)]
+    def matching(self, key: str) -> list[ModelSubscription]:
+        return [subscription for subscription in self.model.values() if matches(subscription.pattern, key)]
 
     # --- readers
 
@@ -70,8 +70,8 @@ class Topics(RuleBasedStateMachine):
         self.count += 1
         link = f"{name}|{self.count}" if shared else name
         existing = self.model.get(identity)
-        if not shared and any(who == client and known == link for _, (__, (who, known), ___) in self.open.items()):
-            return multiple()  # our own engine does not attach a name twice
+        if not shared and any(owner == client and known == link for _, (__, (owner, known), ___) in self.open.items()):
+            return multiple()  # the client engine rejects duplicate link names
         if shared:
             receiver = shared_durable(self.peer(client), link, pattern, to_all=kind == "global", credit=0)
         else:
@@ -86,7 +86,7 @@ class Topics(RuleBasedStateMachine):
         if expected is not None:
             return multiple()
         if existing is None or existing.pattern != pattern:
-            self.model[identity] = existing = Held(pattern, shared)
+            self.model[identity] = existing = ModelSubscription(pattern, shared)
         existing.readers += 1
         self.open[id(receiver)] = (receiver, identity, client)
         return receiver
@@ -113,36 +113,36 @@ class Topics(RuleBasedStateMachine):
             return
         _, identity, _ = self.open.pop(id(receiver))
         receiver.detach(closed=closed)
-        held = self.model[identity]
-        held.readers -= 1
-        assert (receiver.error is not None) == bool(closed and held.readers)
-        if closed and not held.readers:
+        subscription = self.model[identity]
+        subscription.readers -= 1
+        assert (receiver.error is not None) == bool(closed and subscription.readers)
+        if closed and not subscription.readers:
             del self.model[identity]
 
     @rule(client=st.sampled_from(CLIENTS))
-    def lose(self, client: str) -> None:
+    def disconnect(self, client: str) -> None:
         if client not in self.peers:
             return
         self.peers.pop(client).cut()
-        for key, (_, identity, whose) in list(self.open.items()):
-            if whose == client:
+        for key, (_, identity, owner) in list(self.open.items()):
+            if owner == client:
                 self.model[identity].readers -= 1
                 del self.open[key]
 
     @rule(client=st.sampled_from(CLIENTS), name=st.sampled_from(NAMES), to_all=st.booleans())
     def unsubscribe(self, client: str, name: str, to_all: bool) -> None:
         identity = (None if to_all else client, name)
-        asking = self.world.connect(client)
-        question = look_up(asking, f"{name}|global" if to_all else name, to_all=to_all)
-        held = self.model.get(identity)
-        if held is None:
-            assert condition(question) == "amqp:not-found"
+        peer = self.world.connect(client)
+        lookup = look_up(peer, f"{name}|global" if to_all else name, to_all=to_all)
+        subscription = self.model.get(identity)
+        if subscription is None:
+            assert condition(lookup) == "amqp:not-found"
         else:
-            question.detach(closed=True)
-            assert condition(question) == ("amqp:resource-locked" if held.readers else None)
-            if not held.readers:
+            lookup.detach(closed=True)
+            assert condition(lookup) == ("amqp:resource-locked" if subscription.readers else None)
+            if not subscription.readers:
                 del self.model[identity]
-        asking.close()
+        peer.close()
 
     # --- publishers
 
@@ -152,14 +152,14 @@ class Topics(RuleBasedStateMachine):
         sender = publisher(self.peer("publisher"), key)
         sender.send(body, settled=settled)
         sender.detach()
-        for held in self.wanting(key):
-            held.bodies.append(body)
+        for subscription in self.matching(key):
+            subscription.bodies.append(body)
 
     @precondition(lambda self: self.txn is None)
     @rule()
     def declare(self) -> None:
-        self.poster = self.peer("publisher").controller()
-        self.txn = self.poster.declare()
+        self.controller = self.peer("publisher").controller()
+        self.txn = self.controller.declare()
 
     @precondition(lambda self: self.txn is not None)
     @rule(key=st.sampled_from(KEYS))
@@ -169,31 +169,32 @@ class Topics(RuleBasedStateMachine):
         sender = publisher(self.peer("publisher"), key)
         sender.send(body, state=in_transaction(self.txn))
         sender.detach()
-        self.pending.append((body, self.wanting(key)))
+        self.pending.append((body, self.matching(key)))
 
     @precondition(lambda self: self.txn is not None)
     @rule(commit=st.booleans())
     def discharge(self, commit: bool) -> None:
         assert self.txn is not None
-        assert (self.poster.commit if commit else self.poster.roll_back)(self.txn) is None
-        self.poster.detach()
-        for body, wanting in self.pending if commit else ():
-            for held in wanting:
-                held.bodies.append(body)
+        assert (self.controller.commit if commit else self.controller.roll_back)(self.txn) is None
+        self.controller.detach()
+        for body, matching in self.pending if commit else ():
+            for subscription in matching:
+                subscription.bodies.append(body)
         self.pending, self.txn = [], None
 
-    # --- always
+    # --- Invariants
 
     @invariant()
-    def each_subscription_holds_what_it_should(self) -> None:
+    def subscriptions_match_model(self) -> None:
         views = {(view.client_id, view.name): view for view in self.world.broker.subscriptions()}
         assert {key: (view.topic, view.shared, view.consumers) for key, view in views.items()} == {
-            key: (held.pattern, held.shared, held.readers) for key, held in self.model.items()
+            key: (subscription.pattern, subscription.shared, subscription.readers)
+            for key, subscription in self.model.items()
         }
         for key, view in views.items():
             assert self.world.bodies(view.queue) == self.model[key].bodies
         assert len(self.world.broker.queues()) == len(views) == len(self.world.broker.exchange("amq.topic").bindings())
 
 
-TestTopics = Topics.TestCase
-TestTopics.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
+TestTopicsMachine = TopicsMachine.TestCase
+TestTopicsMachine.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)

@@ -6,7 +6,7 @@ from tests.support.broker.world import message
 UNREADABLE = Modified(delivery_failed=True, undeliverable_here=True)
 
 
-def test_truncated_message_moves_to_the_dead_letter_queue_and_stays_there(world):
+def test_truncated_message_is_dead_lettered_once(world):
     peer = world.connect()
     truncated = message("cut off")[:-2]
     sender = peer.sender()

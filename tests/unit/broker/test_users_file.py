@@ -1,4 +1,4 @@
-"""The file of users: what is written is read again, and what is wrong with it is told without a key in it."""
+"""Reading and writing the users file. Errors never contain secrets."""
 
 from __future__ import annotations
 
@@ -10,51 +10,50 @@ from jmsish.broker.config.credentials import User, UserDirectory
 from jmsish.broker.config.users import login_name
 from jmsish.broker.config.users_file import create_user, format_users, parse_users
 
-FEW = 4096
+ITERATIONS = 4096
 
 
-def test_what_is_written_is_read_again() -> None:
+def test_round_trip() -> None:
     users = {
-        "alice": create_user("alice", "secret", iterations=FEW),
+        "alice": create_user("alice", "secret", iterations=ITERATIONS),
         'a "b" \\ c.d': User('pa"ss\\', {}, "CN=x"),
         "Jürgen 🙂": User("word"),
     }
     assert parse_users(format_users(users)) == users
 
 
-def test_a_file_of_another_system_is_read() -> None:
-    """With a mark of the order of octets, and lines that end as they do there."""
-    users = {"alice": create_user("alice", "secret", iterations=FEW)}
+def test_bom_and_crlf_are_accepted() -> None:
+    users = {"alice": create_user("alice", "secret", iterations=ITERATIONS)}
     assert parse_users("\ufeff" + format_users(users).replace("\n", "\r\n")) == users
 
 
 NAMES = st.text(st.characters(exclude_categories=["Cc", "Cs"]), min_size=1)
-WORDS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)  # a lone surrogate is no text
+PASSWORDS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)  # excludes unpaired surrogates
 
 
-@given(st.lists(st.tuples(NAMES, WORDS), max_size=5, unique_by=lambda each: login_name(each[0])))
-def test_any_name_and_password_survive(named: list[tuple[str, str]]) -> None:
-    users = {name: User(word) for name, word in named}
+@given(st.lists(st.tuples(NAMES, PASSWORDS), max_size=5, unique_by=lambda each: login_name(each[0])))
+def test_any_name_and_password_round_trip(named: list[tuple[str, str]]) -> None:
+    users = {name: User(password) for name, password in named}
     assert parse_users(format_users(users)) == users
 
 
-def test_a_key_is_of_the_password_and_no_password_is_in_the_file() -> None:
-    user = create_user("alice", "secret", iterations=FEW)
+def test_file_stores_keys_instead_of_password() -> None:
+    user = create_user("alice", "secret", iterations=ITERATIONS)
     text = format_users({"alice": user})
     assert "secret" not in text and text.count("4096:") == 2 and "[alice]" in text
     check = UserDirectory(parse_users(text)).check
-    for password, right in (("secret", "alice"), ("wrong", None)):
-        question = check("alice", password)
-        assert callable(question) and question() == right
+    for password, identity in (("secret", "alice"), ("wrong", None)):
+        verify = check("alice", password)
+        assert callable(verify) and verify() == identity
 
 
-def test_two_users_of_one_password_have_different_keys() -> None:
-    one, two = (create_user("u", "same", iterations=FEW) for _ in range(2))
+def test_keys_are_salted() -> None:
+    one, two = (create_user("u", "same", iterations=ITERATIONS) for _ in range(2))
     assert one.keys["SCRAM-SHA-256"] != two.keys["SCRAM-SHA-256"]
 
 
 @pytest.mark.parametrize(
-    ("name", "password", "said"),
+    ("name", "password", "expected"),
     [
         ("", "x", "invalid user name"),
         ("a\nb", "x", "invalid user name"),
@@ -64,8 +63,8 @@ def test_two_users_of_one_password_have_different_keys() -> None:
         ("a", "\u00ad", "SASLprep"),
     ],
 )
-def test_what_cannot_be_a_user(name: str, password: str, said: str) -> None:
-    with pytest.raises(ValueError, match=said) as caught:
+def test_invalid_user_is_rejected(name: str, password: str, expected: str) -> None:
+    with pytest.raises(ValueError, match=expected) as caught:
         create_user(name, password)
     assert "hunter" not in str(caught.value)
 
@@ -74,7 +73,7 @@ def test_what_cannot_be_a_user(name: str, password: str, said: str) -> None:
     "text",
     ["[alice", 'alice = "hunter2"', "[alice]\n", '[alice]\nscram_sha_256 = "hunter2"', '[alice]\npass = "hunter2"'],
 )
-def test_a_file_that_is_none(text: str) -> None:
+def test_invalid_file_error_hides_secrets(text: str) -> None:
     with pytest.raises(ValueError) as caught:
         parse_users(text)
     assert "hunter2" not in str(caught.value)
