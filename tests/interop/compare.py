@@ -30,14 +30,14 @@ BUNDLED = "jmsish"
 AREAS = {
     "transactions": "Transactions",
     "receiving": "Receiving and outcomes",
-    "posting": "Sending",
-    "pieces": "Multi-frame messages",
+    "sending": "Sending",
+    "multi_frame": "Multi-frame messages",
     "anonymous": "The anonymous relay",
     "flow": "Credit, drain and windows",
     "nodes": "Temporary destinations",
     "attach": "Links",
     "connection": "Connections and sessions",
-    "habits": "Pipelining and alternative encodings",
+    "pipelining": "Pipelining and alternative encodings",
 }
 YES, NOT_TESTED = "yes", "–"
 

@@ -1,6 +1,6 @@
-"""The anonymous terminus: a target without address, where each message says where it goes (capability ANONYMOUS-RELAY).
+"""The anonymous relay: the target has no address, and each message names its own destination.
 
-Known is the queue of the test; unknown is a temporary queue that is gone, which no broker makes anew on first use.
+The unknown address is that of a deleted temporary queue, which a broker should not create on first use.
 """
 
 from __future__ import annotations
@@ -9,80 +9,87 @@ from typing import Any
 
 import pytest
 
-from tests.protocol.broker.test_nodes import make
 from tests.support.protocol.frames import RECEIVER, Frame
 from tests.support.protocol.raw import error, like
-from tests.support.protocol.steps import ACCEPTED_ONLY, WITH_REJECTED, Client, Wire, in_transaction, message
+from tests.support.protocol.steps import (
+    ACCEPTED_ONLY,
+    WITH_REJECTED,
+    BrokerUnderTest,
+    Client,
+    create_dynamic_node,
+    in_transaction,
+    message,
+)
 
 ROLLBACK = "amqp:transaction:rollback"
-GONE = ("amqp:not-found", "amqp:not-allowed")
+UNROUTABLE = ("amqp:not-found", "amqp:not-allowed")
 
 
 @pytest.fixture
-def relay(wire: Wire) -> Client:
-    peer = wire.peer()
+def relay(server: BrokerUnderTest) -> Client:
+    peer = server.peer()
     offered = peer.open().offered_capabilities
-    wire.needs("ANONYMOUS-RELAY" in (offered or ()), "ANONYMOUS-RELAY")
+    server.require("ANONYMOUS-RELAY" in (offered or ()), "ANONYMOUS-RELAY")
     peer.begin()
     return peer
 
 
 @pytest.fixture
-def unknown(wire: Wire) -> str:
-    client = wire.client()
-    address = make(client)
+def unknown(server: BrokerUnderTest) -> str:
+    client = server.client()
+    address = create_dynamic_node(client)
     client.close()
     return address
 
 
-def about(frame: Frame, number: int) -> None:
-    """The error names the delivery by its tag."""
-    assert frame.condition in GONE
+def assert_unroutable(frame: Frame, number: int) -> None:
+    """Check that the error identifies the delivery by its tag."""
+    assert frame.condition in UNROUTABLE
     assert frame.fields["error"].fields["info"] == {"delivery-tag": b"tag-%d" % number}
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_to_a_known_address(relay: Client, wire: Wire, settled: bool) -> None:
+def test_message_is_routed_by_its_to_field(relay: Client, server: BrokerUnderTest, settled: bool) -> None:
     relay.sender(None)
-    relay.transfer(message("m", wire.queue), settled=settled)
+    relay.transfer(message("m", server.queue), settled=settled)
     if not settled:
         relay.expect("disposition", settled=True, state="accepted")
     relay.close()
-    assert wire.take() == ["m"]
+    assert server.take() == ["m"]
 
 
-def test_to_two_addresses(relay: Client, wire: Wire) -> None:
+def test_one_link_sends_to_two_queues(relay: Client, server: BrokerUnderTest) -> None:
     relay.sender(None)
-    relay.transfer(message("m1", wire.queue), settled=True)
-    relay.transfer(message("m2", wire.queue + ".other"), settled=True)
+    relay.transfer(message("m1", server.queue), settled=True)
+    relay.transfer(message("m2", server.queue + ".other"), settled=True)
     relay.close()
-    assert wire.take() == ["m1"]
-    assert wire.take(wire.queue + ".other") == ["m2"]
+    assert server.take() == ["m1"]
+    assert server.take(server.queue + ".other") == ["m2"]
 
 
-def test_settled_to_an_unknown_address(relay: Client, unknown: str) -> None:
+def test_presettled_to_unknown_address_detaches(relay: Client, unknown: str) -> None:
     relay.sender(None, outcomes=WITH_REJECTED)
     number = relay.transfer(message("m", unknown), settled=True)
-    about(relay.expect("detach", closed=True), number)
+    assert_unroutable(relay.expect("detach", closed=True), number)
 
 
-def test_unsettled_to_an_unknown_address(relay: Client, unknown: str) -> None:
+def test_unsettled_to_unknown_address_is_rejected(relay: Client, unknown: str) -> None:
     relay.sender(None, outcomes=WITH_REJECTED)
     number = relay.transfer(message("m", unknown))
-    told = relay.expect("disposition", role=RECEIVER, first=number, settled=True, state="rejected")
-    about(told.state, number)
+    disposition = relay.expect("disposition", role=RECEIVER, first=number, settled=True, state="rejected")
+    assert_unroutable(disposition.state, number)
     relay.close()
 
 
-def test_unsettled_to_an_unknown_address_and_rejected_is_not_known(relay: Client, unknown: str) -> None:
+def test_unknown_address_detaches_if_rejected_is_unsupported(relay: Client, unknown: str) -> None:
     relay.sender(None, outcomes=ACCEPTED_ONLY)
     number = relay.transfer(message("m", unknown))
-    about(relay.expect("detach", closed=True), number)
+    assert_unroutable(relay.expect("detach", closed=True), number)
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_to_no_address(relay: Client, wire: Wire, settled: bool) -> None:
-    wire.ours("others have other conditions for it")
+def test_message_without_an_address_is_refused(relay: Client, server: BrokerUnderTest, settled: bool) -> None:
+    server.require_bundled("other brokers use different conditions")
     relay.sender(None, outcomes=WITH_REJECTED)
     relay.transfer("m", settled=settled)
     if settled:
@@ -92,60 +99,62 @@ def test_to_no_address(relay: Client, wire: Wire, settled: bool) -> None:
         relay.expect("disposition", settled=True, state=state)
 
 
-# -- in a transaction --------------------------------------------------------------------------------------------------
+# --- Transactions
 
 
-def begun(relay: Client, *, controller: list[str] = WITH_REJECTED, publisher: list[str] = WITH_REJECTED) -> bytes:
+def begin_transaction(
+    relay: Client, *, controller: list[str] = WITH_REJECTED, publisher: list[str] = WITH_REJECTED
+) -> bytes:
     relay.controller(0, outcomes=controller)
     relay.sender(None, 1, outcomes=publisher)
     return relay.declare()
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_in_a_transaction_to_a_known_address(relay: Client, wire: Wire, settled: bool) -> None:
-    txn = begun(relay)
-    relay.transfer(message("m", wire.queue), 1, state=in_transaction(txn), settled=settled)
+def test_transacted_message_is_routed_by_its_to_field(relay: Client, server: BrokerUnderTest, settled: bool) -> None:
+    txn = begin_transaction(relay)
+    relay.transfer(message("m", server.queue), 1, state=in_transaction(txn), settled=settled)
     if not settled:
         state = like("transactional-state", txn_id=txn, outcome="accepted")
         relay.expect("disposition", role=RECEIVER, settled=True, state=state)
     relay.commit(txn)
     relay.close()
-    assert wire.take() == ["m"]
+    assert server.take() == ["m"]
 
 
-def test_in_a_transaction_unsettled_to_an_unknown_address(relay: Client, unknown: str) -> None:
-    """The outcome says it, so the transaction need not fail."""
-    txn = begun(relay)
+def test_transacted_send_to_unknown_address_is_rejected(relay: Client, unknown: str) -> None:
+    """The sender sees the rejection, so the transaction can still commit."""
+    txn = begin_transaction(relay)
     number = relay.transfer(message("m", unknown), 1, state=in_transaction(txn))
-    told = relay.expect("disposition", role=RECEIVER, first=number, settled=True, state="transactional-state")
-    assert told.state.txn_id == txn and told.state.outcome.name == "rejected"
-    about(told.state.outcome, number)
+    disposition = relay.expect("disposition", role=RECEIVER, first=number, settled=True, state="transactional-state")
+    assert disposition.state.txn_id == txn and disposition.state.outcome.name == "rejected"
+    assert_unroutable(disposition.state.outcome, number)
     relay.commit(txn)
 
 
-def test_in_a_transaction_to_an_unknown_address_and_rejected_is_not_known(relay: Client, unknown: str) -> None:
-    txn = begun(relay, publisher=ACCEPTED_ONLY)
+def test_transacted_send_detaches_if_rejected_is_unsupported(relay: Client, unknown: str) -> None:
+    txn = begin_transaction(relay, publisher=ACCEPTED_ONLY)
     number = relay.transfer(message("m", unknown), 1, state=in_transaction(txn))
-    about(relay.expect("detach", handle=1, closed=True), number)
-    refused(relay.discharge(txn))
+    assert_unroutable(relay.expect("detach", handle=1, closed=True), number)
+    assert_rolled_back(relay.discharge(txn))
 
 
-def test_in_a_transaction_settled_to_an_unknown_address(relay: Client, wire: Wire, unknown: str) -> None:
-    """4.4.4.1: a resource that cannot take a settled post must refuse the commit."""
-    txn = begun(relay)
-    relay.transfer(message("m1", wire.queue), 1, state=in_transaction(txn), settled=True)
+def test_presettled_to_unknown_address_fails_the_commit(relay: Client, server: BrokerUnderTest, unknown: str) -> None:
+    """Required by Part 4, 4.4.4.1."""
+    txn = begin_transaction(relay)
+    relay.transfer(message("m1", server.queue), 1, state=in_transaction(txn), settled=True)
     relay.transfer(message("m2", unknown), 1, state=in_transaction(txn), settled=True)
-    refused(relay.discharge(txn))
+    assert_rolled_back(relay.discharge(txn))
     relay.close()
-    assert wire.take() == []
+    assert server.take() == []
 
 
-def test_in_a_transaction_settled_and_the_controller_knows_no_rejected(relay: Client, unknown: str) -> None:
-    txn = begun(relay, controller=ACCEPTED_ONLY)
+def test_failed_commit_detaches_if_rejected_is_unsupported(relay: Client, unknown: str) -> None:
+    txn = begin_transaction(relay, controller=ACCEPTED_ONLY)
     relay.transfer(message("m", unknown), 1, state=in_transaction(txn), settled=True)
-    answer = relay.discharge(txn)
-    assert (answer.name, answer.condition) == ("detach", ROLLBACK) and answer.handle == 0
+    response = relay.discharge(txn)
+    assert (response.name, response.condition) == ("detach", ROLLBACK) and response.handle == 0
 
 
-def refused(outcome: Any) -> None:
+def assert_rolled_back(outcome: Any) -> None:
     assert (outcome.name, outcome.condition) == ("rejected", ROLLBACK)

@@ -1,4 +1,4 @@
-"""Attach and detach, the stealing of links, links that come back (Part 2, 2.6, 2.7.3, 2.7.7)."""
+"""Attaching, detaching, stealing and reattaching links (Part 2, 2.6, 2.7.3, 2.7.7)."""
 
 from __future__ import annotations
 
@@ -7,45 +7,45 @@ import pytest
 from jmsish.types import Described, ULong
 from tests.support.protocol.frames import RECEIVER, SENDER, composite
 from tests.support.protocol.raw import error, like
-from tests.support.protocol.steps import ALL_OUTCOMES, RELEASED, Client, Wire, body_of
+from tests.support.protocol.steps import ALL_OUTCOMES, RELEASED, BrokerUnderTest, Client, body_of
 
-HELD = composite("modified", delivery_failed=True)
+MODIFIED_FAILED = composite("modified", delivery_failed=True)
 
 
-def test_an_attach_without_its_fields(client: Client) -> None:
+def test_attach_without_mandatory_fields_is_refused(client: Client) -> None:
     client.say("attach", client.channel)
     client.expect_refusal("amqp:decode-error", "amqp:invalid-field")
 
 
-def test_an_attach_as_sender(client: Client, wire: Wire) -> None:
-    client.attach_sender(wire.queue)
-    client.expect("attach", name="testLink", role=RECEIVER, source=..., target=like("target", address=wire.queue))
+def test_sender_attaches_and_gets_credit(client: Client, server: BrokerUnderTest) -> None:
+    client.attach_sender(server.queue)
+    client.expect("attach", name="testLink", role=RECEIVER, source=..., target=like("target", address=server.queue))
     client.expect("flow", link_credit=lambda credit: credit > 0)
     client.close()
 
 
-def test_an_attach_as_receiver(client: Client, wire: Wire) -> None:
-    client.attach_receiver(wire.queue)
-    source = like("source", address=wire.queue)
+def test_receiver_attaches(client: Client, server: BrokerUnderTest) -> None:
+    client.attach_receiver(server.queue)
+    source = like("source", address=server.queue)
     client.expect("attach", name="testLink", role=SENDER, source=source, target=..., initial_delivery_count=...)
     client.close()
 
 
-def test_no_credit_no_message(client: Client, wire: Wire) -> None:
-    wire.put("m")
-    client.receiver(wire.queue)
+def test_nothing_is_delivered_without_credit(client: Client, server: BrokerUnderTest) -> None:
+    server.put("m")
+    client.receiver(server.queue)
     client.quiet()
     client.close()
 
 
-def test_a_sender_without_initial_delivery_count(client: Client, wire: Wire) -> None:
+def test_sender_without_initial_delivery_count_is_refused(client: Client, server: BrokerUnderTest) -> None:
     """2.7.3: "This MUST NOT be null if role is sender"."""
-    client.attach_sender(wire.queue, initial_delivery_count=None)
+    client.attach_sender(server.queue, initial_delivery_count=None)
     client.expect_refusal("amqp:invalid-field", "amqp:decode-error")
 
 
-def test_a_sender_to_nowhere(client: Client) -> None:
-    """A null target at an attach of a new link: answered, refused, and the handle is none any more (2.6.3)."""
+def test_sender_without_a_target_is_refused(client: Client) -> None:
+    """The broker attaches, detaches and then forgets the handle (2.6.3)."""
     client.attach_sender("q", target=None)
     client.expect("attach", role=RECEIVER, target=None)
     client.expect("detach", closed=True, error=error("amqp:invalid-field"))
@@ -54,7 +54,7 @@ def test_a_sender_to_nowhere(client: Client) -> None:
     client.expect("end", error=error("amqp:session:unattached-handle"))
 
 
-def test_a_receiver_from_nowhere(client: Client) -> None:
+def test_receiver_without_a_source_is_refused(client: Client) -> None:
     client.attach_receiver("q", source=None)
     client.expect("attach", role=SENDER, source=None)
     client.expect("detach", closed=True, error=error("amqp:invalid-field", "amqp:not-found"))
@@ -63,48 +63,47 @@ def test_a_receiver_from_nowhere(client: Client) -> None:
     client.expect("end", error=error("amqp:session:unattached-handle"))
 
 
-def test_a_handle_in_use(client: Client, wire: Wire) -> None:
-    client.sender(wire.queue)
-    client.attach_sender(wire.queue, name="other")
+def test_handle_in_use_ends_the_session(client: Client, server: BrokerUnderTest) -> None:
+    client.sender(server.queue)
+    client.attach_sender(server.queue, name="other")
     client.expect("end", error=error("amqp:session:handle-in-use"))
 
 
-def test_both_directions_of_one_name(client: Client, wire: Wire) -> None:
-    """A name is one of a direction (2.6.1)."""
-    client.sender(wire.queue, 0, name="same")
-    client.receiver(wire.queue, 1, name="same")
+def test_link_names_are_unique_per_direction(client: Client, server: BrokerUnderTest) -> None:
+    client.sender(server.queue, 0, name="same")
+    client.receiver(server.queue, 1, name="same")
     client.transfer("m", 0)
     client.expect("disposition", state="accepted")
     client.close()
 
 
 @pytest.mark.parametrize("closed", [True, False])
-def test_a_detach_is_answered_alike(client: Client, wire: Wire, closed: bool) -> None:
-    client.sender(wire.queue)
+def test_detach_echoes_the_closed_flag(client: Client, server: BrokerUnderTest, closed: bool) -> None:
+    client.sender(server.queue)
     client.detach(closed=closed)
-    client.sender(wire.queue)
+    client.sender(server.queue)
     client.close()
 
 
-def test_a_detach_of_no_link(client: Client) -> None:
+def test_detach_of_unknown_handle_ends_the_session(client: Client) -> None:
     client.say("detach", client.channel, handle=4, closed=True)
     client.expect("end", error=error("amqp:session:unattached-handle"))
 
 
-def test_handles_beyond_handle_max(wire: Wire) -> None:
-    peer = wire.peer()
+def test_handle_above_handle_max_closes_the_connection(server: BrokerUnderTest) -> None:
+    peer = server.peer()
     peer.open()
     limit = peer.begin().handle_max
     if limit in (None, 0xFFFFFFFF):
-        wire.needs(False, "handle-max")
-    peer.attach_sender(wire.queue, limit + 1)
+        server.require(False, "handle-max")
+    peer.attach_sender(server.queue, limit + 1)
     peer.expect("close", error=error("amqp:connection:framing-error"))
 
 
-def test_a_link_attached_again_on_its_session_is_stolen(client: Client, wire: Wire) -> None:
-    wire.ours("2.6.1, which others do not keep")
-    client.sender(wire.queue, 0)
-    client.attach_sender(wire.queue, 1)
+def test_link_is_stolen_within_a_session(client: Client, server: BrokerUnderTest) -> None:
+    server.require_bundled("other brokers do not implement link stealing (2.6.1)")
+    client.sender(server.queue, 0)
+    client.attach_sender(server.queue, 1)
     client.expect("detach", handle=..., error=error("amqp:link:stolen"))
     client.expect("attach")
     client.expect("flow")
@@ -114,21 +113,21 @@ def test_a_link_attached_again_on_its_session_is_stolen(client: Client, wire: Wi
     client.close()
 
 
-def test_a_link_attached_again_on_another_session_is_stolen(client: Client, wire: Wire) -> None:
-    wire.ours("2.6.1, which others do not keep")
-    client.sender(wire.queue)
+def test_link_is_stolen_across_sessions(client: Client, server: BrokerUnderTest) -> None:
+    server.require_bundled("other brokers do not implement link stealing (2.6.1)")
+    client.sender(server.queue)
     client.begin(2)
-    client.attach_sender(wire.queue)
+    client.attach_sender(server.queue)
     assert client.expect("detach", error=error("amqp:link:stolen")).channel == 0
     client.expect("attach")
     client.expect("flow")
     client.close()
 
 
-def test_the_same_name_on_another_connection_is_another_link(client: Client, wire: Wire) -> None:
-    other = wire.client()
-    client.sender(wire.queue)
-    other.sender(wire.queue)
+def test_link_names_are_unique_per_container(client: Client, server: BrokerUnderTest) -> None:
+    other = server.client()
+    client.sender(server.queue)
+    other.sender(server.queue)
     client.transfer("m")
     client.expect("disposition", state="accepted")
     other.transfer("m")
@@ -137,14 +136,13 @@ def test_the_same_name_on_another_connection_is_another_link(client: Client, wir
     other.close()
 
 
-def test_a_receiver_comes_back_with_nothing_unsettled(client: Client, wire: Wire) -> None:
-    """Detached and attached again with an empty map of what is unsettled: nothing is to be resumed (2.6.13)."""
-    wire.put("m1", "m2")
-    client.receiver(wire.queue, credit=1)
+def test_receiver_reattaches_with_an_empty_unsettled_map(client: Client, server: BrokerUnderTest) -> None:
+    server.put("m1", "m2")
+    client.receiver(server.queue, credit=1)
     first = client.take()
     client.dispose(first.delivery_id)
     client.detach(closed=False)
-    client.attach_receiver(wire.queue, unsettled={})
+    client.attach_receiver(server.queue, unsettled={})
     attached = client.expect("attach", role=SENDER)
     assert not attached.unsettled and not attached.incomplete_unsettled
     client.flow(0, link_credit=1, delivery_count=attached.initial_delivery_count)
@@ -152,49 +150,51 @@ def test_a_receiver_comes_back_with_nothing_unsettled(client: Client, wire: Wire
     client.close()
 
 
-def test_what_a_detached_receiver_had_is_disposed_of_later(client: Client, wire: Wire) -> None:
-    """Deliveries are of the session, not of the link (2.6.3)."""
-    wire.put("m1", "m2")
-    client.receiver(wire.queue, credit=2)
+def test_outcomes_apply_after_the_link_is_detached(client: Client, server: BrokerUnderTest) -> None:
+    """Deliveries belong to the session, not to the link (2.6.3)."""
+    server.put("m1", "m2")
+    client.receiver(server.queue, credit=2)
     first, second = client.take(), client.take()
     client.detach(closed=False)
     client.dispose(second.delivery_id)
     client.dispose(first.delivery_id, state=RELEASED)
     client.close()
-    assert wire.take() == ["m1"]
+    assert server.take() == ["m1"]
 
 
 @pytest.mark.parametrize("outcomes", [None, ALL_OUTCOMES])
-def test_the_source_in_force_is_echoed(client: Client, wire: Wire, outcomes: list[str] | None) -> None:
-    attached = client.receiver(wire.queue, outcomes=outcomes, default_outcome=HELD)
+def test_attach_echoes_the_outcomes_and_default_outcome(
+    client: Client, server: BrokerUnderTest, outcomes: list[str] | None
+) -> None:
+    attached = client.receiver(server.queue, outcomes=outcomes, default_outcome=MODIFIED_FAILED)
     offered = {str(outcome) for outcome in attached.source.outcomes or ()}
     assert {"amqp:accepted:list", "amqp:released:list", "amqp:rejected:list"} <= offered
-    wire.needs("amqp:modified:list" in offered, "outcome modified")
+    server.require("amqp:modified:list" in offered, "outcome modified")
     assert like("modified", delivery_failed=True)(attached.source.default_outcome)
     client.close()
 
 
-def test_a_default_outcome_that_is_none(client: Client, wire: Wire) -> None:
-    wire.ours("others take what they do not look at")
+def test_non_terminal_default_outcome_is_refused(client: Client, server: BrokerUnderTest) -> None:
+    server.require_bundled("other brokers do not validate the default outcome")
     state = composite("received", section_number=0, section_offset=0)
-    client.attach_receiver(wire.queue, default_outcome=state)
+    client.attach_receiver(server.queue, default_outcome=state)
     client.expect("attach", source=None)
-    refusal = client.expect("detach", closed=True, error=error("amqp:invalid-field"))
-    assert "default-outcome" in refusal.description
+    rejection = client.expect("detach", closed=True, error=error("amqp:invalid-field"))
+    assert "default-outcome" in rejection.description
     client.close()
 
 
-def test_a_default_outcome_that_nobody_knows(client: Client, wire: Wire) -> None:
-    wire.ours("others take what they do not look at")
-    client.attach_receiver(wire.queue, default_outcome=Described(ULong(0x123_0000_0001), []))
+def test_unknown_default_outcome_is_refused(client: Client, server: BrokerUnderTest) -> None:
+    server.require_bundled("other brokers do not validate the default outcome")
+    client.attach_receiver(server.queue, default_outcome=Described(ULong(0x123_0000_0001), []))
     client.expect("attach", source=None)
     client.expect("detach", closed=True, error=error("amqp:not-implemented"))
     client.close()
 
 
 @pytest.mark.parametrize("mode", [0, 1, 2])
-def test_settle_modes_are_echoed(client: Client, wire: Wire, mode: int) -> None:
-    attached = client.receiver(wire.queue, snd_settle_mode=mode, rcv_settle_mode=1 if mode == 0 else 0)
-    wire.needs(attached.snd_settle_mode in (mode, None if mode == 2 else mode), f"snd-settle-mode {mode}")
-    wire.needs(attached.rcv_settle_mode == 1 or mode != 0, "rcv-settle-mode second")
+def test_settle_modes_are_echoed(client: Client, server: BrokerUnderTest, mode: int) -> None:
+    attached = client.receiver(server.queue, snd_settle_mode=mode, rcv_settle_mode=1 if mode == 0 else 0)
+    server.require(attached.snd_settle_mode in (mode, None if mode == 2 else mode), f"snd-settle-mode {mode}")
+    server.require(attached.rcv_settle_mode == 1 or mode != 0, "rcv-settle-mode second")
     client.close()

@@ -1,4 +1,4 @@
-"""SASL (Part 5, 5.3) at a broker that knows one user, guest, with the password guest."""
+"""SASL negotiation (Part 5, 5.3). Most tests use a broker with one user, guest."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from jmsish.types import UInt
 from tests.support.protocol.frames import AMQP_HEADER, SASL_HEADER, wrap, write
 from tests.support.protocol.raw import error
-from tests.support.protocol.steps import Client, Wire
+from tests.support.protocol.steps import BrokerUnderTest, Client
 
 OK, AUTH = 0, 1
 GUEST = b"\0guest\0guest"
@@ -19,14 +19,14 @@ USERS = {"users": {"guest": {"password": "guest"}}}
 
 
 @pytest.fixture
-def guarded(configured: Callable[[dict[str, Any]], Wire]) -> Wire:
+def secured(configured: Callable[[dict[str, Any]], BrokerUnderTest]) -> BrokerUnderTest:
     return configured(USERS)
 
 
 @pytest.fixture
-def greeted(guarded: Wire) -> Client:
-    """A client that was told the mechanisms."""
-    peer = guarded.peer()
+def sasl_client(secured: BrokerUnderTest) -> Client:
+    """A client that has received the mechanism list."""
+    peer = secured.peer()
     peer.send(SASL_HEADER)
     peer.expect("header", octets=SASL_HEADER)
     offered = peer.expect("sasl-mechanisms").sasl_server_mechanisms
@@ -38,25 +38,24 @@ def init(mechanism: str, response: bytes | None = None) -> bytes:
     return write("sasl-init", mechanism=mechanism, initial_response=response)
 
 
-def test_plain(greeted: Client) -> None:
-    greeted.send(init("PLAIN", GUEST))
-    greeted.expect("sasl-outcome", code=OK)
-    greeted.open()
-    greeted.close()
+def test_plain_authenticates(sasl_client: Client) -> None:
+    sasl_client.send(init("PLAIN", GUEST))
+    sasl_client.expect("sasl-outcome", code=OK)
+    sasl_client.open()
+    sasl_client.close()
 
 
-def test_plain_with_its_response_later(greeted: Client) -> None:
-    """No initial response: an empty challenge asks for it."""
-    greeted.send(init("PLAIN"))
-    greeted.expect("sasl-challenge", challenge=b"")
-    greeted.say("sasl-response", response=GUEST)
-    greeted.expect("sasl-outcome", code=OK)
-    greeted.open()
-    greeted.close()
+def test_plain_without_initial_response_gets_a_challenge(sasl_client: Client) -> None:
+    sasl_client.send(init("PLAIN"))
+    sasl_client.expect("sasl-challenge", challenge=b"")
+    sasl_client.say("sasl-response", response=GUEST)
+    sasl_client.expect("sasl-outcome", code=OK)
+    sasl_client.open()
+    sasl_client.close()
 
 
-def test_everything_in_one_write(guarded: Wire) -> None:
-    peer = guarded.peer()
+def test_handshake_can_be_pipelined(secured: BrokerUnderTest) -> None:
+    peer = secured.peer()
     peer.send(SASL_HEADER, init("PLAIN", GUEST), AMQP_HEADER, write("open", container_id="eager"))
     peer.expect("header", octets=SASL_HEADER)
     peer.expect("sasl-mechanisms")
@@ -71,15 +70,14 @@ def test_everything_in_one_write(guarded: Wire) -> None:
     [b"\0guest\0wrong", b"\0nobody\0guest", b"\0guest\0", b"guest", b"", b"other\0guest\0guest", b"\0gu\xff\0guest"],
     ids=repr,
 )
-def test_wrong_credentials(greeted: Client, response: bytes) -> None:
-    greeted.send(init("PLAIN", response))
-    greeted.expect("sasl-outcome", code=AUTH)
-    greeted.expect_end()
+def test_wrong_credentials_are_rejected(sasl_client: Client, response: bytes) -> None:
+    sasl_client.send(init("PLAIN", response))
+    sasl_client.expect("sasl-outcome", code=AUTH)
+    sasl_client.expect_end()
 
 
-def test_wrong_credentials_and_an_open_behind_them(guarded: Wire) -> None:
-    """What was sent in advance is not looked at."""
-    peer = guarded.peer()
+def test_pipelined_open_is_ignored_after_failed_login(secured: BrokerUnderTest) -> None:
+    peer = secured.peer()
     peer.send(SASL_HEADER, init("PLAIN", b"\0guest\0no"), AMQP_HEADER, write("open", container_id="eager"))
     peer.expect("header")
     peer.expect("sasl-mechanisms")
@@ -88,22 +86,21 @@ def test_wrong_credentials_and_an_open_behind_them(guarded: Wire) -> None:
 
 
 @pytest.mark.parametrize("mechanism", ["ANONYMOUS", "EXTERNAL", "CRAM-MD5", "plain", ""])
-def test_a_mechanism_that_was_not_offered(greeted: Client, mechanism: str) -> None:
-    greeted.send(init(mechanism, GUEST))
-    greeted.expect("sasl-outcome", code=AUTH)
-    greeted.expect_end()
+def test_unoffered_mechanism_is_rejected(sasl_client: Client, mechanism: str) -> None:
+    sasl_client.send(init(mechanism, GUEST))
+    sasl_client.expect("sasl-outcome", code=AUTH)
+    sasl_client.expect_end()
 
 
-def test_no_sasl_where_it_is_demanded(guarded: Wire) -> None:
-    """The header that would have been right, then the end."""
-    peer = guarded.peer()
+def test_skipping_required_sasl_disconnects(secured: BrokerUnderTest) -> None:
+    peer = secured.peer()
     peer.send(AMQP_HEADER)
     peer.expect("header", octets=SASL_HEADER)
     peer.expect_end()
 
 
-def test_no_sasl_where_it_is_demanded_and_an_open_behind(guarded: Wire) -> None:
-    peer = guarded.peer()
+def test_pipelined_open_cannot_skip_required_sasl(secured: BrokerUnderTest) -> None:
+    peer = secured.peer()
     peer.send(AMQP_HEADER, write("open", container_id="c"))
     peer.expect("header", octets=SASL_HEADER)
     peer.expect_end()
@@ -124,25 +121,24 @@ def test_no_sasl_where_it_is_demanded_and_an_open_behind(guarded: Wire) -> None:
     ],
     ids=["open", "header", "mechanisms", "challenge", "outcome", "response", "no mechanism", "empty", "heartbeat"],
 )
-def test_anything_else_than_an_init(greeted: Client, octets: bytes) -> None:
-    """The line ends; nothing is opened before who is there is known."""
-    greeted.send(octets)
-    frame = greeted.hear()
+def test_frame_other_than_init_disconnects(sasl_client: Client, octets: bytes) -> None:
+    sasl_client.send(octets)
+    frame = sasl_client.hear()
     assert frame is None or (frame.name == "sasl-outcome" and frame.code != OK)
     if frame is not None:
-        greeted.expect_end()
-    assert greeted.over
+        sasl_client.expect_end()
+    assert sasl_client.over
 
 
-def test_a_frame_of_sasl_after_the_outcome(greeted: Client) -> None:
-    greeted.send(init("PLAIN", GUEST))
-    greeted.expect("sasl-outcome", code=OK)
-    greeted.open()
-    greeted.send(init("PLAIN", GUEST))
-    greeted.expect("close", error=error("amqp:connection:framing-error"))
+def test_sasl_frame_after_open_is_a_framing_error(sasl_client: Client) -> None:
+    sasl_client.send(init("PLAIN", GUEST))
+    sasl_client.expect("sasl-outcome", code=OK)
+    sasl_client.open()
+    sasl_client.send(init("PLAIN", GUEST))
+    sasl_client.expect("close", error=error("amqp:connection:framing-error"))
 
 
-def test_anonymous_where_nobody_is_asked(configured: Callable[[dict[str, Any]], Wire]) -> None:
+def test_broker_without_users_accepts_anonymous(configured: Callable[[dict[str, Any]], BrokerUnderTest]) -> None:
     peer = configured({}).peer()
     peer.send(SASL_HEADER)
     peer.expect("header", octets=SASL_HEADER)
@@ -153,8 +149,7 @@ def test_anonymous_where_nobody_is_asked(configured: Callable[[dict[str, Any]], 
     peer.close()
 
 
-def test_plain_where_nobody_is_asked(configured: Callable[[dict[str, Any]], Wire]) -> None:
-    """A client that was given a name may use it."""
+def test_broker_without_users_accepts_plain(configured: Callable[[dict[str, Any]], BrokerUnderTest]) -> None:
     peer = configured({}).peer()
     peer.send(SASL_HEADER, init("PLAIN", GUEST))
     peer.expect("header")
@@ -165,14 +160,13 @@ def test_plain_where_nobody_is_asked(configured: Callable[[dict[str, Any]], Wire
 
 
 @pytest.mark.parametrize("same", [True, False])
-def test_nobody_closes_the_connection_of_somebody_else(
-    configured: Callable[[dict[str, Any]], Wire], same: bool
+def test_sole_connection_evicts_only_the_same_user(
+    configured: Callable[[dict[str, Any]], BrokerUnderTest], same: bool
 ) -> None:
-    """One connection to a container, and the newer one shall stay: not where another user has taken the name."""
-    wire = configured({"users": {"guest": {"password": "guest"}, "other": {"password": "guest"}}})
-    older = authenticated(wire, GUEST)
+    server = configured({"users": {"guest": {"password": "guest"}, "other": {"password": "guest"}}})
+    older = authenticated(server, GUEST)
     older.open(container_id="sole", desired_capabilities=["sole-connection-for-container"], properties=CLOSE_EXISTING)
-    newer = authenticated(wire, GUEST if same else b"\0other\0guest")
+    newer = authenticated(server, GUEST if same else b"\0other\0guest")
     newer.open(container_id="sole", desired_capabilities=["sole-connection-for-container"], properties=CLOSE_EXISTING)
     if same:
         older.expect("close", error=error("amqp:resource-locked"))
@@ -182,8 +176,8 @@ def test_nobody_closes_the_connection_of_somebody_else(
         older.close()
 
 
-def authenticated(wire: Wire, response: bytes) -> Client:
-    peer = wire.peer()
+def authenticated(server: BrokerUnderTest, response: bytes) -> Client:
+    peer = server.peer()
     peer.send(SASL_HEADER, init("PLAIN", response))
     peer.expect("header")
     peer.expect("sasl-mechanisms")

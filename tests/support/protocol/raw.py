@@ -21,6 +21,7 @@ from typing import Any, NoReturn, Protocol
 
 from jmsish.broker import Broker
 from jmsish.codec import DecodeError
+from jmsish.types import Array
 from tests.support.protocol.frames import Frame, read, write
 from tests.support.relay import undelayed
 
@@ -251,3 +252,8 @@ class one_of:  # noqa: N801 - likewise
 def error(*conditions: str, **fields: Any) -> Pattern:
     """An error with one of these conditions, or with any where none is named."""
     return like("error", condition=one_of(*conditions) if conditions else ..., **fields)
+
+
+def symbol_list(*names: str) -> Any:
+    """Match a multi-valued field, encoded either as an array or as a single symbol."""
+    return lambda value: [*value] == [*names] if isinstance(value, Array) else (value,) == names

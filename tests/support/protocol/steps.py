@@ -1,7 +1,8 @@
-"""The usual turns of a talk with a broker, frame by frame, and the broker that is talked to."""
+"""Common frame sequences for tests that talk to a broker, and a handle on the broker under test."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from itertools import count
 from typing import Any
@@ -11,19 +12,23 @@ import pytest
 from jmsish.broker import Broker
 from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.message import ReceivedMessage
+from jmsish.types import Described, ULong
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, Raw, composite, write
-from tests.support.protocol.raw import Line, MemoryLine, RawPeer, SocketLine
+from tests.support.protocol.raw import Line, MemoryLine, RawPeer, SocketLine, like
 
+EXTERNAL_TARGET = os.environ.get("JMSISH_WIRE_TARGET")
+"""The host:port of a broker to test instead of the bundled one."""
+DELETE_ON_CLOSE = {"lifetime-policy": Described(ULong(0x2B), [])}
 WINDOW = 1000
 ACCEPTED_ONLY = ["amqp:accepted:list"]
 WITH_REJECTED = ["amqp:accepted:list", "amqp:rejected:list"]
 ALL_OUTCOMES = ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"]
-RELEASING = ("flow", "disposition")
-"""What may come at any time."""
+UNSOLICITED = ("flow", "disposition")
+"""Frames that may arrive at any time."""
 
 
 def message(body: str, to: str | None = None) -> bytes:
-    """A message of one amqp-value, with an address where one is given."""
+    """Encode an amqp-value message, optionally with a `to` address."""
     value = encode_described(0x77, encode_string(body))
     if to is None:
         return value
@@ -39,7 +44,7 @@ def in_transaction(txn: bytes, outcome: Raw | None = None) -> Raw:
 
 
 def control(body: Raw) -> bytes:
-    """A message to the coordinator."""
+    """Encode a message for the transaction coordinator."""
     return encode_described(0x77, body.octets)
 
 
@@ -49,26 +54,26 @@ RELEASED = composite("released")
 
 
 class Client(RawPeer):
-    """A peer that knows what is usual: one session on channel 1, of which it counts the frames."""
+    """A raw peer that fills in default fields and tracks the transfer ids of one session."""
 
-    def __init__(self, line: Line, name: str, *, foreign: bool = False) -> None:
+    def __init__(self, line: Line, name: str, *, external: bool = False) -> None:
         super().__init__(line, name)
-        self.foreign = foreign
+        self.external = external
         self.channel = 1
         self.sent = 0
-        """Deliveries begun."""
+        """Number of deliveries started."""
         self.received = 0
-        """The id of the next transfer frame that comes."""
+        """Id of the next incoming transfer frame."""
         self._controls = count()
 
     def passes_over(self, frame: Frame, names: tuple[str, ...], but: tuple[str, ...], pattern: dict[str, Any]) -> bool:
         if super().passes_over(frame, names, but, pattern):
             return True
-        # A flow may come at any time (2.7.4): others grant the coordinator new credit after each command, for one.
-        wanted = "flow" in names and pattern.get("handle", frame.fields.get("handle")) == frame.fields.get("handle")
-        return self.foreign and frame.name == "flow" and not wanted
+        # A flow may arrive at any time (2.7.4). Some brokers grant coordinator credit after every command.
+        expected = "flow" in names and pattern.get("handle", frame.fields.get("handle")) == frame.fields.get("handle")
+        return self.external and frame.name == "flow" and not expected
 
-    # -- the opening ---------------------------------------------------------------------------------------------------
+    # --- Connection and session
 
     def open(self, **fields: Any) -> Frame:
         self.send(AMQP_HEADER, write("open", **{"container_id": self.name, **fields}))
@@ -77,27 +82,27 @@ class Client(RawPeer):
 
     def begin(self, channel: int = 1, **fields: Any) -> Frame:
         self.channel = channel
-        usual: dict[str, Any] = {"next_outgoing_id": 0, "incoming_window": WINDOW, "outgoing_window": WINDOW}
-        self.say("begin", channel, **{**usual, **fields})
+        defaults: dict[str, Any] = {"next_outgoing_id": 0, "incoming_window": WINDOW, "outgoing_window": WINDOW}
+        self.say("begin", channel, **{**defaults, **fields})
         begun = self.expect("begin", remote_channel=channel)
         self.received = begun.next_outgoing_id
         return begun
 
-    # -- links ---------------------------------------------------------------------------------------------------------
+    # --- Links
 
     def terminus(self, kind: str, address: str | None, **fields: Any) -> Raw:
-        if self.foreign and address is not None:
-            fields.setdefault("capabilities", "queue")  # Elsewhere an address alone may mean a topic.
+        if self.external and address is not None:
+            fields.setdefault("capabilities", "queue")  # Other brokers may treat a bare address as a topic.
         return composite(kind, address=address, **fields)
 
     def attach_sender(self, address: str | None, handle: int = 0, **fields: Any) -> None:
-        """Say it only; `outcomes` are those of the source, others are fields of the attach."""
+        """Send an attach without waiting. `outcomes` goes into the source, other fields into the attach."""
         outcomes = fields.pop("outcomes", None)
-        usual: dict[str, Any] = {
+        defaults: dict[str, Any] = {
             "name": "testLink", "role": SENDER, "initial_delivery_count": 0,
             "source": composite("source", outcomes=outcomes), "target": self.terminus("target", address),
         }  # fmt: skip
-        self.say("attach", self.channel, handle=handle, **{**usual, **fields})
+        self.say("attach", self.channel, handle=handle, **{**defaults, **fields})
 
     def sender(self, address: str | None, handle: int = 0, **fields: Any) -> Frame:
         self.attach_sender(address, handle, **fields)
@@ -106,14 +111,14 @@ class Client(RawPeer):
         return attached
 
     def attach_receiver(self, address: str | None, handle: int = 0, **fields: Any) -> None:
-        """Say it only; `filter`, `outcomes` and `default_outcome` are those of the source."""
+        """Send an attach without waiting. Outcomes and distribution mode go into the source."""
         names = ("outcomes", "default_outcome", "distribution_mode")
         source = {name: fields.pop(name) for name in names if name in fields}
-        usual: dict[str, Any] = {
+        defaults: dict[str, Any] = {
             "name": "testLink", "role": RECEIVER,
             "source": self.terminus("source", address, **source), "target": composite("target"),
         }  # fmt: skip
-        self.say("attach", self.channel, handle=handle, **{**usual, **fields})
+        self.say("attach", self.channel, handle=handle, **{**defaults, **fields})
 
     def receiver(self, address: str | None, handle: int = 0, *, credit: int = 0, **fields: Any) -> Frame:
         self.attach_receiver(address, handle, **fields)
@@ -123,28 +128,28 @@ class Client(RawPeer):
         return attached
 
     def flow(self, handle: int | None = None, **fields: Any) -> None:
-        usual: dict[str, Any] = {
+        defaults: dict[str, Any] = {
             "next_incoming_id": self.received, "incoming_window": WINDOW, "next_outgoing_id": self.sent,
             "outgoing_window": WINDOW,
         }  # fmt: skip
-        self.say("flow", self.channel, handle=handle, **{**usual, **fields})
+        self.say("flow", self.channel, handle=handle, **{**defaults, **fields})
 
     def detach(self, handle: int = 0, *, closed: bool = True) -> None:
         self.say("detach", self.channel, handle=handle, closed=closed)
-        self.expect("detach", but=RELEASING, closed=closed, error=None)
+        self.expect("detach", but=UNSOLICITED, closed=closed, error=None)
 
-    # -- deliveries ----------------------------------------------------------------------------------------------------
+    # --- Deliveries
 
     def transfer(self, payload: bytes | str, handle: int = 0, **fields: Any) -> int:
-        """A delivery of one frame; its id is the next one."""
+        """Send a single-frame delivery and return its id."""
         number, self.sent = self.sent, self.sent + 1
-        usual: dict[str, Any] = {"delivery_id": number, "delivery_tag": b"tag-%d" % number, "message_format": 0}
-        octets = message(payload) if isinstance(payload, str) else payload
-        self.say("transfer", self.channel, octets, handle=handle, **{**usual, **fields})
+        defaults: dict[str, Any] = {"delivery_id": number, "delivery_tag": b"tag-%d" % number, "message_format": 0}
+        data = message(payload) if isinstance(payload, str) else payload
+        self.say("transfer", self.channel, data, handle=handle, **{**defaults, **fields})
         return number
 
     def take(self, **pattern: Any) -> Frame:
-        """A delivery of one frame."""
+        """Expect a single-frame delivery."""
         self.received += 1
         return self.expect("transfer", but=("flow",), more=False, **pattern)
 
@@ -153,19 +158,23 @@ class Client(RawPeer):
     ) -> None:
         self.say("disposition", self.channel, role=RECEIVER, first=first, last=last, settled=settled, state=state)
 
-    # -- transactions --------------------------------------------------------------------------------------------------
+    # --- Transactions
 
     def controller(self, handle: int = 0, **fields: Any) -> Frame:
-        usual: dict[str, Any] = {"name": f"controller-{handle}", "target": composite("coordinator")}
-        return self.sender(None, handle, **{**usual, **fields})
+        defaults: dict[str, Any] = {"name": f"controller-{handle}", "target": composite("coordinator")}
+        return self.sender(None, handle, **{**defaults, **fields})
 
     def command(self, body: Raw, handle: int = 0) -> Frame:
-        """Send a control message and hear the answer: a settled disposition, or the end of the link."""
+        """Send a control message and return the response: a settled disposition or a detach."""
         number = self.transfer(control(body), handle, delivery_tag=b"c-%d" % next(self._controls), message_format=None)
-        answer = self.expect("disposition", "detach", but=("flow",))
-        if answer.name == "disposition" and (answer.role, answer.first, answer.settled) != (RECEIVER, number, True):
-            self.fail(f"no answer to the control message {number}: {answer}")
-        return answer
+        response = self.expect("disposition", "detach", but=("flow",))
+        if response.name == "disposition" and (response.role, response.first, response.settled) != (
+            RECEIVER,
+            number,
+            True,
+        ):
+            self.fail(f"no answer to the control message {number}: {response}")
+        return response
 
     def declare(self, handle: int = 0) -> bytes:
         state = self.command(composite("declare"), handle).state
@@ -175,52 +184,52 @@ class Client(RawPeer):
         return txn
 
     def discharge(self, txn: bytes, handle: int = 0, *, fail: bool | None = None) -> Any:
-        """The outcome, or the detach."""
-        answer = self.command(composite("discharge", txn_id=txn, fail=fail), handle)
-        return answer.state if answer.name == "disposition" else answer
+        """Discharge a transaction and return the outcome or the detach frame."""
+        response = self.command(composite("discharge", txn_id=txn, fail=fail), handle)
+        return response.state if response.name == "disposition" else response
 
     def commit(self, txn: bytes, handle: int = 0) -> None:
         outcome = self.discharge(txn, handle, fail=False)
         if outcome.name != "accepted":
             self.fail(f"a commit answered {outcome}")
 
-    # -- the end -------------------------------------------------------------------------------------------------------
+    # --- Closing
 
     def close(self) -> None:
-        """Nothing is left to be said: the next frame is the close. Others may grant credit before it."""
+        """Close the connection, and fail if any other frame arrives first (external brokers may send flows)."""
         self.say("close")
-        self.expect("close", error=None, but=("flow",) if self.foreign else ())
+        self.expect("close", error=None, but=("flow",) if self.external else ())
         self.line.drop()
 
     def drop(self) -> None:
-        """Gone without a word."""
+        """Disconnect without a close frame."""
         self.line.drop()
 
 
-class Wire:
-    """The broker under test, and a queue of it that no other test knows."""
+class BrokerUnderTest:
+    """The broker under test, with a queue name that is unique to the test."""
 
     def __init__(self, line: Callable[[], Line], queue: str, *, broker: Broker | None = None) -> None:
         self._line = line
         self.queue = queue
         self.broker = broker
-        self.foreign = broker is None
+        self.external = broker is None
         self._count = count(1)
         self._peers: list[Client] = []
 
-    def hang_up(self) -> None:
-        """Cut every line that is left."""
+    def disconnect_all(self) -> None:
+        """Drop all remaining connections."""
         for peer in self._peers:
             peer.drop()
 
     def peer(self) -> Client:
-        """A connection on which nothing was said."""
-        peer = Client(self._line(), f"{self.queue}-{next(self._count)}", foreign=self.foreign)
+        """Connect without sending anything."""
+        peer = Client(self._line(), f"{self.queue}-{next(self._count)}", external=self.external)
         self._peers.append(peer)
         return peer
 
     def client(self, **fields: Any) -> Client:
-        """A client with an open connection and a session."""
+        """Open a connection and begin a session."""
         client = self.peer()
         client.open(**fields)
         client.begin()
@@ -231,14 +240,16 @@ class Wire:
         client.sender(queue or self.queue)
         for body in bodies:
             client.transfer(body)
-        left = set(range(len(bodies)))
-        while left:
-            told = client.expect("disposition", but=("flow",), role=RECEIVER, settled=True, state="accepted")
-            left -= set(range(told.first, (told.first if told.last is None else told.last) + 1))
+        unsettled = set(range(len(bodies)))
+        while unsettled:
+            disposition = client.expect("disposition", but=("flow",), role=RECEIVER, settled=True, state="accepted")
+            unsettled -= set(
+                range(disposition.first, (disposition.first if disposition.last is None else disposition.last) + 1)
+            )
         client.close()
 
     def take(self, queue: str | None = None) -> list[str]:
-        """All messages that are available now; they are gone."""
+        """Consume all available messages and return their bodies."""
         client = self.client()
         client.receiver(queue or self.queue, snd_settle_mode=1)
         client.flow(0, link_credit=100, delivery_count=0, drain=True)
@@ -253,24 +264,39 @@ class Wire:
         client.drop()
         return bodies
 
-    def needs(self, offered: object, what: str) -> None:
-        """An optional capability: ours must have it, another broker need not."""
+    def require(self, offered: object, case: str) -> None:
+        """Skip if an external broker lacks an optional feature; fail if the bundled broker does."""
         if not offered:
-            assert self.foreign, f"{what} is missing"
-            pytest.skip(f"this broker has no {what}")
+            assert self.external, f"{case} is missing"
+            pytest.skip(f"this broker has no {case}")
 
-    def ours(self, what: str) -> Broker:
-        """What follows looks into the broker, or is this one's choice."""
+    def require_bundled(self, case: str) -> Broker:
+        """Return the bundled broker, or skip the test when it runs against an external one."""
         if self.broker is None:
-            pytest.skip(f"for our own broker only: {what}")
+            pytest.skip(f"bundled broker only: {case}")
         return self.broker
 
 
-def memory_wire(queue: str, *, octet_by_octet: bool = False, config: dict[str, Any] | None = None) -> Wire:
+def memory_broker(queue: str, *, octet_by_octet: bool = False, config: dict[str, Any] | None = None) -> BrokerUnderTest:
     broker = Broker("wire", config, clock=lambda: 1_700_000_000.0)
-    return Wire(lambda: MemoryLine(broker, octet_by_octet=octet_by_octet), queue, broker=broker)
+    return BrokerUnderTest(lambda: MemoryLine(broker, octet_by_octet=octet_by_octet), queue, broker=broker)
 
 
-def socket_wire(queue: str, target: str) -> Wire:
+def socket_broker(queue: str, target: str) -> BrokerUnderTest:
     host, _, port = target.rpartition(":")
-    return Wire(lambda: SocketLine(host, int(port)), queue)
+    return BrokerUnderTest(lambda: SocketLine(host, int(port)), queue)
+
+
+def create_dynamic_node(client: Client, kind: str = "source", *, capability: str | None = None) -> str:
+    """Attach a link with a dynamic source or target and return the node's address."""
+    terminus = composite(kind, dynamic=True, capabilities=capability, dynamic_node_properties=DELETE_ON_CLOSE)
+    if kind == "source":
+        client.attach_receiver(None, source=terminus)
+        source = client.expect("attach", role=SENDER, source=like("source", address=..., dynamic=True)).source
+        address: str = source.address
+        return address
+    client.attach_sender(None, target=terminus)
+    target = client.expect("attach", role=RECEIVER, target=like("target", address=..., dynamic=True)).target
+    client.expect("flow")
+    address = target.address
+    return address
