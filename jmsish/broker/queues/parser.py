@@ -145,6 +145,8 @@ def is_truncated(payload: bytes) -> bool:
     offset = 0
     try:
         for _ in range(_MAX_CHECKED_SECTIONS):
+            if payload[offset]:  # not the start of a section
+                return False
             offset = skip(payload, offset)
             if offset >= len(payload):
                 break

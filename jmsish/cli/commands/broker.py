@@ -12,7 +12,7 @@ from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
-from jmsish.cli.output import print_error, printable
+from jmsish.cli.output import print_error
 from jmsish.cli.parsing import OneLineParser, add_command, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_descriptor_limit
@@ -115,9 +115,9 @@ def run(arguments: argparse.Namespace) -> int:
             role = "" if listener.role == "normal" else f" for {listener.role}"
             print(f"listening on {listener.url}{role}", flush=True)
         if broker.store is not None:
-            print(f"persistent messages are stored in {printable(broker.store)}", flush=True)
+            print_error(f"persistent messages are stored in {broker.store}")
         elif not BrokerConfig.from_mapping(config).router.is_router:
-            print("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them", flush=True)
+            print_error("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them")
         with GCTuner(broker._explained) as tuner:
             while not signals.wait(CHECK_SECONDS):
                 tuner.check()

@@ -56,7 +56,8 @@ def test_serves_until_signalled(start: Start, name: str) -> None:
         assert message is not None and message.body == "hello"
         process.send_signal(getattr(signal, name))
         assert process.wait(30) == 0
-    assert process.communicate() == ("", "")
+    output, error = process.communicate()
+    assert output == "" and "memory only" in error and error.count("\n") == 1
 
 
 def test_send_and_receive_subprocesses(start: Start, tmp_path: Path) -> None:

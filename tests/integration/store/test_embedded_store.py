@@ -230,7 +230,7 @@ def test_version_1_store_opens(tmp_path):
     clock = Clock()
     with EmbeddedBroker(store=tmp_path / "store", clock=clock) as broker:
         orders = broker.queue("orders")
-        assert [(each.body, each.priority, each.redelivered) for each in orders.messages()] == [
+        assert [(each.body, each.jms_priority, each.jms_redelivered) for each in orders.messages()] == [
             ("urgent", 9, False), ("seen", 4, True), ("grouped", 4, False), ("brief", 4, False),
         ]  # fmt: skip
         assert (orders.settings.max_delivery_attempts, orders.settings.max_bytes) == (5, 1_000_000)

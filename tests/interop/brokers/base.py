@@ -44,7 +44,6 @@ class Server(ABC):
     ready_marker: str
     """The text that the broker prints when it is ready. Some open their port earlier."""
     transactions = True
-    persistent = True
     dead_letter_queue: str | None = None
     queue_prefix = ""
     """The address prefix needed by a client without profiles, such as Qpid JMS."""

@@ -8,6 +8,9 @@ import jmsish
 from tests.interop.brokers.base import CAPACITY, Server
 
 _CONFIG = """
+[store]
+directory = "store"
+
 [policy]
 auto_create = false
 
@@ -31,7 +34,6 @@ class Bundled(Server):
     title = profile = "jmsish"
     ready_marker = "listening on"
     dead_letter_queue = "DLQ"
-    persistent = False
 
     def configure(self) -> None:
         (self.folder / "broker.toml").write_text(_CONFIG)

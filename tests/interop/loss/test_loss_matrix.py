@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import jmsish
-from tests.interop.brokers import CAPACITY, Bundled
+from tests.interop.brokers import CAPACITY
 from tests.interop.loss.applications import SENDERS, WORKERS, listener, running_workers, send_batches
 from tests.interop.loss.pipeline import Pipeline, interrupt
 from tests.interop.support import (
@@ -150,7 +150,7 @@ def test_exit_without_close_does_not_commit(server):
     assert (audit.processed, sorted(audit.queued)) == ([], inputs)
 
 
-@on_brokers(*REAL_BROKERS, *(["bundled"] if Bundled.persistent else []))
+@on_brokers(*REAL_BROKERS, "bundled")
 def test_broker_killed(server):
     """All workers run at once, because the restart takes most of the time."""
 

@@ -421,7 +421,7 @@ def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
         def __init__(self, name: str) -> None:
             self.name = name
 
-        def go_on(self, most: int) -> int:
+        def run_batch(self, most: int) -> int:
             done.extend([self.name] * most)
             return most if len(done) < 4000 else 0
 
