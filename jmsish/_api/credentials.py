@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from jmsish.client.cbs import MakeToken, TokenNode
 from jmsish.client.connection import ClientConnection
+from jmsish.client.vendors.cbs import CbsClient, TokenFactory
 from jmsish.drivers.transports.tcp import is_loopback
 from jmsish.drivers.transports.tls import client_context
 from jmsish.errors import ConnectionLostError, JMSSecurityError
@@ -107,15 +107,15 @@ FetchToken = Callable[[ConnectionTarget], "str | None | Awaitable[str | None]"]
 
 def token_node(
     core: ClientConnection, target: ConnectionTarget, token: str | None, fetch: FetchToken
-) -> TokenNode | None:
+) -> CbsClient | None:
     """Who puts tokens, with the option ``cbs``. `ValueError` where there is nothing to make them of."""
     if not target.options.cbs:
         return None
     asks = partial(fetch, target) if target.options.token is not None else None
-    return TokenNode(core, token_maker(target, token), asks)
+    return CbsClient(core, token_maker(target, token), asks)
 
 
-def token_maker(target: ConnectionTarget, token: str | None) -> MakeToken | None:
+def token_maker(target: ConnectionTarget, token: str | None) -> TokenFactory | None:
     """What makes the tokens for one broker, with the option ``cbs``; None where one is still to be fetched."""
     if token is not None:
         return lambda audience, expiry: token

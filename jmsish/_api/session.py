@@ -21,10 +21,10 @@ from jmsish._api.streams import EMPTY_BODY, message_of_stream
 from jmsish._freeze_context import ACTIVE as FROZEN
 from jmsish._freeze_context import check_send
 from jmsish._version import VERSION
-from jmsish.client.client_ids import check_client_id
 from jmsish.client.connection import DESIRED_CAPABILITIES, ClientConnection
 from jmsish.client.failover import FailoverPolicy
-from jmsish.client.operations import Answer
+from jmsish.client.handshake import check_client_id
+from jmsish.client.operations import StepFuture
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
@@ -120,12 +120,12 @@ def make_core(
     core = ClientConnection(engine, options, clock, place.peer)
     core.telemetry = resolve_telemetry(options.tracing)
     if core.telemetry is not None:
-        core.telemetry.watch(core)
+        core.telemetry.on_created(core)
     core.cbs = token_node(core, place, token, fetch)
     core.user_id = place.username if options.populate_user_id else None
     core.client_id, core.client_id_preset = client_id, client_id is not None
     if target.failover is not None:
-        core.reconnection = FailoverPolicy(target)
+        core.failover = FailoverPolicy(target)
     return core
 
 
@@ -377,7 +377,7 @@ class ProducerFace(ProducerSettings):
                 raise TypeError(f"on_completion is a callable or None, not {type(on_completion).__name__}")
             return Completion(on_completion, message, self._core.session)
         if mode in self._core.blocking_modes:
-            return Answer()
+            return StepFuture()
         return None
 
     def _octets(self, body: Any, destination: Destination) -> bytes:
@@ -401,7 +401,7 @@ class ProducerFace(ProducerSettings):
                 jmsx_user_id=connection.user_id,
             )
         core = self._core
-        number = core.numbered = core.numbered + 1
+        number = core.sequence_number = core.sequence_number + 1
         if body.__class__ is str:
             return template.encode_text(body, number, int(connection.clock() * 1000))
         return template.encode(body, number, connection.wall_milliseconds())
@@ -436,7 +436,7 @@ class ProducerFace(ProducerSettings):
         connection = self._core.session.connection
         self._follow_reply_to(message)
         now = connection.wall_milliseconds()
-        number = self._core.numbered = self._core.numbered + 1
+        number = self._core.sequence_number = self._core.sequence_number + 1
         payload = encode_for_send(
             message,
             message_id=None if self._disable_message_id else f"{self._id_prefix}{number}",

@@ -47,7 +47,7 @@ class Connection(Closing):
         self._driver = LoopDriver(core, connect)
         self._driver.follow(core.options.clock)
         self._sessions: set[Session] = set()
-        self._session_kind = Session if core.telemetry is None else core.telemetry.session_kind(Session)
+        self._session_kind = Session if core.telemetry is None else core.telemetry.session_class(Session)
 
     # -- state -----------------------------------------------------------------------------------------------------
 

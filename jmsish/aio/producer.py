@@ -10,7 +10,7 @@ from jmsish._api.session import CompletionListener, Duration, ProducerFace, forb
 from jmsish._api.streams import Parts, message_size, size_of_stream
 from jmsish.aio.closing import Closing
 from jmsish.aio.streams import awaited_pieces
-from jmsish.client.errors import rejection
+from jmsish.client.errors import error_for_outcome
 from jmsish.client.producer import ClientProducer
 from jmsish.client.streamed_send import StreamedSend
 from jmsish.destination import Destination
@@ -62,8 +62,8 @@ class MessageProducer(ProducerFace, Closing):
             target = core.destination if destination is None else None
             target = target or self._choose_destination(destination)
             wanted = (delivery_mode, priority, time_to_live, delivery_delay, properties)
-            if not core.relayed:
-                core = await driver.run(core.target_for(target))
+            if not core.has_own_link:
+                core = await driver.run(core.producer_for(target))
             if stream is not None:
                 return await self._send_stream(core, stream, message_or_body, target, wanted, on_completion)
             message, payload, mode = self._make(message_or_body, target, wanted, on_completion is not None)
@@ -89,7 +89,7 @@ class MessageProducer(ProducerFace, Closing):
         """Wait until the broker has answered; raises what the answer means."""
         driver, connection = self._session._driver, self._core.session.connection
         try:
-            refused = rejection(await driver.wait(outcome, connection.send_deadline()))
+            refused = error_for_outcome(await driver.wait(outcome, connection.send_deadline()))
         except BaseException as gone:
             driver.call(connection.abandon_send, outcome)
             if isinstance(gone, OperationTimeoutError):
@@ -115,7 +115,7 @@ class MessageProducer(ProducerFace, Closing):
         if not await driver.run(sending.begin(message_size(head, size)), cancellable=True):
             return
         try:
-            parts = Parts(head, size, sending.room)
+            parts = Parts(head, size, sending.max_part_size)
             async for piece in awaited_pieces(stream, parts.piece):
                 full = parts.add(piece)
                 sending.check_size(parts.octets)

@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 class Acknowledger:
     """What a message knows of the session it came by."""
 
-    __slots__ = ("_session", "_delivery", "ledger")
+    __slots__ = ("_session", "_delivery", "deliveries")
 
     def __init__(self, session: Session, delivery: Delivery | None) -> None:
         self._session = session
         self._delivery = delivery
-        self.ledger = session._core.ledger
+        self.deliveries = session._core.deliveries
         """In which it is: that of a connection which was lost acknowledges nothing."""
 
     async def acknowledge(self, message: Message) -> None:
@@ -44,7 +44,7 @@ class Acknowledger:
         # An individual acknowledgement affects no other message, so workers may send it while a receive waits.
         individual = session._core.mode is AcknowledgeMode.INDIVIDUAL
         async with nullcontext() if individual else session._exclusive:
-            session._driver.call(self.ledger.acknowledge, self._delivery, message._ack_type)
+            session._driver.call(self.deliveries.acknowledge, self._delivery, message._ack_type)
             session._driver.flush()
 
     def open(self, message: BytesMessage) -> Any:
@@ -280,11 +280,11 @@ class Session(SessionFace, Closing):
         delivery.context = None  # what is not acknowledged yet shall not keep the body of a message nobody holds
         core, acknowledger = self._core, self._acknowledger
         individual = core.mode is AcknowledgeMode.INDIVIDUAL
-        if individual or acknowledger.ledger is not core.ledger:
+        if individual or acknowledger.deliveries is not core.deliveries:
             acknowledger = self._acknowledger = self._acknowledger_kind(self, delivery if individual else None)
         if delivery.link.session is not core.engine_session:  # it came by a connection that was lost just now
             acknowledger = self._acknowledger_kind(self, None)
-            acknowledger.ledger = DeliveryTracker(core)
+            acknowledger.deliveries = DeliveryTracker(core)
         message._owner = acknowledger
         return message
 

@@ -9,18 +9,16 @@ from typing import Any
 
 from jmsish._clock import RealMoment
 from jmsish.client import handshake, links
-from jmsish.client.cbs import TokenNode
-from jmsish.client.client_ids import check_client_id
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import error_from_peer, typed_error, unknown_outcome, wrap_error
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import (
-    Answer,
     CallbackQueue,
     Interrupted,
     Procedure,
     ReconnectWaiter,
+    StepFuture,
     close_quietly,
     complete,
     fail,
@@ -32,6 +30,7 @@ from jmsish.client.telemetry import Telemetry
 from jmsish.client.temporary import TemporaryDestinations
 from jmsish.client.trace import DeliveryTrace
 from jmsish.client.transaction import no_coordinator_error
+from jmsish.client.vendors.cbs import CbsClient
 from jmsish.codec.conditions import EngineStateError, PeerLimitError
 from jmsish.codec.performatives import Open
 from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState
@@ -96,20 +95,20 @@ class ClientConnection:
 
         self.started = self.was_started = self.closed = False
         self.open_requested = False
-        self.authenticated: Future[None] = Answer()
+        self.authenticated: Future[None] = StepFuture()
         """Completes after the protocol header exchange and SASL, if any."""
-        self.opened: Future[None] = Answer()
-        self._close_confirmed: Future[None] = Answer()
+        self.opened: Future[None] = StepFuture()
+        self._close_confirmed: Future[None] = StepFuture()
         self.failure: JMSError | None = None
         """The first error that ended the connection permanently."""
         self._failure_handled = self._failure_raised_by_call = False
 
-        self.reconnection: FailoverPolicy | None = None
+        self.failover: FailoverPolicy | None = None
         self.offline = False
         """Whether the connection is being established or restored by `reconnect`."""
-        self.online: Future[None] = Answer()
+        self.online: Future[None] = StepFuture()
         self.online_waiters = 0
-        self.close_requested: Future[None] = Answer()
+        self.close_requested: Future[None] = StepFuture()
         """Completes when the application closes the connection, which ends the delay between reconnect attempts."""
         self.connect_request: ConnectRequest | None = None
         self.interruption: Interrupted | None = None
@@ -125,7 +124,7 @@ class ClientConnection:
         self.connection_session: ConnectionSession = ConnectionSession(self, lambda: self.temporary.clear())
         self.temporary = TemporaryDestinations(self.connection_session, self._count_consumers, self._on_renamed)
         self.subscriptions = SubscriptionRegistry(self.connection_session)
-        self.cbs: TokenNode | None = None
+        self.cbs: CbsClient | None = None
         self.needs_credit: set[ClientConsumer] = set()
         """Consumers to replenish after the current events, when every delivery that used credit is in its buffer."""
         self._current_events: list[tuple[Any, ...]] = []
@@ -186,11 +185,11 @@ class ClientConnection:
             deadline = self.cbs.tick(now, deadline)
         self.process()
         for session in self.sessions:
-            flush_at = session.ledger.lazy_deadline
+            flush_at = session.deliveries.lazy_deadline
             if flush_at is None:
                 continue
             if flush_at <= now:
-                session.ledger.flush_lazy()
+                session.deliveries.flush_lazy()
             else:
                 deadline = flush_at if deadline is None else min(deadline, flush_at)
         return deadline
@@ -237,8 +236,8 @@ class ClientConnection:
         remote = self.remote = self.engine.remote
         assert remote is not None
         properties = remote.properties or {}
-        if self.reconnection is not None:
-            self.reconnection.update_server_list(properties)
+        if self.failover is not None:
+            self.failover.update_server_list(properties)
         self.profile = handshake.select_profile(self.options, remote, self.engine.hostname)
         self.prefixes = handshake.select_prefixes(self.options, remote, self.profile)
         if properties.get(_ESTABLISHMENT_FAILED):
@@ -318,7 +317,7 @@ class ClientConnection:
     def emit(self, event: ConnectionEvent) -> None:
         """Pass an event to telemetry and the event listener."""
         if self.telemetry is not None:
-            self.calls.append((self.telemetry.told, (self, event)))
+            self.calls.append((self.telemetry.on_event, (self, event)))
         if self.event_listener is not None and not self.closed:
             self.calls.append((self.event_listener, (event,)))
 
@@ -354,7 +353,7 @@ class ClientConnection:
         if not self.opened.done() and "stage: " not in str(error):
             stage = "open" if self.authenticated.done() else "SASL"
             error.args = (f"{error} (stage: {stage})", *error.args[1:])
-        if self.reconnection is None or self.closed or self.failure is not None:
+        if self.failover is None or self.closed or self.failure is not None:
             self.fail(error)
         else:
             self.interrupt(error)
@@ -421,15 +420,15 @@ class ClientConnection:
         self._go_offline(None)
 
     def _go_offline(self, cause: JMSError | None) -> None:
-        assert self.reconnection is not None
+        assert self.failover is not None
         self.offline = True
-        self.online, self.close_requested = Answer(), Answer()
-        self.reconnection.begin_outage(self.now, cause)
+        self.online, self.close_requested = StepFuture(), StepFuture()
+        self.failover.begin_outage(self.now, cause)
 
     def reconnect(self) -> Procedure[None]:
         """Return the procedure that the driver runs while the connection is offline."""
-        assert self.reconnection is not None
-        return ConnectionRecovery(self, self.reconnection).run()
+        assert self.failover is not None
+        return ConnectionRecovery(self, self.failover).run()
 
     def start_engine(self, target: ConnectionTarget, create_engine: Callable[[str], Engine]) -> None:
         """Start a new engine after the driver has connected to `target`.
@@ -440,7 +439,7 @@ class ClientConnection:
         self.engine = create_engine(self.client_id or "")
         self.peer = target.peer
         self.options = target.options
-        self.authenticated, self.opened = Answer(), Answer()
+        self.authenticated, self.opened = StepFuture(), StepFuture()
         self.interruption = None
 
     def go_online(self) -> None:
@@ -486,7 +485,7 @@ class ClientConnection:
         if self.client_id is not None:
             reason = "the connection factory set it to" if self.client_id_preset else "it is already"
             raise IllegalStateError(f"client_id cannot be changed: {reason} {self.client_id!r}")
-        self.client_id = self.engine.container_id = check_client_id(client_id)
+        self.client_id = self.engine.container_id = handshake.check_client_id(client_id)
 
     def open(self) -> Procedure[None]:
         """Send the open frame if necessary, and wait until the connection is open and online."""
@@ -504,7 +503,7 @@ class ClientConnection:
             except Interrupted:
                 continue
             except OperationTimeoutError as timeout:
-                self._failure_raised_by_call = self.reconnection is None
+                self._failure_raised_by_call = self.failover is None
                 self.on_disconnected(self.handshake_timeout_error("open", timeout))
         self.check()
 
@@ -575,7 +574,7 @@ class ClientConnection:
 
     def abandon_send(self, outcome: Future[Any]) -> None:
         """Note that a blocking send timed out or was cancelled, so that a close does not wait for its outcome."""
-        if isinstance(outcome, Answer):
+        if isinstance(outcome, StepFuture):
             outcome.abandoned = True
             for session in self.sessions:
                 session.sends.wake_finished_waiters()

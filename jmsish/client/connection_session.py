@@ -7,7 +7,7 @@ from concurrent.futures import Future
 
 from jmsish.client.errors import error_from_peer
 from jmsish.client.interfaces import ConnectionContext
-from jmsish.client.operations import Answer, Procedure, complete, fail
+from jmsish.client.operations import Procedure, StepFuture, complete, fail
 from jmsish.codec.states import AmqpError
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
@@ -19,7 +19,7 @@ class ConnectionSession:
 
     def __init__(self, connection: ConnectionContext, on_failed: Callable[[], None]) -> None:
         self.connection = connection
-        self.begun: Future[None] = Answer()
+        self.begun: Future[None] = StepFuture()
         self.links: set[ControlLink] = set()
         self._on_failed = on_failed
         self._engine_session: EngineSession | None = None
@@ -79,8 +79,8 @@ class ControlLink:
         self._label = label
         self._on_created = on_created
         self.link = link
-        self.attached: Future[None] = Answer()
-        self.detached: Future[None] = Answer()
+        self.attached: Future[None] = StepFuture()
+        self.detached: Future[None] = StepFuture()
         link.context = self
         session.links.add(self)
 

@@ -15,14 +15,15 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
-from jmsish.client import links, rabbitmq, servicebus
+from jmsish.client import links
 from jmsish.client.drain import LATE_RESPONSE_SECONDS, LinkDrain
 from jmsish.client.errors import error_from_peer, typed_error
-from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, close_quietly, complete, fail
+from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
+from jmsish.client.vendors import rabbitmq, servicebus
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import Reader, split_header
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
@@ -88,8 +89,8 @@ class ClientConsumer:
         """Whether to deliver a message that cannot be decoded as a `BytesMessage` with its raw encoding."""
 
         self.link: Link | None = None
-        self.attached: Future[None] = Answer()
-        self.detached: Future[None] = Answer()
+        self.attached: Future[None] = StepFuture()
+        self.detached: Future[None] = StepFuture()
         self.restoring = False
         """The link existed before a reconnect and is being attached again."""
         self.link_replaced = False
@@ -116,7 +117,7 @@ class ClientConsumer:
         self.failure_streak: tuple[int, int] | None = None
         """The hash of the message that the listener last failed on, and the number of consecutive failures."""
         self._returned: rabbitmq.FailureCounter | None = None
-        self._browsed: set[int] | None = set() if browsing and connection.reconnection is not None else None
+        self._browsed: set[int] | None = set() if browsing and connection.failover is not None else None
         """Hashes of browsed messages, which the browser skips when it starts again after a reconnect."""
 
         self.closing = self.closed = False
@@ -249,7 +250,7 @@ class ClientConsumer:
 
     # Credit
 
-    def credit_wanted(self) -> int:
+    def credit_window(self) -> int:
         """Return how many messages may currently be buffered or in flight."""
         if self.closing or self.drain.future is not None:
             return 0
@@ -278,7 +279,7 @@ class ClientConsumer:
         link = self.link
         if link is None or not link.remote_attached:
             return
-        window = self.credit_wanted()
+        window = self.credit_window()
         free = window - link.credit - len(self.buffer)
         if free > 0 and free >= window >> 2:
             link.flow(window - len(self.buffer))
@@ -309,7 +310,7 @@ class ClientConsumer:
         if self.failure is not None:
             return  # The link has ended, so the broker keeps the message.
         if self.closed and self.drain.future is None:
-            self.session.ledger.send_outcome(delivery, RELEASED)
+            self.session.deliveries.send_outcome(delivery, RELEASED)
             return
         if self._returned is not None and (failures := self._returned.pop(delivery.payload)):
             self._buffer_redelivery(delivery, failures)
@@ -375,7 +376,7 @@ class ClientConsumer:
         buffer = self.buffer
         while buffer:
             delivery = buffer.popleft()
-            if self.session.ledger.decode_or_discard(self, delivery):
+            if self.session.deliveries.decode_or_discard(self, delivery):
                 self._delivered_count += 1
                 if not buffer:
                     self._sibling_window = min(self._sibling_window * 2, self.prefetch or 1)
@@ -407,9 +408,9 @@ class ClientConsumer:
                     self._delivered_count -= 1
                     self.buffer.appendleft(delivery)
                 else:
-                    self.session.ledger.on_delivered(self, delivery)
+                    self.session.deliveries.on_delivered(self, delivery)
                 raise
-        self.session.ledger.on_delivered(self, delivery)
+        self.session.deliveries.on_delivered(self, delivery)
         return delivery
 
     def receive(
@@ -456,7 +457,7 @@ class ClientConsumer:
             try:
                 if not wait:
                     yield from connection.wait_online(waiter=self.reconnect_waiter)
-                yield from self.session.ready_to_consume(deadline if wait else None, self.reconnect_waiter)
+                yield from self.session.wait_for_transaction(deadline if wait else None, self.reconnect_waiter)
                 return True
             except IllegalStateError:
                 if was_closing or not self.closing:
@@ -470,7 +471,7 @@ class ClientConsumer:
 
     def _wait_for_delivery(self, deadline: float | None) -> Procedure[bool]:
         """Wait for `wake_receiver`. Return False on timeout."""
-        waiter: Future[None] = Answer()
+        waiter: Future[None] = StepFuture()
         self.waiter = waiter
         engine_session = self.session.engine_session
         engine_session.set_waiting(True)
@@ -586,7 +587,7 @@ class ClientConsumer:
         apply. A batch is redelivered locally, because the broker would delete its good messages along with a bad one.
         """
         self._delivered_count -= 1
-        link, tracker = delivery.link, self.session.ledger
+        link, tracker = delivery.link, self.session.deliveries
         if self.closing or link is not self.link or delivery.stream is not None:
             tracker.settle(delivery, MODIFIED_FAILED)
         elif not failed_alone or rabbitmq.is_from_stream(delivery.payload):
@@ -663,7 +664,7 @@ class ClientConsumer:
         complete(self.drain.future)  # Do not end the drain: the new link gets credit after the requeue has finished.
         self.wake_receiver()
         if self.attached.done():
-            self.attached = Answer()
+            self.attached = StepFuture()
             connection.emit(LinkReattached(self.destination))
         if prefetched and not self.browsing:
             connection.emit(DeliveriesLost((self.destination,), prefetched, 0))
@@ -733,7 +734,7 @@ class ClientConsumer:
         if self.link is not None and not self.link.attached and self.failure is None:
             yield from self.session.wait_detached(self)
 
-    def quit(self) -> None:
+    def close_nowait(self) -> None:
         """Close without waiting for the broker. This suits a browser, which has nothing to release."""
         if not self.closed:
             self.session.remove_consumer(self)

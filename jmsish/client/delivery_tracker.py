@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from jmsish.client import rabbitmq, servicebus
 from jmsish.client.streams import StreamedBody, StreamedMessage
+from jmsish.client.vendors import rabbitmq, servicebus
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import (

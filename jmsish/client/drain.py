@@ -9,7 +9,7 @@ from __future__ import annotations
 from concurrent.futures import Future
 
 from jmsish.client.interfaces import ConnectionContext
-from jmsish.client.operations import Answer, Procedure, complete, fail
+from jmsish.client.operations import Procedure, StepFuture, complete, fail
 from jmsish.engine.native.link import Link
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.profiles.profile import DRAIN
@@ -38,7 +38,7 @@ class LinkDrain:
 
     def start(self, link: Link | None) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight."""
-        future: Future[None] = Answer()
+        future: Future[None] = StepFuture()
         self._link, self.future = link, future
         if link is None or not link.remote_attached or (link.credit == 0 and not _has_partial_delivery(link)):
             complete(future)

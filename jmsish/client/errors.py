@@ -63,7 +63,7 @@ def message_too_large(size: int, limit: int) -> SendRejectedError:
     )
 
 
-def rejection(outcome: object) -> JMSError | None:
+def error_for_outcome(outcome: object) -> JMSError | None:
     """Return the error for the outcome of a send, or None if the broker accepted the message."""
     if isinstance(outcome, Accepted):
         return None

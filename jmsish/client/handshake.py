@@ -1,8 +1,8 @@
-"""The open handshake: sending our open frame and interpreting the broker's."""
+"""The open handshake: validating the client ID, sending our open frame and interpreting the response."""
 
 from __future__ import annotations
 
-from jmsish.client.rabbitmq import VHOST_PREFIX, offers_rabbitmq_mechanisms
+from jmsish.client.vendors.rabbitmq import VHOST_PREFIX, offers_rabbitmq_mechanisms
 from jmsish.codec.conditions import PeerLimitError
 from jmsish.codec.performatives import Open
 from jmsish.destination import Prefixes
@@ -69,3 +69,21 @@ def timeout_error(peer: str, timeout: float | None, stage: str, cause: Exception
     error = ConnectionLostError(text, scope="connection")
     error.__cause__ = cause
     return error
+
+
+def check_client_id(client_id: object) -> str:
+    """Return `client_id` if it is valid.
+
+    Raises:
+        InvalidClientIDError: The ID is None, is empty or cannot be encoded.
+        TypeError: The ID is not a string.
+    """
+    if client_id is not None and not isinstance(client_id, str):
+        raise TypeError(f"client_id must be a str, not {type(client_id).__name__}")
+    if not client_id:
+        raise InvalidClientIDError(f"invalid client id {client_id!r}: expected at least one character")
+    try:
+        client_id.encode()
+    except UnicodeEncodeError:
+        raise InvalidClientIDError(f"invalid client id {client_id!r}: contains an unpaired surrogate") from None
+    return client_id

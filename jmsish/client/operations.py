@@ -23,7 +23,7 @@ CallbackQueue = list[tuple[Callable[..., Any], tuple[Any, ...]]]
 """Functions and their arguments. The driver calls them with no lock held, because they run application code."""
 
 
-class Answer(Future[T]):
+class StepFuture(Future[T]):
     """A future without a lock, whose `result` and `exception` never block.
 
     It is completed only during a step, and drivers have their own means of waiting. The condition variable of a
@@ -108,7 +108,7 @@ class ReconnectWaiter:
         if self.closed:
             raise IllegalStateError(f"the {self._owner} was closed while waiting to reconnect")
         if self._future is None:
-            self._future = Answer()
+            self._future = StepFuture()
         return self._future
 
     def wake(self) -> None:

@@ -7,11 +7,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from jmsish.client import links, rabbitmq
+from jmsish.client import links
 from jmsish.client.errors import error_from_peer, message_too_large, unknown_outcome
-from jmsish.client.operations import Answer, Interrupted, Procedure, close_quietly, complete, fail
+from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_quietly, complete, fail
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.send_tracker import Completion, SendContext
+from jmsish.client.vendors import rabbitmq
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
 from jmsish.destination import Destination, wire_name
@@ -44,12 +45,12 @@ class ClientProducer:
         self.session = session
         self.destination = destination and connection.temporary.current(destination)
         self.link: Link | None = None
-        self.attached: Future[None] = Answer()
-        self.detached: Future[None] = Answer()
+        self.attached: Future[None] = StepFuture()
+        self.detached: Future[None] = StepFuture()
         self.send_waiter: Future[None] | None = None
         """Resumes a send that is waiting for credit or for the session window."""
         self.completions: deque[Completion] = deque()
-        self.numbered = 0
+        self.sequence_number = 0
         """The sequence number in the most recent message ID."""
         self.blocking_modes: tuple[DeliveryMode, ...] = ()
         """The delivery modes for which a send waits for the broker's outcome."""
@@ -59,7 +60,7 @@ class ClientProducer:
             self.blocking_modes = (DeliveryMode.PERSISTENT,)
         self._converts_bodies = False
 
-        self.relayed = True
+        self.has_own_link = True
         """False for an anonymous producer if the broker has no anonymous relay. It then sends through delegates."""
         self._delegates: dict[Destination, ClientProducer] = {}  # Least recently used first.
 
@@ -117,7 +118,7 @@ class ClientProducer:
         connection.profile.require(DELAY)
         if connection.profile.delay_annotation is not None or connection.offers(links.DELAYED_DELIVERY):
             return
-        link = self.link if self.relayed else self._delegates[destination].link
+        link = self.link if self.has_own_link else self._delegates[destination].link
         if link is not None:
             offered = (*link.remote_offered_capabilities, *getattr(link.remote_target, "capabilities", ()))
             if links.DELAYED_DELIVERY in offered:
@@ -194,7 +195,7 @@ class ClientProducer:
 
     def wait_for_credit(self, deadline: float | None) -> Procedure[None]:
         """Wait until the link gets credit or is replaced."""
-        self.send_waiter = Answer()
+        self.send_waiter = StepFuture()
         try:
             yield self.send_waiter, deadline
         except OperationTimeoutError as timeout:
@@ -207,9 +208,9 @@ class ClientProducer:
         waiter, self.send_waiter = self.send_waiter, None
         complete(waiter)
 
-    def target_for(self, destination: Destination) -> Procedure[ClientProducer]:
+    def producer_for(self, destination: Destination) -> Procedure[ClientProducer]:
         """Return the producer whose link sends to `destination`: this one, or a cached delegate."""
-        if self.relayed:
+        if self.has_own_link:
             return self
         delegate = self._delegates.pop(destination, None)
         if delegate is None or delegate.failure is not None:
@@ -235,7 +236,7 @@ class ClientProducer:
         session.producers.append(self)
         try:
             self.attach_link()
-            if self.relayed:
+            if self.has_own_link:
                 yield self.attached, connection.request_deadline()
                 yield from session.wait_online()  # The first send must not count as part of an orphaned transaction.
         except BaseException:
@@ -248,8 +249,8 @@ class ClientProducer:
     def attach_link(self) -> None:
         """Write the attach frame, unless the producer sends through delegates."""
         connection = self.session.connection
-        self.relayed = self.destination is not None or connection.offers(links.ANONYMOUS_RELAY)
-        if not self.relayed:
+        self.has_own_link = self.destination is not None or connection.offers(links.ANONYMOUS_RELAY)
+        if not self.has_own_link:
             complete(self.attached)
             return
         self._converts_bodies = connection.profile.name == "rabbitmq"
@@ -310,7 +311,7 @@ class ClientProducer:
         self.link = self._resend_link = None
         self.wake_sender()
         if self.attached.done():
-            self.attached = Answer()
+            self.attached = StepFuture()
             self.session.connection.emit(LinkReattached(self.destination))
         self.attach_link()
 

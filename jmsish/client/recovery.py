@@ -30,7 +30,7 @@ from jmsish.client import handshake
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import wrap_error
 from jmsish.client.failover import FailoverPolicy
-from jmsish.client.operations import Answer, Interrupted, Procedure, fail
+from jmsish.client.operations import Interrupted, Procedure, StepFuture, fail
 from jmsish.client.session import ClientSession, LinkOwner
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, OperationTimeoutError
 from jmsish.events import ConnectionRestored
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
 
 
-class ConnectRequest(Answer[None]):
+class ConnectRequest(StepFuture[None]):
     """Asks the driver to connect to a broker, start a new engine and complete this future."""
 
     def __init__(self, target: ConnectionTarget) -> None:
@@ -166,7 +166,7 @@ class ConnectionRecovery:
         session.bind(self._connection.engine.begin())
         was_begun = session.begun.done()
         if was_begun:
-            session.begun, session.restoring = Answer(), True
+            session.begun, session.restoring = StepFuture(), True
             yield None, session.begun
         if session.controller is not None:
             attached = session.controller.attach()
@@ -174,7 +174,7 @@ class ConnectionRecovery:
                 yield None, attached
         for owner in session.link_owners:
             if owner.attached.done() or owner.restoring:
-                owner.attached, owner.restoring = Answer(), True
+                owner.attached, owner.restoring = StepFuture(), True
             try:
                 owner.attach_link()
             except JMSError as error:

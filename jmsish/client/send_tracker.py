@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import Any
 
-from jmsish.client.errors import rejection, unknown_outcome
+from jmsish.client.errors import error_for_outcome, unknown_outcome
 from jmsish.client.interfaces import ConnectionContext
-from jmsish.client.operations import Answer, Procedure, complete, fail
+from jmsish.client.operations import Procedure, StepFuture, complete, fail
 from jmsish.client.transaction import TransactionController
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Coordinator
@@ -88,7 +88,7 @@ class SendTracker:
     def wait_for_outcomes(self, link: Link) -> Procedure[None]:
         """Wait, for up to `close_timeout`, until every send on `link` is resolved or abandoned."""
         if self._has_pending_sends(link):
-            waiter: Future[None] = Answer()
+            waiter: Future[None] = StepFuture()
             self._close_waiters[waiter] = link
             try:
                 yield waiter, self._connection.close_deadline()
@@ -112,7 +112,7 @@ class SendTracker:
         """Return whether the outcome no longer matters, because the caller gave up or the transaction has ended."""
         if delivery.context is None:
             return self._controller is not None and delivery not in self._controller.unconfirmed
-        return isinstance(delivery.context, Answer) and delivery.context.abandoned
+        return isinstance(delivery.context, StepFuture) and delivery.context.abandoned
 
     def fail_all(self, session: EngineSession, cause: JMSError) -> None:
         """Fail every pending send of a session that has ended."""
@@ -149,4 +149,4 @@ def _without_transaction_commands(deliveries: Iterable[Delivery]) -> list[Delive
 
 
 def _as_error(outcome: object) -> JMSError | None:
-    return outcome if isinstance(outcome, JMSError) else rejection(outcome)
+    return outcome if isinstance(outcome, JMSError) else error_for_outcome(outcome)

@@ -12,15 +12,15 @@ from collections.abc import Hashable, Iterable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
-from jmsish.client import servicebus
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
-from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, close_quietly, complete, fail
+from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritten_messages
 from jmsish.client.streams import StreamedBody
 from jmsish.client.transaction import TransactionController
+from jmsish.client.vendors import servicebus
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
 from jmsish.engine.native.delivery import Delivery
@@ -50,8 +50,8 @@ class ClientSession:
         self.connection = connection
         self.mode = mode
         self.bind(engine_session)
-        self.begun: Future[None] = Answer()
-        self.ended: Future[None] = Answer()
+        self.begun: Future[None] = StepFuture()
+        self.ended: Future[None] = StepFuture()
         self.restoring = False
         """The session existed before a reconnect and is being begun again."""
         self.reconnect_waiter = ReconnectWaiter("session")
@@ -79,7 +79,7 @@ class ClientSession:
         self._listener_candidates: dict[ClientConsumer, None] = {}
         self._dispatcher_wakeup: Future[None] | None = None
 
-        self.ending: Future[None] = Answer()
+        self.ending: Future[None] = StepFuture()
         """Completes as soon as the session starts to close or fails."""
         self.closing = self.closed = False
         self.failure: JMSError | None = None
@@ -88,7 +88,7 @@ class ClientSession:
         """Use a new AMQP session, initially or after a reconnect."""
         self.engine_session = engine_session
         engine_session.context = self
-        self.ledger = DeliveryTracker(self)
+        self.deliveries = DeliveryTracker(self)
 
     @property
     def is_active(self) -> bool:
@@ -149,7 +149,7 @@ class ClientSession:
         self.check()
         consumer.check_supported()
         self.check_transaction_scope(consumer.destination, consuming=True)
-        yield from self.ready_to_consume()
+        yield from self.wait_for_transaction()
         yield from connection.authorise(consumer.address)
         siblings = self.siblings(consumer)
         if siblings:
@@ -251,7 +251,7 @@ class ClientSession:
         if not self.is_active:
             return None
         if self._dispatcher_wakeup is None:
-            self._dispatcher_wakeup = Answer()
+            self._dispatcher_wakeup = StepFuture()
         wakeup = self._dispatcher_wakeup
         if self.connection.started and self._ready_listeners():
             self.wake_dispatcher()
@@ -273,11 +273,11 @@ class ClientSession:
             self.end_streamed_body()
             consumer = ready[0]
             if len(ready) > 1:
-                consumer = min(ready, key=lambda candidate: self.ledger.arrival_order(candidate.buffer[0]))
+                consumer = min(ready, key=lambda candidate: self.deliveries.arrival_order(candidate.buffer[0]))
             delivery = consumer.take()
             if delivery is not None:
                 self.dispatching = consumer
-                self.ledger.on_delivered(consumer, delivery, to_listener=True)
+                self.deliveries.on_delivered(consumer, delivery, to_listener=True)
                 return consumer, delivery
         return None
 
@@ -287,7 +287,7 @@ class ClientSession:
         Return how many times in a row the message has failed. In other modes it stays delivered, and the result is 0.
         """
         try:
-            delivery = self.ledger.in_listener
+            delivery = self.deliveries.in_listener
             if delivery is None:
                 return 0
             consumer: ClientConsumer = delivery.link.context
@@ -321,7 +321,7 @@ class ClientSession:
             yield from drain.wait(future, deadline)
 
     def _finish_requeue(self, consumers: list[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
-        self.ledger.return_to_broker(consumers, failed)
+        self.deliveries.return_to_broker(consumers, failed)
         for consumer in consumers:
             consumer.drain.end()
             consumer.replenish()
@@ -331,8 +331,8 @@ class ClientSession:
         self.check()
         if self.mode is AcknowledgeMode.TRANSACTED:
             raise IllegalStateError("cannot recover a transacted session: call rollback() instead")
-        self.ledger.flush_lazy()
-        failed = self.ledger.take_unacknowledged()
+        self.deliveries.flush_lazy()
+        failed = self.deliveries.take_unacknowledged()
         if self.connection.profile.counts_releases:
             for delivery in reversed(failed):  # Each goes to the front of its consumer's buffer.
                 consumer: ClientConsumer = delivery.link.context
@@ -360,7 +360,9 @@ class ClientSession:
         controller = self.controller
         return controller is not None and controller.accepted is None and controller.loss is None
 
-    def ready_to_consume(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]:
+    def wait_for_transaction(
+        self, deadline: float | None = None, waiter: ReconnectWaiter | None = None
+    ) -> Procedure[None]:
         """Wait until a transacted session has a transaction to enlist received messages in."""
         self.check()
         if self.controller is not None and self._awaits_transaction:
@@ -442,7 +444,7 @@ class ClientSession:
         """Release the buffers for `sources`, or for all sources, so that rolled-back messages come first again."""
         consumers = self._consumers_of(sources or self._consumers_by_source)
         self._end_transaction()
-        yield from self.requeue(consumers, self.connection.request_deadline(), self.ledger.take_unacknowledged())
+        yield from self.requeue(consumers, self.connection.request_deadline(), self.deliveries.take_unacknowledged())
 
     def _end_transaction(self) -> None:
         self.end_streamed_body()
@@ -487,7 +489,7 @@ class ClientSession:
             self.streamed_body.fail(error)
         for owner in (*self.link_owners, *self.lingering, *self._detaching):
             owner.fail(error)
-        self.ledger.clear()
+        self.deliveries.clear()
         fail(self.begun, error)
         complete(self.ended)
         complete(self.ending)
@@ -535,11 +537,11 @@ class ClientSession:
     def _interrupt_consumers(self, interruption: Interrupted, events: list[ConnectionEvent]) -> None:
         consumers = [*self.consumers, *self.lingering]
         prefetched = sum(len(consumer.buffer) for consumer in self.consumers if not consumer.browsing)
-        if prefetched or self.ledger.count:
+        if prefetched or self.deliveries.count:
             affected = [consumer.destination for consumer in consumers if consumer.buffer or consumer.unsettled]
-            events.append(DeliveriesLost(tuple(dict.fromkeys(affected)), prefetched, self.ledger.count))
-        self.ledger.clear()
-        self.ledger = DeliveryTracker(self)
+            events.append(DeliveriesLost(tuple(dict.fromkeys(affected)), prefetched, self.deliveries.count))
+        self.deliveries.clear()
+        self.deliveries = DeliveryTracker(self)
         self.lingering.clear()
         self.enlisted_consumers.clear()
         self._listener_candidates.clear()
@@ -616,16 +618,16 @@ class ClientSession:
             if producer.link is not None:
                 yield from self.sends.wait_for_outcomes(producer.link)
         self.end_streamed_body()
-        self.ledger.flush_lazy()
+        self.deliveries.flush_lazy()
         consumers = [consumer for consumer in self.consumers if not consumer.browsing]
         try:
             yield from self._drain(consumers, self.connection.close_deadline())
             if self.controller is not None:
                 yield from self.controller.close()
         finally:
-            unacknowledged = self.ledger.take_unacknowledged()
+            unacknowledged = self.deliveries.take_unacknowledged()
             if self.failure is None:
-                self.ledger.return_to_broker(consumers, unacknowledged)
+                self.deliveries.return_to_broker(consumers, unacknowledged)
             for consumer in self.consumers:
                 consumer.closed = True
 

@@ -6,8 +6,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
-from jmsish.client.errors import rejection
-from jmsish.client.operations import Answer, Procedure
+from jmsish.client.errors import error_for_outcome
+from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion, SendContext
 from jmsish.codec import encode, encode_described
@@ -33,7 +33,7 @@ class StreamedSend:
         self._producer = producer
         self._session = producer.session
         self._context = context
-        self._early_outcome: Future[Any] = Answer()
+        self._early_outcome: Future[Any] = StepFuture()
         """Receives an outcome that precedes the last part. The send then raises instead of running its callback."""
         self._size = 0
         self._buffered_parts: list[bytes] = []
@@ -41,7 +41,7 @@ class StreamedSend:
         """The open delivery, or None if the parts are buffered."""
 
     @property
-    def room(self) -> int:
+    def max_part_size(self) -> int:
         """The maximum size of a part, in bytes."""
         return _BUFFERED_PART_SIZE if self.stream is None else self.stream.max_part_size
 
@@ -85,7 +85,7 @@ class StreamedSend:
         """
         self._check()
         if self._early_outcome.done():
-            error = rejection(self._early_outcome.result())
+            error = error_for_outcome(self._early_outcome.result())
             raise error or SendRejectedError("the broker settled the message before it was complete")
         self._size += len(part)
         self.check_size(self._size)
@@ -115,7 +115,7 @@ class StreamedSend:
             return
         deadline = self._session.connection.send_deadline()
         while stream.waiting:
-            self._producer.send_waiter = Answer()
+            self._producer.send_waiter = StepFuture()
             yield self._producer.send_waiter, deadline
             self._check()
 

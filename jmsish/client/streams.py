@@ -15,7 +15,7 @@ from struct import error as struct_error
 from struct import unpack_from
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.operations import Answer, Procedure, complete
+from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import FOOTER, section_at
@@ -166,7 +166,7 @@ class StreamedBody:
         session = self._session
         if session.closing:
             raise IllegalStateError("the session was closed while the body was being read")
-        waiter = self._waiter = Answer()
+        waiter = self._waiter = StepFuture()
         session.engine_session.set_waiting(True)
         try:
             yield waiter, session.connection.request_deadline()
@@ -200,4 +200,4 @@ class StreamedBody:
         if session.streamed_body is self:
             session.streamed_body = None
         if self.acknowledge_at_end and session.failure is None:
-            session.ledger.settle(self.delivery, ACCEPTED)
+            session.deliveries.settle(self.delivery, ACCEPTED)

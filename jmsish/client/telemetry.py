@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 class Telemetry(Protocol):
     """Instruments connections."""
 
-    def watch(self, connection: ClientConnection) -> None:
+    def on_created(self, connection: ClientConnection) -> None:
         """Start observing a new connection."""
 
-    def session_kind(self, base: type[Any]) -> type[Any]:
+    def session_class(self, base: type[Any]) -> type[Any]:
         """Return the instrumented subclass of a session class."""
 
-    def told(self, connection: ClientConnection, event: ConnectionEvent) -> None:
+    def on_event(self, connection: ClientConnection, event: ConnectionEvent) -> None:
         """Record a connection event. This runs in the same thread or task as the event listener."""
 
 

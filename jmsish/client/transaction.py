@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, Protocol
 from jmsish.client.errors import typed_error, wrap_error
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES
-from jmsish.client.operations import Answer, Interrupted, Procedure, ReconnectWaiter, complete, fail
+from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, complete, fail
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import MESSAGE_ID, peek_properties
 from jmsish.codec.states import ACCEPTED, Accepted, AmqpError, Declared, Rejected, TransactionalState
@@ -87,7 +87,7 @@ class TransactionController:
         self._session = session
         self._state = NONE
         self.link: Link | None = None
-        self.attached: Future[None] = Answer()
+        self.attached: Future[None] = StepFuture()
         self.declaring: Future[Any] | None = None
         self._discharging: Future[Any] | None = None
         self._is_commit = False
@@ -139,7 +139,7 @@ class TransactionController:
             is_direct and connection.profile.fails_commit_after_rejected_send and not connection.options.force_sync_send
         )
         if self.attached.done():
-            self.attached = Answer()
+            self.attached = StepFuture()
         name = connection.unique_name("coordinator")
         self.link = self._session.engine_session.sender(
             name,
@@ -151,7 +151,7 @@ class TransactionController:
         return self.attached
 
     def _send_command(self, command: Declare | Discharge) -> Future[Any]:
-        response: Future[Any] = Answer()
+        response: Future[Any] = StepFuture()
         self._unsent_commands.append((encode_control(command), response))
         self.on_credit()
         return response
@@ -283,7 +283,7 @@ class TransactionController:
         """Wait until the broker has accepted every send, or the transaction can no longer be committed."""
         if not self.unconfirmed or self.rollback_reason is not None:
             return
-        self._confirmed = Answer()
+        self._confirmed = StepFuture()
         try:
             yield self._confirmed, self._connection.request_deadline()
         except OperationTimeoutError:

@@ -186,7 +186,7 @@ def _check_callable(name: str, value: Any) -> Any:
 
 
 def _check_telemetry(name: str, value: Any) -> Any:
-    if value is not None and value is not False and not hasattr(value, "session_kind"):
+    if value is not None and value is not False and not hasattr(value, "session_class"):
         raise TypeError(f"{name} must be a jmsish.otel.Telemetry, False or None, not {value!r}")
     return value
 

@@ -70,16 +70,16 @@ class Telemetry:
 
     # -- what connections ask (client/telemetry.py) ----------------------------------------------------------------
 
-    def watch(self, connection: ClientConnection) -> None:
+    def on_created(self, connection: ClientConnection) -> None:
         """A connection is made: what it prefetches is observed."""
         key = id(connection)
         self._connections[key] = weakref.ref(connection, lambda gone: self._connections.pop(key, None))
 
-    def session_kind(self, plain: type[Any]) -> type[Any]:
+    def session_class(self, plain: type[Any]) -> type[Any]:
         """The class of the sessions of a watched connection."""
         return self.kinds[plain]
 
-    def told(self, connection: ClientConnection, event: ConnectionEvent) -> None:
+    def on_event(self, connection: ClientConnection, event: ConnectionEvent) -> None:
         """Count a connection that was lost and is there again, and what its losses cost."""
         if isinstance(event, ConnectionRestored):
             self.counts.reconnects.add(1, place_of(connection))

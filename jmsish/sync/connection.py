@@ -48,7 +48,7 @@ class Connection(Closing):
         self._driver = ThreadedDriver(core, transport, connect)
         self._driver.follow(core.options.clock)
         self._sessions: set[Session] = set()
-        self._session_kind = Session if core.telemetry is None else core.telemetry.session_kind(Session)
+        self._session_kind = Session if core.telemetry is None else core.telemetry.session_class(Session)
         self._driver.start()
 
     # -- state -----------------------------------------------------------------------------------------------------

@@ -185,7 +185,7 @@ class QueueBrowser(Closing):
         except GeneratorExit:  # perhaps by a finalizer, in the middle of anything: nothing can be waited for
             if core in self._open:
                 self._open.remove(core)
-                driver.defer(core.quit)
+                driver.defer(core.close_nowait)
             raise
         finally:
             if core in self._open:

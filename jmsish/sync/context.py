@@ -147,7 +147,7 @@ class JMSContext(ContextFace, Closing):
         """Acknowledge all that the context received (CLIENT); in other modes nothing happens (JMS 3.1, 6.2.10)."""
         session = self._begun()
         with session._exclusive:
-            session._driver.call(session._core.ledger.acknowledge, None)
+            session._driver.call(session._core.deliveries.acknowledge, None)
             session._driver.flush()
             session._driver.poll()
 

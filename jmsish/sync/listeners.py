@@ -100,7 +100,7 @@ class ListenerThread:
         driver, core = self._session._driver, self._session._core
         driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
-            driver.run(core.ready_to_consume())
+            driver.run(core.wait_for_transaction())
         ready = driver.call(self._take)
         if ready is None:
             return 0
@@ -113,7 +113,7 @@ class ListenerThread:
             return self._handle_failure(consumer)
         finally:
             self.consumer = None
-        driver.call(core.ledger.listener_returned)
+        driver.call(core.deliveries.listener_returned)
         driver.flush_soon()
         return 0
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from jmsish._api.session import CompletionListener, Duration, ProducerFace, forbid_in_completion
 from jmsish._api.streams import Parts, message_size, pieces_of, size_of_stream
-from jmsish.client.errors import rejection
+from jmsish.client.errors import error_for_outcome
 from jmsish.client.producer import ClientProducer
 from jmsish.client.streamed_send import StreamedSend
 from jmsish.destination import Destination
@@ -63,8 +63,8 @@ class MessageProducer(ProducerFace, Closing):
             if target is None or destination is not None:
                 target = self._choose_destination(destination)
             wanted = (delivery_mode, priority, time_to_live, delivery_delay, properties)
-            if not core.relayed:
-                core = driver.run(core.target_for(target))
+            if not core.has_own_link:
+                core = driver.run(core.producer_for(target))
             if stream is not None:
                 return self._send_stream(core, stream, message_or_body, target, wanted, on_completion)
             message, payload, mode = self._make(message_or_body, target, wanted, on_completion is not None)
@@ -85,7 +85,7 @@ class MessageProducer(ProducerFace, Closing):
         """Wait until the broker has answered; raises what the answer means."""
         driver, connection = self._session._driver, self._core.session.connection
         try:
-            refused = rejection(driver.wait(outcome, connection.send_deadline()))
+            refused = error_for_outcome(driver.wait(outcome, connection.send_deadline()))
         except BaseException as gone:
             driver.call(connection.abandon_send, outcome)
             if isinstance(gone, OperationTimeoutError):
@@ -123,7 +123,7 @@ class MessageProducer(ProducerFace, Closing):
         if not driver.run(sending.begin(message_size(head, size))):
             return
         try:
-            parts = Parts(head, size, sending.room)
+            parts = Parts(head, size, sending.max_part_size)
             for piece in pieces_of(stream, parts.piece):
                 full = parts.add(piece)
                 sending.check_size(parts.octets)

@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from jmsish.client.errors import rejection
-from jmsish.client.operations import Answer
+from jmsish.client.errors import error_for_outcome
+from jmsish.client.operations import StepFuture
 from jmsish.errors import ConnectionLostError, TransactionInDoubtError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig
@@ -43,7 +43,7 @@ class Reconnecting(RuleBasedStateMachine):
     @rule()
     def send(self) -> None:
         text = f"m{len(self.sent)}"
-        answer: Any = Answer()
+        answer: Any = StepFuture()
         if not self.producer.post(encode(text), answer):
             self.rig.run(self.producer.send(encode(text), answer))
         ended = self.rig.wait(answer)
@@ -51,7 +51,7 @@ class Reconnecting(RuleBasedStateMachine):
             assert isinstance(ended, ConnectionLostError) and ended.outcome_unknown
             self.sent[text] = UNKNOWN
         else:
-            assert rejection(ended) is None
+            assert error_for_outcome(ended) is None
             self.sent[text] = SENT
 
     @rule()

@@ -343,7 +343,7 @@ async def test_what_waits_for_an_acknowledgement_keeps_no_body(face: Face, mode:
     play = await stage(face, mode, "m1 m2")
     consumer = await play.consumer()
     messages: list[Any] = [await consumer.receive(timeout=30) for _ in range(2)]
-    kept = bare(play.session)._core.ledger.delivered.values()
+    kept = bare(play.session)._core.deliveries.delivered.values()
     assert [delivery.context for delivery in kept] == [None, None]
     for message in messages:
         await message.acknowledge()

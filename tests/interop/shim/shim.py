@@ -17,7 +17,7 @@ import contents
 import typed
 
 import jmsish
-from jmsish.client.errors import rejection
+from jmsish.client.errors import error_for_outcome
 from jmsish.codec.message.encoder import encode_message
 from jmsish.codec.message.sections import Header
 from jmsish.message.fields import AMQP_VALUE
@@ -69,7 +69,7 @@ def post(producer: Any, octets: bytes) -> None:
     outcome: Future[Any] = Future()
     if not driver.step(core.post, octets, outcome):
         driver.run(core.send(octets, outcome))
-    refused = rejection(driver.wait(outcome, core.session.connection.send_deadline()))
+    refused = error_for_outcome(driver.wait(outcome, core.session.connection.send_deadline()))
     if refused is not None:
         raise refused
 

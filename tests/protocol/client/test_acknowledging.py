@@ -52,7 +52,7 @@ def test_m81_auto_accepts_when_the_listener_has_returned() -> None:
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
     assert peer.told() == []
-    consumer.session.ledger.listener_returned()
+    consumer.session.deliveries.listener_returned()
     assert peer.told() == ["accepted 0"]
 
 
@@ -111,7 +111,7 @@ def test_m82_acknowledge_is_for_all_consumers_and_for_what_was_handed_over() -> 
     peer.receive(consumers[1], 2)
     assert not outcomes(peer)
     peer.told()
-    session.ledger.acknowledge(session.ledger.delivered[0])
+    session.deliveries.acknowledge(session.deliveries.delivered[0])
     assert [word for word in peer.told() if "credit" not in word] == ["accepted 0", "accepted 2-3"]
 
 
@@ -119,7 +119,7 @@ def test_m82_m113_an_old_message_acknowledges_the_newer_ones() -> None:
     """Acknowledging is the session's, not the message's; in Qpid JMS a message can say it once."""
     peer = Peer(prefetch_bytes=None)
     consumer = given(peer, CLIENT)
-    ledger = consumer.session.ledger
+    ledger = consumer.session.deliveries
     peer.receive(consumer, 1)
     first = ledger.delivered[0]
     ledger.acknowledge(first)
@@ -142,7 +142,7 @@ def test_m83_individual_accepts_one() -> None:
     peer = Peer(prefetch_bytes=None)
     consumer = given(peer, INDIVIDUAL)
     peer.receive(consumer, 3)
-    ledger = consumer.session.ledger
+    ledger = consumer.session.deliveries
     second = ledger.delivered[1]
     ledger.acknowledge(second)
     assert peer.told() == ["accepted 1"]
@@ -223,7 +223,7 @@ def test_m108_what_a_lost_connection_leaves(mode: AcknowledgeMode) -> None:
     peer = Peer(prefetch_bytes=None)
     consumer = given(peer, mode, 5)
     peer.receive(consumer, 2)
-    ledger = consumer.session.ledger
+    ledger = consumer.session.deliveries
     first = ledger.delivered[0]
     peer.core.receive_eof()
     assert not consumer.buffer and not ledger.delivered

@@ -5,7 +5,7 @@ import pytest
 import jmsish
 from jmsish import AcknowledgeMode
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.rabbitmq import offers_rabbitmq_mechanisms
+from jmsish.client.vendors.rabbitmq import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA
@@ -40,7 +40,7 @@ def test_rabbitmq_prefetch_grows_with_acknowledgements():
     peer.give(100)
     peer.receive(consumer, 40)
     assert not consumer.buffer
-    session.ledger.acknowledge(None)
+    session.deliveries.acknowledge(None)
     peer.receive(consumer, 1)
     assert 8 <= len(consumer.buffer) <= 10
 
@@ -53,7 +53,7 @@ def test_rabbitmq_listener_holds_only_its_first_message():
     assert session.next_for_listener()
     peer.pump()
     assert len(peer.messages) == 4
-    session.ledger.listener_returned()
+    session.deliveries.listener_returned()
     peer.pump()
     assert len(peer.messages) == 3
 
@@ -63,7 +63,7 @@ def test_rabbitmq_recover_returns_only_the_failed_message_and_keeps_the_order():
     session, consumer = open_consumer(peer)
     peer.give(23)
     peer.receive(consumer, 20)
-    session.ledger.acknowledge(None)
+    session.deliveries.acknowledge(None)
     for count in (1, 2, 3):
         assert receive(peer, consumer) == ("m21", count)
         peer.told()
@@ -138,7 +138,7 @@ def test_servicebus_dead_letters_instead_of_deferring():
     session, consumer = open_consumer(peer)
     peer.give(1)
     peer.receive(consumer, 1)
-    session.ledger.acknowledge(None, 5)
+    session.deliveries.acknowledge(None, 5)
     assert dispositions(peer)[-1] == "rejected 0"
     assert "com.microsoft:dead-letter" in str(peer.frames[-1].fields["state"])
 
@@ -148,7 +148,7 @@ def test_servicebus_late_acknowledgement_is_reported(caplog):
     session, consumer = open_consumer(peer)
     peer.messages = [annotation("x-opt-locked-until", Timestamp(1000)) + message(1)]
     peer.receive(consumer, 1)
-    session.ledger.acknowledge(None)
+    session.deliveries.acknowledge(None)
     assert "lock expired" in caplog.text
 
 

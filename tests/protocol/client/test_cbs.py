@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from jmsish._api.session import engine_maker
-from jmsish.client.cbs import LIFETIME, TokenNode
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
+from jmsish.client.vendors.cbs import LIFETIME, CbsClient
 from jmsish.codec import NULL, encode, encode_described, encode_list, encode_map, encode_string
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.transactions import ACCEPTED, AmqpError
@@ -35,7 +35,7 @@ class Azure(Peer):
         self.core.engine.hostname = "ns.servicebus.windows.net"
 
     def with_key(self) -> Azure:
-        self.core.cbs = TokenNode(self.core, AccessKey("root", "secret").token)
+        self.core.cbs = CbsClient(self.core, AccessKey("root", "secret").token)
         return self
 
     def _delivered(self, link: Any, delivery: Any) -> None:
@@ -115,7 +115,7 @@ def test_a_renewal_that_is_refused_is_told_in_the_log(caplog: pytest.LogCaptureF
 
 def test_the_application_is_asked_for_another_token_outside_of_the_ownership() -> None:
     peer = Azure()
-    peer.core.cbs = TokenNode(peer.core, lambda audience, expiry: "first", lambda: "second")
+    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", lambda: "second")
     consumer_of(peer, "a")
     assert peer.put[0]["type"] == "jwt" and peer.put[0]["token"] == "first"
     peer.core.calls.clear()
@@ -134,7 +134,7 @@ def test_an_application_without_another_token_is_asked_again(caplog: pytest.LogC
         raise JMSSecurityError("none today")
 
     peer = Azure()
-    peer.core.cbs = TokenNode(peer.core, lambda audience, expiry: "first", none)
+    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", none)
     consumer_of(peer, "a")
     peer.core.calls.clear()
     peer.core.tick(LIFETIME)
@@ -159,7 +159,7 @@ def test_whatever_is_given_in_place_of_a_token_it_is_asked_for_again(wrong: Exce
         return str(found)
 
     peer = Azure()
-    peer.core.cbs = TokenNode(peer.core, lambda audience, expiry: "first", fetch)
+    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", fetch)
     consumer_of(peer, "a")
     peer.core.calls.clear()
     for later in (0, 60, 120, 180):
@@ -176,7 +176,7 @@ def test_a_coroutine_function_is_awaited_where_listeners_are() -> None:
         return "second"
 
     peer = Azure()
-    peer.core.cbs = TokenNode(peer.core, lambda audience, expiry: "first", fetch)
+    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", fetch)
     consumer_of(peer, "a")
     peer.core.calls.clear()
     peer.core.tick(LIFETIME)
@@ -204,7 +204,7 @@ def test_a_connection_that_is_made_again_brings_a_new_token() -> None:
     """That of the last one may have run out while it was away."""
     place = parse_url("failover:(amqps://ns.servicebus.windows.net)", cbs=True, token=lambda: "asked").targets[0]
     peer = Azure()
-    peer.core.cbs = TokenNode(peer.core, lambda audience, expiry: "old")
+    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "old")
     engine_maker(peer.core, place, "new", None)("container")
     consumer_of(peer, "a")
     assert peer.put[0]["token"] == "new"

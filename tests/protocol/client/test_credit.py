@@ -107,7 +107,7 @@ def test_m80_a_listener_without_a_window_keeps_one_credit() -> None:
     peer.give(2)
     assert len(consumer.buffer) == 1
     assert session.next_for_listener() is not None
-    session.ledger.listener_returned()
+    session.deliveries.listener_returned()
     peer.pump()
     assert asked(peer) == ["credit 1"] and len(consumer.buffer) == 1
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.errors import rejection
+from jmsish.client.errors import error_for_outcome
 from jmsish.client.producer import MAX_CACHED_LINKS, ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.streamed_send import StreamedSend
@@ -80,7 +80,7 @@ def send(peer: Peer, producer: ClientProducer, number: int = 1) -> JMSError | No
         yield outcome, producer.session.connection.send_deadline()
 
     peer.run(steps())
-    return rejection(outcome.result())
+    return error_for_outcome(outcome.result())
 
 
 def test_m44_link_name_source_and_outcomes() -> None:
@@ -149,9 +149,9 @@ def test_m47_the_link_of_an_anonymous_producer_decides() -> None:
     peer = Posts(offers=())
     anonymous = peer.to(peer.auto(), None)
     peer.link_offers = ("DELAYED_DELIVERY",)
-    peer.run(anonymous.target_for(Queue("a")))
+    peer.run(anonymous.producer_for(Queue("a")))
     peer.link_offers = ()
-    peer.run(anonymous.target_for(Queue("b")))
+    peer.run(anonymous.producer_for(Queue("b")))
     anonymous.check_delay(Queue("a"))
     with pytest.raises(UnsupportedFeatureError):
         anonymous.check_delay(Queue("b"))
@@ -176,11 +176,11 @@ def test_m49_without_a_relay_a_link_for_each_destination() -> None:
     peer = Posts(offers=())
     anonymous = peer.to(peer.auto(), None)
     assert peer.attaches() == []
-    first = peer.run(anonymous.target_for(Queue("q0")))
-    assert peer.run(anonymous.target_for(Queue("q0"))) is first
-    assert peer.run(anonymous.target_for(Topic("q0"))) is not first
+    first = peer.run(anonymous.producer_for(Queue("q0")))
+    assert peer.run(anonymous.producer_for(Queue("q0"))) is first
+    assert peer.run(anonymous.producer_for(Topic("q0"))) is not first
     for number in range(1, MAX_CACHED_LINKS):
-        peer.run(anonymous.target_for(Queue(f"q{number}")))
+        peer.run(anonymous.producer_for(Queue(f"q{number}")))
     assert first.closed and len(anonymous._delegates) == MAX_CACHED_LINKS
     assert [frame.name for frame in peer.frames].count("detach") == 1
     peer.run(anonymous.close())
@@ -191,7 +191,7 @@ def test_m49_with_a_relay_one_link_for_all() -> None:
     """Its target has no address."""
     peer = Posts()
     anonymous = peer.to(peer.auto(), None)
-    assert peer.run(anonymous.target_for(Queue("a"))) is peer.run(anonymous.target_for(Topic("b"))) is anonymous
+    assert peer.run(anonymous.producer_for(Queue("a"))) is peer.run(anonymous.producer_for(Topic("b"))) is anonymous
     assert len(peer.attaches()) == 1
 
 
@@ -212,7 +212,7 @@ def test_m50_each_outcome_is_an_error_of_its_own_words(verdict: Any, text: str) 
     producer = peer.to(peer.auto(), Queue("q"))
     assert send(peer, producer) is None
     if verdict is None:
-        error = rejection(None)
+        error = error_for_outcome(None)
     else:
         peer.verdict = verdict
         error = send(peer, producer)
@@ -405,7 +405,7 @@ def streaming(peer: Posts, producer: ClientProducer, outcome: Future[Any]) -> St
 
 def fill(peer: Posts, sending: StreamedSend) -> None:
     """Puts parts until one has to wait for the window."""
-    while sending.put(bytes(sending.room), last=False):
+    while sending.put(bytes(sending.max_part_size), last=False):
         peer.pump()
 
 

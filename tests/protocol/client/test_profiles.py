@@ -136,7 +136,7 @@ def test_undeliverable_here_is_rejected_where_there_is_no_modified() -> None:
     peer.give(1)
     delivery = consumer.buffer.popleft()
     peer.told()
-    session.ledger.send_outcome(delivery, Modified(delivery_failed=True, undeliverable_here=True))
+    session.deliveries.send_outcome(delivery, Modified(delivery_failed=True, undeliverable_here=True))
     assert peer.told() == ["rejected 0"]
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.operations import Answer
+from jmsish.client.operations import StepFuture
 from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.link import Link
@@ -88,7 +88,7 @@ def test_a_producer_that_was_idle_sends_on(events: list[Any]) -> None:
     peer = peer_with(events)
     producer = peer.producer(peer.session(AcknowledgeMode.AUTO))
     idle(peer, sender_of(peer))
-    answer: Any = Answer()
+    answer: Any = StepFuture()
     peer.run(producer.send(message(1), answer))
     peer.pump()
     assert answer.done() and answer.exception() is None
@@ -99,7 +99,7 @@ def test_a_producer_that_was_idle_sends_on(events: list[Any]) -> None:
 def test_a_send_in_flight_on_the_old_link_is_of_unknown_outcome(events: list[Any]) -> None:
     peer = peer_with(events)
     producer = peer.producer(peer.session(AcknowledgeMode.AUTO))
-    answer: Any = Answer()
+    answer: Any = StepFuture()
     assert producer.post(message(1), answer)
     peer.core.take_output()  # it leaves, and is not heard of
     idle(peer, sender_of(peer))

@@ -387,7 +387,7 @@ def test_m64_a_name_is_given_on_while_its_last_messages_are_unsettled() -> None:
     scene.subscribe(UNSHARED_DURABLE)
     (detach,) = scene.sent("detach")
     assert not detach.closed
-    scene.session.ledger.acknowledge(None)
+    scene.session.deliveries.acknowledge(None)
     assert scene.peer.told()[-1] == "accepted 0"
 
 
@@ -534,7 +534,7 @@ def test_m68_not_while_it_is_in_use(subscription: Subscription) -> None:
             scene.peer.run(scene.peer.core.subscriptions.unsubscribe("s"))
         scene.peer.run(consumer.close())
     assert len(scene.peer.links) == 1, "the broker was not asked"
-    scene.session.ledger.acknowledge(None)
+    scene.session.deliveries.acknowledge(None)
     scene.peer.answer_attach = lambda link: link.attach(source=Source(address="prices"))
     scene.peer.run(scene.peer.core.subscriptions.unsubscribe("s"))
 

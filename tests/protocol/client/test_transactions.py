@@ -250,11 +250,11 @@ def test_s085_m89_close_then_acknowledge() -> None:
     consumer = peer.consumer(session)
     peer.give(5)
     peer.receive(consumer, 3)
-    third = session.ledger.delivered[2]
+    third = session.deliveries.delivered[2]
     peer.told()
     peer.run(consumer.close())
     assert peer.told() == ["drain", "released 3-4"]
-    session.ledger.acknowledge(third)
+    session.deliveries.acknowledge(third)
     assert peer.told() == ["accepted 0-2", "detach"]
 
 
@@ -264,12 +264,12 @@ def test_s087_m88_close_of_the_session_counts_what_was_handed_over() -> None:
     consumer = peer.consumer(session)
     peer.give(5)
     peer.receive(consumer, 3)
-    third = session.ledger.delivered[2]
+    third = session.deliveries.delivered[2]
     peer.told()
     peer.run(session.close())
     assert peer.told() == ["drain", "failed 0-2", "released 3-4", "end"]
     with pytest.raises(IllegalStateError):
-        session.ledger.acknowledge(third)
+        session.deliveries.acknowledge(third)
 
 
 def test_a_drain_answered_in_mid_delivery_waits_for_its_rest() -> None:

@@ -72,7 +72,7 @@ class CuttingRig:
     def _make(self, target: ConnectionTarget) -> ClientConnection:
         place = target.targets[0]
         core = ClientConnection(make_engine("client"), place.options, lambda: self.time, place.peer)
-        core.reconnection = FailoverPolicy(target)
+        core.failover = FailoverPolicy(target)
         return core
 
     # -- moving ------------------------------------------------------------------------------------------------------

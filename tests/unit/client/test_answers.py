@@ -8,26 +8,26 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.operations import Answer, complete, fail
+from jmsish.client.operations import StepFuture, complete, fail
 from jmsish.drivers.client.aio import LoopDriver
 
 
 def test_an_answer_is_a_future_and_gives_what_came():
-    answer: Answer[int] = Answer()
+    answer: StepFuture[int] = StepFuture()
     assert isinstance(answer, Future)
     assert not answer.done()
-    assert repr(answer) == "<Answer pending>"
+    assert repr(answer) == "<StepFuture pending>"
     complete(answer, 5)
     complete(answer, 6)
     fail(answer, ValueError())
     assert answer.done()
     assert answer.result() == 5
     assert answer.exception() is None
-    assert repr(answer) == "<Answer done>"
+    assert repr(answer) == "<StepFuture done>"
 
 
 def test_an_answer_raises_what_failed():
-    answer: Answer[int] = Answer()
+    answer: StepFuture[int] = StepFuture()
     fault = ValueError("no")
     fail(answer, fault)
     assert answer.exception() is fault
@@ -36,7 +36,7 @@ def test_an_answer_raises_what_failed():
 
 
 def test_an_answer_cannot_be_taken_back_nor_given_twice_nor_asked_too_early():
-    answer: Answer[None] = Answer()
+    answer: StepFuture[None] = StepFuture()
     assert not answer.cancel()
     assert not answer.cancelled()
     assert not answer.running()
@@ -50,7 +50,7 @@ def test_an_answer_cannot_be_taken_back_nor_given_twice_nor_asked_too_early():
 
 
 def test_who_wants_to_know_is_called_once_before_or_after():
-    answer: Answer[int] = Answer()
+    answer: StepFuture[int] = StepFuture()
     told: list[Any] = []
     answer.add_done_callback(lambda each: told.append(("first", each)))
     answer.add_done_callback(lambda each: told.append(("second", each)))
@@ -64,7 +64,7 @@ def test_a_loop_waits_for_an_answer():
         driver = LoopDriver.__new__(LoopDriver)
         driver.loop = asyncio.get_running_loop()
         driver._stopped = False
-        answer: Answer[int] = Answer()
+        answer: StepFuture[int] = StepFuture()
         driver.loop.call_soon(complete, answer, 7)
         return await driver.wait(answer, None)
 

@@ -16,7 +16,7 @@ import pytest
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.failover import FailoverPolicy
-from jmsish.client.operations import Answer
+from jmsish.client.operations import StepFuture
 from jmsish.codec.transactions import Accepted
 from jmsish.destination import Queue
 from jmsish.engine.native.connection import Engine
@@ -127,7 +127,7 @@ def test_two_closes_wait_for_the_same_outcome(name: str) -> None:
     """43: of what was sent before; the second that came to wait for it took the place of the first."""
     for seed in range(6):
         play = Play(AcknowledgeMode.AUTO, random.Random(seed))
-        sent: Future[Any] = Answer()
+        sent: Future[Any] = StepFuture()
         assert play.producer.post(encode("m5"), sent)
         assert play.between(play.producer.close(), CLOSES[name](play)) == [None, None], f"seed {seed}"
         assert isinstance(sent.result(), Accepted)
@@ -148,7 +148,7 @@ def test_a_session_that_was_being_made_when_the_connection_was_lost_ends_with_it
     """It would be made with the rest when the connection is back; whoever asked for it is told of the close instead."""
     rig = Rig()
     core = rig.connect()
-    core.reconnection = FailoverPolicy(parse_url("failover:(amqp://a)"))
+    core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
     begun, _ = next(making := core.create_session(AcknowledgeMode.TRANSACTED))
     core.on_disconnected(ConnectionLostError("gone", scope="connection"))
     assert core.offline and not begun.done()
@@ -165,7 +165,7 @@ def test_what_was_taken_is_settled_while_its_consumer_closes(mode: AcknowledgeMo
         if mode is AcknowledgeMode.TRANSACTED:
             yield from play.session.commit()
         else:
-            play.session.ledger.acknowledge(None)
+            play.session.deliveries.acknowledge(None)
 
     for seed in range(20):
         play = Play(mode, random.Random(seed))
@@ -182,7 +182,7 @@ def test_a_session_that_closes_in_an_attempt_that_fails_is_closed() -> None:
     """The broker was late to take back the rest: it was asked anew over another wire, for the closed session too."""
     rig = Rig()
     core = rig.connect()
-    core.reconnection = FailoverPolicy(parse_url("failover:(amqp://a)"))
+    core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
     session = rig.session(core, AcknowledgeMode.AUTO)
     core.on_disconnected(ConnectionLostError("gone", scope="connection"))
     attempt = core.reconnect()

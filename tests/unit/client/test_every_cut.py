@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.errors import rejection
-from jmsish.client.operations import Answer
+from jmsish.client.errors import error_for_outcome
+from jmsish.client.operations import StepFuture
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
@@ -58,11 +58,11 @@ class Story:
 
     def send(self, producer: ClientProducer, text: str) -> None:
         """As the faces do it: at once where it can be, else by waiting; then the outcome."""
-        answer: Any = Answer()
+        answer: Any = StepFuture()
         if not producer.post(encode(text), answer):
             self.rig.run(producer.send(encode(text), answer))
         outcome = self.rig.wait(answer)
-        self.note(text, outcome if isinstance(outcome, BaseException) else rejection(outcome))
+        self.note(text, outcome if isinstance(outcome, BaseException) else error_for_outcome(outcome))
 
     def receive(self, consumer: ClientConsumer, story: str) -> list[str]:
         """Receives until each of these has been received at least once; what comes before it comes again."""
@@ -176,18 +176,18 @@ def receiving_client(rig: CuttingRig) -> Story:
     consumer = rig.consumer(session, prefetch=3)
     got: list[str] = []
     while len(set(story.done)) < 4:
-        ledger = session.ledger
+        ledger = session.deliveries
         delivery = rig.run(consumer.receive(None))
         assert delivery is not None
         got.append(decode(delivery))
-        came_by_this = session.ledger is ledger and delivery.link.session is session.engine_session
+        came_by_this = session.deliveries is ledger and delivery.link.session is session.engine_session
         rig.pump()
-        before = len(session.ledger.delivered)
+        before = len(session.deliveries.delivered)
         ledger.acknowledge(None)
-        if session.ledger is not ledger:
-            assert len(session.ledger.delivered) == before
+        if session.deliveries is not ledger:
+            assert len(session.deliveries.delivered) == before
         rig.pump()
-        if came_by_this and session.ledger is ledger:
+        if came_by_this and session.deliveries is ledger:
             story.done.append(bodies(got)[-1])
     assert list(dict.fromkeys(bodies(got))) == ["m0", "m1", "m2", "m3"]
     return story
@@ -262,7 +262,7 @@ def listening(rig: CuttingRig) -> Story:
         while (ready := session.next_for_listener()) is not None:
             got.append(decode(ready[1]))
             rig.pump()
-            session.ledger.listener_returned()
+            session.deliveries.listener_returned()
             rig.pump()
         if len(set(bodies(got))) == 4:
             break
@@ -431,7 +431,7 @@ def test_nobody_waits_for_a_send_whose_producer_is_closed_while_the_connection_i
     rig = CuttingRig(resend_in_flight=True, close_timeout=1)
     session = rig.session()
     producer = rig.producer(session)
-    answer: Any = Answer()
+    answer: Any = StepFuture()
     assert producer.post(encode("m"), answer)
     rig.down = True
     rig.cut()

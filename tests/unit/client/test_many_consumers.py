@@ -75,7 +75,7 @@ def test_a_listener_is_found_without_asking_the_others(rig: Rig) -> None:
     heard = []
     while (ready := session.next_for_listener()) is not None:
         heard.append(decode(ready[1]))
-        session.ledger.listener_returned()
+        session.deliveries.listener_returned()
         prompt = session.dispatcher_wakeup()
         assert prompt is not None
         if not prompt.done():

@@ -58,7 +58,7 @@ def test_what_is_skipped_does_not_have_to_come(mode: AcknowledgeMode) -> None:
     if mode is AcknowledgeMode.AUTO:
         reading.close()
     else:
-        scene.reader.ledger.acknowledge(scene.delivery)
+        scene.reader.deliveries.acknowledge(scene.delivery)
     scene.pump()
     assert scene.came < SIZE // 2
     assert scene.receive(scene.consumer_) == "m2" and scene.reader.streamed_body is None

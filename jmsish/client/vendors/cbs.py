@@ -16,7 +16,7 @@ from typing import Protocol
 from jmsish.client.connection_session import ConnectionSession, ControlLink
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES
-from jmsish.client.operations import Answer, CallbackQueue, Procedure, complete, fail
+from jmsish.client.operations import CallbackQueue, Procedure, StepFuture, complete, fail
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES
@@ -41,7 +41,7 @@ _FETCH_ERRORS = (JMSError, TypeError, ValueError)  # The callback raised, or ret
 
 _log = logging.getLogger("jmsish.client")
 
-MakeToken = Callable[[str, int], str]
+TokenFactory = Callable[[str, int], str]
 """Returns a token, given an audience and the requested expiry in seconds since the epoch."""
 
 FetchToken = Callable[[], str | Awaitable[str | None] | None]
@@ -55,10 +55,10 @@ class CbsHost(ConnectionContext, Protocol):
     clock: Callable[[], float]
 
 
-class TokenNode:
+class CbsClient:
     """Presents and renews the tokens of one connection."""
 
-    def __init__(self, connection: CbsHost, create_token: MakeToken | None, fetch: FetchToken | None = None) -> None:
+    def __init__(self, connection: CbsHost, create_token: TokenFactory | None, fetch: FetchToken | None = None) -> None:
         self._connection = connection
         self.create_token = create_token
         """None until the first token has been fetched. It is replaced on every reconnect."""
@@ -129,7 +129,7 @@ class TokenNode:
                 self._renew_at.pop(audience, None)
 
         message_id = f"{self._reply_address}:{next(self._request_numbers)}"
-        response = self._responses[message_id] = Answer()
+        response = self._responses[message_id] = StepFuture()
         response.add_done_callback(forget_if_rejected)
         self._unsent.append(_encode_request(message_id, self._reply_address, audience, token))
         self.flush()
@@ -177,7 +177,7 @@ class TokenNode:
 class _CbsLink(ControlLink):
     """The request link or the response link."""
 
-    def __init__(self, client: TokenNode, session: ConnectionSession, link: Link) -> None:
+    def __init__(self, client: CbsClient, session: ConnectionSession, link: Link) -> None:
         super().__init__(session, link, "token node")
         self._client = client
 
