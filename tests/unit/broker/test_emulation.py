@@ -180,9 +180,7 @@ def test_a_transaction_works(name: str) -> None:
     "outcome", [RELEASED, MODIFIED_FAILED, Rejected(None)], ids=["released", "modified", "rejected"]
 )
 @pytest.mark.parametrize(("name", "again"), [("artemis", "m1"), ("activemq", "m1+1")])
-def test_an_outcome_other_than_accepted_in_a_transaction_is_stuck(
-    name: str, again: str, outcome: Any, end: str
-) -> None:
+def test_non_accept_outcome_in_transaction_is_stuck(name: str, again: str, outcome: Any, end: str) -> None:
     """The message stays acquired until the link closes. Only Classic counts that delivery."""
     world, peer = filled(name)
     controller, receiver = peer.controller(), reader(peer, name)
@@ -242,7 +240,7 @@ def test_rejected(name: str, queue: str, again: list[str], dead: str | None) -> 
 
 
 @pytest.mark.parametrize("name", ["artemis", "broker-j", "activemq", "rabbitmq-3"])
-def test_released_comes_again_uncounted_to_the_same_link(name: str) -> None:
+def test_release_does_not_increment_count(name: str) -> None:
     _, peer = filled(name, "m1", "m2")
     receiver = reader(peer, name, credit=1)
     receiver.dispose(receiver.take(), RELEASED)
@@ -364,7 +362,7 @@ def test_rabbitmq_refuses_only_the_link_to_a_missing_queue() -> None:
 
 
 @pytest.mark.parametrize("address", ["/exchanges/amq.direct/nobody", "/exchanges/amq.topic/nobody"])
-def test_rabbitmq_releases_what_is_unroutable(address: str) -> None:
+def test_rabbitmq_releases_unroutable(address: str) -> None:
     peer = world_of("rabbitmq").connect()
     ((answer,),) = peer.sender(address).send("m1")
     assert isinstance(answer, Released)
@@ -466,7 +464,7 @@ def test_a_browser_at_rabbitmq_is_a_consumer() -> None:
     assert world.depth() == (0, 0)
 
 
-def test_each_link_of_a_shared_subscription_gets_all_at_classic() -> None:
+def test_classic_does_not_share_subscriptions() -> None:
     world = world_of("activemq")
     peer = world.connect()
     source = Source(address="topic://t", capabilities=("topic", "shared"))
@@ -612,7 +610,7 @@ def test_a_link_with_traffic_stays() -> None:
     assert not sender.detached
 
 
-def test_an_idle_link_of_a_connection_that_is_gone() -> None:
+def test_idle_timer_after_disconnect() -> None:
     world = World(profile="servicebus")
     world.broker.declare_queue("q")
     peer = world.connect()
@@ -623,7 +621,7 @@ def test_an_idle_link_of_a_connection_that_is_gone() -> None:
 
 
 @pytest.mark.parametrize("name", ["artemis", "rabbitmq", "broker-j"])
-def test_others_let_a_link_be_idle(name: str) -> None:
+def test_other_brokers_keep_idle_links(name: str) -> None:
     world = world_of(name)
     receiver = reader(world.connect(), name)
     for _ in range(20):
@@ -631,7 +629,7 @@ def test_others_let_a_link_be_idle(name: str) -> None:
     assert not receiver.detached
 
 
-# -- none
+# -- no emulation
 
 
 def test_no_profile_gives_a_plain_broker() -> None:
@@ -649,7 +647,7 @@ def test_unknown_profile_gets_a_suggestion() -> None:
         World(profile="rabitmq")
 
 
-def test_presettled_from_rabbitmq_3_is_gone() -> None:
+def test_rabbitmq_3_presettled_delivery_is_consumed() -> None:
     world, peer = filled("rabbitmq-3")
     receiver = peer.receiver(source=Source(**queue_of("rabbitmq-3")), snd_settle_mode=SETTLED, credit=10)
     assert receiver.receive() == ["m1"] and world.depth() == (0, 0)

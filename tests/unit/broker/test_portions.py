@@ -1,4 +1,4 @@
-"""What is too much for one step is done in portions: in order, each message in one place, others served between."""
+"""Long jobs run in batches that preserve order and let other connections make progress."""
 
 from __future__ import annotations
 
@@ -30,28 +30,30 @@ TEN = [f"m{number}" for number in range(10)]
 
 
 def holding(world: World, **options: Any) -> tuple[Peer, Receiver, list[Any]]:
-    """Ten messages, and a receiver that has them all."""
+    """Send ten messages and deliver them all to one receiver."""
     world.connect().sender().send(*TEN)
     peer = world.connect()
     receiver = peer.receiver(credit=10, **options)
     return peer, receiver, receiver.take()
 
 
-def say(peer: Peer, receiver: Receiver, deliveries: list[Any], state: DeliveryState, settled: bool = True) -> None:
-    """One disposition for all of them is read, and begun."""
+def start_disposition(
+    peer: Peer, receiver: Receiver, deliveries: list[Any], state: DeliveryState, settled: bool = True
+) -> None:
+    """Feed one range disposition to the broker, which processes its first batch."""
     for delivery in deliveries:
         receiver.session.disposition(delivery, state, settled)
     peer.speak()
 
 
 def at_time(body: str, due: int, priority: int) -> bytes:
-    """A message that is to become visible then, in milliseconds."""
-    notes = encode_map([encode_symbol("x-opt-delivery-time"), encode_long(due)])
-    return message(body, priority=priority, annotations=encode_described(0x72, notes))
+    """Encode a message with the delivery time ``due``, in milliseconds."""
+    annotations = encode_map([encode_symbol("x-opt-delivery-time"), encode_long(due)])
+    return message(body, priority=priority, annotations=encode_described(0x72, annotations))
 
 
 def steps(world: World) -> list[tuple[int, int]]:
-    """What is there and what is held, after each step until there is nothing left to do."""
+    """Step until idle and return (available, acquired) before and after each step."""
     seen = [world.depth()]
     while world.broker.unfinished:
         world.broker.step()
@@ -60,11 +62,11 @@ def steps(world: World) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("outcome", [RELEASED, MODIFIED_FAILED, Modified(undeliverable_here=True)])
-def test_a_range_comes_back_in_portions_and_as_one(outcome: DeliveryState) -> None:
+def test_range_is_fully_requeued_before_dispatch(outcome: DeliveryState) -> None:
     world = World(portion=3)
     peer, receiver, held = holding(world)
     waiting = world.connect().receiver(credit=10)
-    say(peer, receiver, held, outcome)
+    start_disposition(peer, receiver, held, outcome)
     assert world.depth() == (3, 7)
     seen = []
     while world.broker.unfinished:
@@ -76,23 +78,23 @@ def test_a_range_comes_back_in_portions_and_as_one(outcome: DeliveryState) -> No
     assert [text.partition("+")[0] for text in waiting.receive()] == TEN
 
 
-def test_what_is_acknowledged_goes_in_portions() -> None:
+def test_accept_is_batched() -> None:
     world = World(portion=4)
     peer, receiver, held = holding(world)
-    say(peer, receiver, held, ACCEPTED)
+    start_disposition(peer, receiver, held, ACCEPTED)
     assert steps(world)[:3] == [(0, 6), (0, 2), (0, 0)]
 
 
-def test_usual_numbers_are_worked_off_at_once() -> None:
+def test_small_range_is_processed_immediately() -> None:
     world = World()
     peer, receiver, held = holding(world)
-    say(peer, receiver, held, RELEASED)
+    start_disposition(peer, receiver, held, RELEASED)
     assert world.depth() == (10, 0) and not world.broker.unfinished
     assert DISPOSITION_BATCH >= 1000
 
 
-def test_whatever_order_they_come_back_in_the_first_is_offered_first() -> None:
-    """Their numbers rise as they were delivered, and the most urgent came last: it is in the last portion."""
+def test_priority_order_holds_across_batches() -> None:
+    """The highest priority is delivered last, so it is requeued in the last batch."""
     world = World(portion=2)
     sender = world.connect().sender()
     peer = world.connect()
@@ -100,22 +102,24 @@ def test_whatever_order_they_come_back_in_the_first_is_offered_first() -> None:
     for priority in (4, 4, 5, 5, 9, 9):
         sender.send(f"p{priority}", priority=priority)
     waiting = world.connect().receiver(credit=6)
-    say(peer, receiver, receiver.take(), RELEASED)
+    start_disposition(peer, receiver, receiver.take(), RELEASED)
     world.run()
     assert waiting.receive() == ["p9", "p9", "p5", "p5", "p4", "p4"]
 
 
-def test_the_dead_letters_of_a_range_are_in_the_order_of_their_queue() -> None:
+def test_dead_letters_keep_queue_order() -> None:
     world = World(portion=2)
     peer, receiver, held = holding(world)
     receiver.dispose(held[:5], RELEASED)
     receiver.flow(5)
-    say(peer, receiver, held[5:] + receiver.take(), Rejected(None))  # m5 to m9 first, by the numbers of the deliveries
+    start_disposition(
+        peer, receiver, held[5:] + receiver.take(), Rejected(None)
+    )  # m5 to m9 have the lowest delivery ids
     world.run()
     assert world.bodies("DLQ") == TEN
 
 
-def test_what_comes_behind_a_range_takes_effect_behind_it() -> None:
+def test_frames_after_range_wait_for_it() -> None:
     world = World(portion=2)
     peer, receiver, held = holding(world)
     sender = peer.sender("other")
@@ -132,58 +136,57 @@ def test_what_comes_behind_a_range_takes_effect_behind_it() -> None:
     assert receiver.receive() == TEN and receiver.link.credit == 0
 
 
-def test_octets_that_come_meanwhile_are_kept_in_order() -> None:
-    """Cut anywhere, and among them another range."""
+def test_input_during_job_is_buffered_in_order() -> None:
     world = World(portion=2)
     peer, receiver, held = holding(world)
     sender = peer.sender("other")
-    say(peer, receiver, held[:6], ACCEPTED)
+    start_disposition(peer, receiver, held[:6], ACCEPTED)
     for delivery in held[6:]:
         receiver.session.disposition(delivery, RELEASED, True)
     answers = sender.send("a", "b", run=False)
-    for octet in peer.engine.take_output():
-        peer.connection.receive(bytes((octet,)))
+    for byte in peer.engine.take_output():
+        peer.connection.receive(bytes((byte,)))
     assert world.depth() == (0, 8) and world.queue("other").depth == 0
     world.run()
     assert world.bodies() == TEN[6:] and world.bodies("other") == ["a", "b"]
     assert answers == [[ACCEPTED], [ACCEPTED]]
 
 
-def test_others_are_served_between_two_portions() -> None:
+def test_other_connections_run_between_batches() -> None:
     world = World(portion=1)
     peer, receiver, held = holding(world)
     other = world.connect()
-    sender, taker = other.sender("elsewhere"), other.receiver("elsewhere", credit=10)
-    say(peer, receiver, held, RELEASED)
+    sender, consumer = other.sender("elsewhere"), other.receiver("elsewhere", credit=10)
+    start_disposition(peer, receiver, held, RELEASED)
     for number in range(5):
         sender.send(f"e{number}", run=False)
         other.speak()
         world.broker.step()
         other.hear()
-        assert len(taker.arrived) == number + 1 and world.depth()[1]
+        assert len(consumer.arrived) == number + 1 and world.depth()[1]
     assert world.broker.unfinished
 
 
-def test_who_is_waited_for_is_busy_and_not_longer() -> None:
+def test_connection_is_busy_only_during_job() -> None:
     world = World(portion=5)
     peer, receiver, held = holding(world)
     assert not peer.connection.is_busy
-    say(peer, receiver, held, RELEASED)
+    start_disposition(peer, receiver, held, RELEASED)
     assert peer.connection.is_busy
     world.run()
     assert not peer.connection.is_busy
 
 
-def test_a_receiver_that_waits_for_the_answer_gets_it_for_each() -> None:
+def test_unsettled_range_is_fully_settled() -> None:
     world = World(portion=3)
     peer, receiver, held = holding(world)
-    say(peer, receiver, held, ACCEPTED, settled=False)
+    start_disposition(peer, receiver, held, ACCEPTED, settled=False)
     world.run()
     assert [delivery.context for delivery in held] == [[ACCEPTED]] * 10
     assert world.queue().depth == 0
 
 
-def test_a_retirement_in_portions_is_committed_as_a_whole() -> None:
+def test_batched_retirement_commits_completely() -> None:
     world = World(portion=3)
     peer, receiver, held = holding(world)
     controller = peer.controller()
@@ -194,52 +197,52 @@ def test_a_retirement_in_portions_is_committed_as_a_whole() -> None:
     assert world.queue().depth == 0
 
 
-# --- what ends in the middle
+# --- Interruptions
 
 
-def close_it(world: World, peer: Peer) -> None:
-    peer.connection.close(AmqpError("amqp:connection:forced", "for another's sake"))
+def force_close(world: World, peer: Peer) -> None:
+    peer.connection.close(AmqpError("amqp:connection:forced", "closed by the test"))
 
 
-def cut_it(world: World, peer: Peer) -> None:
+def disconnect(world: World, peer: Peer) -> None:
     peer.cut_off = True
     peer.connection.receive_eof()
 
 
-def stop_it(world: World, peer: Peer) -> None:
+def stop_broker(world: World, peer: Peer) -> None:
     world.broker.close()
 
 
-ENDS = pytest.mark.parametrize("end", [close_it, cut_it, stop_it])
+ENDS = pytest.mark.parametrize("end", [force_close, disconnect, stop_broker])
 
 
 @ENDS
 @pytest.mark.parametrize(("outcome", "left"), [(ACCEPTED, []), (RELEASED, TEN), (Rejected(None), [])])
-def test_what_was_said_holds_though_the_connection_ends(
+def test_disposition_completes_after_connection_ends(
     end: Callable[[World, Peer], None], outcome: DeliveryState, left: list[str]
 ) -> None:
     world = World(portion=3)
     peer, receiver, held = holding(world, default_outcome=MODIFIED_FAILED)
-    say(peer, receiver, held, outcome)
+    start_disposition(peer, receiver, held, outcome)
     world.broker.step()
     end(world, peer)
     world.run()
     assert world.bodies() == left and world.depth()[1] == 0
     assert not list(world.queue().payloads()) or receiver.peer is peer
-    taken = world.connect().receiver().drain() if end is not stop_it else left
-    assert taken == left  # and not counted by the loss
+    taken = world.connect().receiver().drain() if end is not stop_broker else left
+    assert taken == left  # delivery counts are unchanged
     assert (world.bodies("DLQ") if isinstance(outcome, Rejected) else TEN) == TEN
     assert peer.connection.ended and not peer.connection.is_busy and not world.broker.jobs
 
 
 @ENDS
-def test_a_loss_gives_back_in_portions(end: Callable[[World, Peer], None]) -> None:
+def test_connection_loss_requeues_in_batches(end: Callable[[World, Peer], None]) -> None:
     world = World(portion=3)
     peer, _, _ = holding(world, default_outcome=MODIFIED_FAILED)
     waiting = world.connect().receiver(credit=10)
     end(world, peer)
     assert sum(world.depth()) == 10
-    if end is stop_it:
+    if end is stop_broker:
         assert world.depth() == (10, 0)
         return
     assert world.depth() == (3, 7)
@@ -247,7 +250,7 @@ def test_a_loss_gives_back_in_portions(end: Callable[[World, Peer], None]) -> No
     assert waiting.receive() == [f"{body}+1" for body in TEN]
 
 
-def test_a_session_that_ends_gives_back_in_portions_and_as_one() -> None:
+def test_session_end_requeues_in_batches() -> None:
     world = World(portion=3)
     peer = world.connect()
     world.connect().sender().send(*TEN)
@@ -260,8 +263,8 @@ def test_a_session_that_ends_gives_back_in_portions_and_as_one() -> None:
     assert other.receive() == TEN
 
 
-def test_a_closed_link_gives_back_in_portions_what_is_not_disposed_of_meanwhile() -> None:
-    """W16, and at most one outcome for each delivery."""
+def test_late_disposition_races_link_requeue() -> None:
+    """Each delivery gets exactly one outcome."""
     world = World(portion=3)
     peer, receiver, held = holding(world, default_outcome=MODIFIED_FAILED)
     receiver.detach()
@@ -270,13 +273,13 @@ def test_a_closed_link_gives_back_in_portions_what_is_not_disposed_of_meanwhile(
     world.monotonic += 2
     peer.connection.tick(world.monotonic)
     assert world.depth() == (3, 7)
-    say(peer, receiver, held[:2] + held[8:], ACCEPTED)
+    start_disposition(peer, receiver, held[:2] + held[8:], ACCEPTED)
     world.run()
     assert world.connect().receiver().drain() == [f"{body}+1" for body in TEN[:8]]
     assert world.queue().dequeued == 2
 
 
-def test_what_two_jobs_would_give_back_comes_back_once() -> None:
+def test_overlapping_jobs_requeue_once() -> None:
     world = World(portion=2)
     peer, receiver, _ = holding(world, default_outcome=MODIFIED_FAILED)
     receiver.detach()
@@ -290,11 +293,11 @@ def test_what_two_jobs_would_give_back_comes_back_once() -> None:
     assert world.connect().receiver().drain() == [f"{body}+1" for body in TEN]
 
 
-def test_the_queue_is_deleted_in_the_middle() -> None:
+def test_queue_deletion_during_job() -> None:
     world = World(portion=2)
     peer, receiver, held = holding(world)
     queue = world.queue()
-    say(peer, receiver, held, RELEASED)
+    start_disposition(peer, receiver, held, RELEASED)
     world.broker.delete_queue("q")
     world.connect().sender().send("new")
     world.run()
@@ -303,27 +306,27 @@ def test_the_queue_is_deleted_in_the_middle() -> None:
     assert not peer.connection.is_busy and not peer.closed
 
 
-def test_notes_are_weighed_for_the_whole_range() -> None:
-    """Parts of it would each be little enough."""
+def test_annotation_limit_covers_whole_range() -> None:
+    """Each batch alone would be within the limit."""
     world = World(portion=2)
     world.connect().sender().send(*(f"{number}" for number in range(300)))
     peer = world.connect()
     receiver = peer.receiver(credit=300)
-    notes = Modified(message_annotations={Symbol("x-opt-note"): "n" * 4000})
-    say(peer, receiver, receiver.take(), notes)
+    annotations = Modified(message_annotations={Symbol("x-opt-note"): "n" * 4000})
+    start_disposition(peer, receiver, receiver.take(), annotations)
     world.run()
     (error,) = peer.ended
     assert error is not None and error.condition == "amqp:resource-limit-exceeded"
     assert world.depth() == (300, 0) and not peer.connection.is_busy
 
 
-def test_a_fault_in_the_middle_ends_the_connection_and_nobody_else_waits(
+def test_job_failure_closes_only_its_connection(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(portion=2)
     peer, receiver, held = holding(world)
     waiting = world.connect().receiver(credit=10)
-    say(peer, receiver, held, RELEASED)
+    start_disposition(peer, receiver, held, RELEASED)
 
     def fail(*_: object) -> bool:
         raise ZeroDivisionError
@@ -340,7 +343,7 @@ def test_a_fault_in_the_middle_ends_the_connection_and_nobody_else_waits(
 # --- time
 
 
-def test_what_expires_in_one_moment_goes_in_portions() -> None:
+def test_expiry_is_batched() -> None:
     world = World({"queues": {"q": {"expiry_address": "late"}}}, portion=30)
     world.connect().sender().send(*TEN, ttl=1000)
     world.clock.now += 2
@@ -354,7 +357,7 @@ def test_what_expires_in_one_moment_goes_in_portions() -> None:
     assert world.bodies("late") == TEN and world.queue().depth == 0
 
 
-def test_what_becomes_visible_in_one_moment_does_so_in_portions_and_is_offered_as_one() -> None:
+def test_due_messages_are_all_enqueued_before_dispatch() -> None:
     world = World(portion=2)
     sender = world.connect().sender()
     due = int((world.clock.now + 1) * 1000)
@@ -369,7 +372,7 @@ def test_what_becomes_visible_in_one_moment_does_so_in_portions_and_is_offered_a
     assert waiting.receive() == ["p4", "p1", "p2", "p3", "p0"]
 
 
-def test_many_queues_share_one_portion() -> None:
+def test_queues_share_batch_budget() -> None:
     world = World(portion=3)
     for number in range(6):
         world.connect().sender(f"q{number}").send("a", "b", ttl=1000)
@@ -383,15 +386,15 @@ def test_many_queues_share_one_portion() -> None:
     assert left[:4] == [9, 6, 3, 0]
 
 
-def test_burials_are_few_in_a_step() -> None:
+def test_dead_letter_batch_is_small() -> None:
     assert broker_module.DEAD_LETTERS_PER_STEP <= 200
 
 
-def test_a_range_in_an_unknown_transaction_comes_back_once() -> None:
-    """Its link ends at the first of them (T77), which gives back all that the range is still to name."""
+def test_range_in_unknown_transaction_requeues_once() -> None:
+    """The first delivery detaches the link, which requeues the rest of the range."""
     world = World(portion=2)
     peer, receiver, held = holding(world, default_outcome=MODIFIED_FAILED)
-    say(peer, receiver, held, in_transaction(b"nobody's", ACCEPTED))
+    start_disposition(peer, receiver, held, in_transaction(b"unknown", ACCEPTED))
     world.run()
     assert receiver.error is not None and receiver.error.condition == "amqp:transaction:unknown-id"
     assert world.depth() == (10, 0)
@@ -399,21 +402,21 @@ def test_a_range_in_an_unknown_transaction_comes_back_once() -> None:
 
 
 @pytest.mark.parametrize("state", [ACCEPTED, Received(0, 0), None])
-def test_who_gives_nothing_back_keeps_nobody_from_the_queue(state: DeliveryState | None) -> None:
-    """A range that is named again and again and not settled would keep others from it for long."""
+def test_range_without_requeue_does_not_pause_queue(state: DeliveryState | None) -> None:
+    """Otherwise a peer could stall the queue by repeating an unsettled disposition."""
     world = World(portion=1)
     peer, receiver, held = holding(world)
     state = state or in_transaction(peer.controller().declare(), RELEASED)
     other = world.connect().receiver(credit=10)
     world.connect().sender().send("more", run=False)
     world.peers[-1].speak()
-    say(peer, receiver, held, state, settled=False)
+    start_disposition(peer, receiver, held, state, settled=False)
     world.broker.step()
     other.peer.hear()
     assert peer.connection.is_busy and len(other.arrived) == 1
 
 
-def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
+def test_jobs_share_each_step() -> None:
     world = World(portion=4 * MIN_BATCH)
     done: list[str] = []
 
@@ -421,9 +424,9 @@ def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
         def __init__(self, name: str) -> None:
             self.name = name
 
-        def run_batch(self, most: int) -> int:
-            done.extend([self.name] * most)
-            return most if len(done) < 4000 else 0
+        def run_batch(self, limit: int) -> int:
+            done.extend([self.name] * limit)
+            return limit if len(done) < 4000 else 0
 
     for name in "abcd":
         world.broker.jobs.add(Endless(name))
@@ -432,7 +435,7 @@ def test_each_of_several_jobs_has_a_share_in_a_step() -> None:
     world.broker.jobs.finish()
 
 
-def test_queues_are_halted_for_one_disposition_and_not_for_those_behind_it() -> None:
+def test_queue_resumes_before_next_disposition() -> None:
     world = World(portion=2)
     peer, receiver, held = holding(world)
     waiting = world.connect().receiver(credit=10)
