@@ -10,7 +10,7 @@ from jmsish.broker.config import BrokerConfig, ConfigurationError
 from jmsish.broker.config.limits import LimitsConfig
 from jmsish.codec.transactions import ACCEPTED, Declare, Rejected, Source, Target
 from jmsish.sasl.negotiation import SaslClient
-from tests.support.broker.limited_world import End, World
+from tests.support.broker.world import End, World
 
 LIMIT = "amqp:resource-limit-exceeded"
 
