@@ -83,7 +83,7 @@ _MIN_COMPACT_SIZE = 64
 class TimerTarget(Protocol):
     """An object that timers call back."""
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Handle a timer. ``now`` is at or after the requested time."""
 
 
@@ -125,7 +125,7 @@ class Timers:
         while heap and heap[0][0] <= now:
             target = self._take(heappop(heap)[1])
             if target is not None:
-                target.on_time(now)
+                target.on_timer(now)
         while heap and heap[0][1] not in self._targets:
             heappop(heap)
         return heap[0][0] if heap else None

@@ -30,7 +30,7 @@ class IdleLinkTimer:
     def schedule(self, now: float) -> None:
         self._connection.broker.remind(now + self._timeout / _CHECKS_PER_TIMEOUT, self)
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         link, handler = self._link, self._link.context
         if not link.attached or not isinstance(handler, (IncomingLink, OutgoingLink)):
             return

@@ -187,7 +187,7 @@ class Freeze(Waiter):
     def stop(self) -> None:
         self._freezes.fail(self, IllegalStateError("the broker is stopping"))
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Expire the freeze after ``max_hold``."""
         if self.state == HOLDING:
             self._freezes.expire(self, now)
@@ -201,7 +201,7 @@ class TimeoutTimer:
     def __init__(self, on_timeout: Callable[[], None]) -> None:
         self._on_timeout = on_timeout
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         self._on_timeout()
 
 
@@ -215,7 +215,7 @@ class OwnerCheck:
         self._gate = gate
         self._hold = hold
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         if self._gate.hold is self._hold:
             self._hold.check_scheduled = False
             if self._gate.waiting:

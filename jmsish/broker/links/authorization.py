@@ -51,7 +51,7 @@ class LinkDenied(Refusal):
         self.reason = reason
 
 
-def is_told(denials: int) -> bool:
+def should_log(denials: int) -> bool:
     """Return whether to log this occurrence: the first ten, then the 100th, the 1,000th and so on."""
     return denials <= ALWAYS_LOGGED or 10 ** (len(str(denials)) - 1) == denials
 
@@ -61,7 +61,7 @@ def record_link_denied(connection: PolicySubject, link: Link, denied: Refusal) -
     grant = connection.grant
     connection.broker.denials.link_denied(grant.vhost, sender=not link.is_sender)
     connection.links_denied = denials = connection.links_denied + 1
-    if not is_told(denials):
+    if not should_log(denials):
         return
     role = "receiver" if link.is_sender else "sender"
     reason = denied.reason if isinstance(denied, LinkDenied) else denied
@@ -77,7 +77,7 @@ def record_session_denied(connection: PolicySubject, count: int) -> None:
     grant = connection.grant
     connection.broker.denials.session_denied(grant.vhost)
     connection.sessions_denied = denials = connection.sessions_denied + 1
-    if is_told(denials):
+    if should_log(denials):
         _log.warning(
             "a session of %s is denied to %s: it has %d sessions; the limit is %d%s",
             connection.peer, _describe_user(grant), count, grant.max_sessions, _count_suffix("sessions", denials),

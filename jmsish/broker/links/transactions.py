@@ -306,7 +306,7 @@ class _Timeout:
         self._seconds = seconds
         self._idle = idle
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         transaction = self._transaction
         connection = transaction.connection
         if connection.transactions.get(transaction.id) is not transaction:

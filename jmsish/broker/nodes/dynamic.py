@@ -180,7 +180,7 @@ class Lifetime:
             self._check_scheduled = True
             self._lifetimes.timers.remind(self._lifetimes.timers.now(), self)
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         self._check_scheduled = False
         queue = self.queue
         if queue.deleted or not self._is_unlinked:

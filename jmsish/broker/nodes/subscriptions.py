@@ -151,7 +151,7 @@ class Subscription:
         description = f"the subscription {self.name!r} has other consumers and was not deleted: detach without closing"
         return AmqpError(RESOURCE_LOCKED, description)
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Delete the subscription if its retention period has ended."""
         if self.due and self.due <= now and not self.queue.deleted:
             self.registry.delete(self)

@@ -546,10 +546,10 @@ class Queue:
 
     # --- time
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Release delayed messages that are due and remove expired ones."""
         if self.schedule is not None and not self.deleted:
-            self.schedule.on_time(now)
+            self.schedule.on_timer(now)
 
     def release_delayed(self, arrival: Arrival) -> None:
         """Enqueue a delayed message that has become due."""

@@ -59,7 +59,7 @@ class DeliverySchedule:
         heappush(heap, (due, *position))
         self._set_timer(due)
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Start processing everything that is due."""
         if now < self._next_due:
             return  # a stale timer

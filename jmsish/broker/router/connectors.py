@@ -94,7 +94,7 @@ class Connector:
         self.state = next_state
         return True
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Start a connection attempt."""
         if self._advance(DUE):
             self.node.dial(self)

@@ -160,7 +160,7 @@ class Branch:
         node.remind(node.now() + RETRY_DELAY, self)
         self._reevaluate(state, connection_lost=error is None)
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Retry the neighbours that rejected a link."""
         if self._refused:
             self._refused.clear()
@@ -311,7 +311,7 @@ class Ingress:
         elif self._credit == OPEN:
             self._withdraw()
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         """Withdraw lingering credit."""
         if self._credit == LINGERING and not self.over:
             self._withdraw()

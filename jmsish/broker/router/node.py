@@ -20,7 +20,7 @@ from jmsish._version import VERSION
 from jmsish.broker.common.log_limiter import LogRateLimiter, shortened
 from jmsish.broker.common.scheduler import Timers, TimerTarget
 from jmsish.broker.config.remote_hosts import is_loopback_host
-from jmsish.broker.links.authorization import ALWAYS_LOGGED, is_told
+from jmsish.broker.links.authorization import ALWAYS_LOGGED, should_log
 from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router.address import Address
 from jmsish.broker.router.connection import RouterConnection
@@ -242,7 +242,7 @@ class RouterNode:
         if name in self.connectors:
             raise ValueError(f"connector {name!r} already exists")
         connector = self.connectors[name] = Connector(self, name, url, role)
-        connector.on_time(self.now())
+        connector.on_timer(self.now())
         return connector
 
     def dial(self, connector: Connector | RelayConnector) -> None:
@@ -366,7 +366,7 @@ class RouterNode:
         if len(self._rejections) >= MAX_REJECTION_REASONS:
             del self._rejections[next(iter(self._rejections))]
         self._rejections[text] = times
-        if not is_told(times):
+        if not should_log(times):
             return
         more = f" ({times} times; further occurrences are logged less often)" if times >= ALWAYS_LOGGED else ""
         peer = connection.peer or "its peer"

@@ -101,5 +101,5 @@ class _DelayedVerdict:
         self._login = login
         self._verdict = verdict
 
-    def on_time(self, now: float) -> None:
+    def on_timer(self, now: float) -> None:
         self._login._send(self._verdict)

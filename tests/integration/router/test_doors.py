@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.broker import Broker, BrokerConfig
-from jmsish.broker.links.authorization import is_told
+from jmsish.broker.links.authorization import should_log
 from jmsish.broker.router.node import RouterNode
 from tests.support.broker.world import Clock
 from tests.support.router.world import Network
@@ -198,4 +198,4 @@ def test_who_is_refused_again_and_again_does_not_fill_the_log(caplog: pytest.Log
         network.advance(2.0)
     said = [record.getMessage() for record in caplog.records if "'INT.B' is closing" in record.getMessage()]
     assert len(said) == 10 and "(10 times" in said[-1]
-    assert [count for count in range(1, 2001) if is_told(count)] == [*range(1, 11), 100, 1000]
+    assert [count for count in range(1, 2001) if should_log(count)] == [*range(1, 11), 100, 1000]
