@@ -1,4 +1,4 @@
-"""What becomes of a delivery, by acknowledge mode (M81 to M88, M108, D3, D6, D12), and how little is said for it."""
+"""The dispositions that the client sends in each acknowledge mode."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from jmsish.codec.transactions import ACCEPTED, Modified, Source
 from jmsish.destination import Queue
 from jmsish.errors import ConnectionLostError
 from jmsish.modes import AcknowledgeMode
-from tests.support.broker.world import message as counted
+from tests.support.broker.world import message as encode_message
 from tests.support.protocol.frames import Frame
 from tests.support.protocol.peer import Peer, message
 
@@ -20,138 +20,131 @@ AUTO, CLIENT, DUPS_OK, INDIVIDUAL = (
 )  # fmt: skip
 
 
-def given(peer: Peer, mode: AcknowledgeMode, count: int = 5, prefetch: int = 20) -> ClientConsumer:
-    """A consumer with so many messages in its buffer."""
+def consumer_with_messages(peer: Peer, mode: AcknowledgeMode, count: int = 5, prefetch: int = 20) -> ClientConsumer:
+    """Create a consumer with `count` prefetched messages."""
     consumer = peer.consumer(peer.session(mode), prefetch)
-    peer.give(count)
-    peer.told()
+    peer.enqueue(count)
+    peer.take_log()
     return consumer
 
 
 def outcomes(peer: Peer) -> list[Frame]:
-    """The states of the dispositions said so far."""
+    """Return the states of all dispositions sent so far."""
     return [frame.state for frame in peer.frames if frame.name == "disposition"]
 
 
 # --- AUTO and DUPS_OK
 
 
-def test_m81_auto_accepts_before_receive_returns() -> None:
-    """Settled, and one disposition a message: nothing is left to do when the application has it."""
+def test_auto_accepts_before_receive_returns() -> None:
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, AUTO)
+    consumer = consumer_with_messages(peer, AUTO)
     for number in range(2):
         assert consumer.receive_now() is not None
-        assert peer.told() == [f"accepted {number}"]
+        assert peer.take_log() == [f"accepted {number}"]
 
 
-def test_m81_auto_accepts_when_the_listener_has_returned() -> None:
-    """Not before: until then the message is the broker's."""
+def test_auto_accepts_after_the_listener_returns() -> None:
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, AUTO)
+    consumer = consumer_with_messages(peer, AUTO)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
-    assert peer.told() == []
+    assert peer.take_log() == []
     consumer.session.deliveries.listener_returned()
-    assert peer.told() == ["accepted 0"]
+    assert peer.take_log() == ["accepted 0"]
 
 
-def test_m113_d12_dups_ok_is_no_other_name_of_auto() -> None:
-    """Ten at a time, the rest a second after the last receive; Qpid JMS has AUTO for it."""
+def test_dups_ok_acknowledges_in_batches() -> None:
+    """A batch is sent after ten messages or one second."""
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, DUPS_OK, 12, prefetch=100)
+    consumer = consumer_with_messages(peer, DUPS_OK, 12, prefetch=100)
     peer.core.tick(100.0)
     peer.receive(consumer, 9)
-    assert peer.told() == []
+    assert peer.take_log() == []
     peer.receive(consumer, 3)
-    assert peer.told() == ["accepted 0-9"]
+    assert peer.take_log() == ["accepted 0-9"]
     peer.core.tick(100.9)
-    assert peer.told() == []
+    assert peer.take_log() == []
     peer.core.tick(101.1)
-    assert peer.told() == ["accepted 10-11"]
+    assert peer.take_log() == ["accepted 10-11"]
 
 
 @pytest.mark.parametrize("mode", [AUTO, DUPS_OK])
-def test_m86_m113_d6_what_a_listener_raised_on_is_failed_and_not_released(mode: AcknowledgeMode) -> None:
-    """So that its count goes up; what was not read goes back behind it, uncounted, and credit is given again."""
+def test_listener_error_fails_the_delivery(mode: AcknowledgeMode) -> None:
+    """Prefetched messages are released, so only the failed one has its delivery count incremented."""
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, mode, 3, prefetch=10)
+    consumer = consumer_with_messages(peer, mode, 3, prefetch=10)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
     assert peer.run(consumer.session.listener_failed()) == 1
-    assert peer.told() == ["drain", "failed 0", "released 1-2", "credit 10"]
+    assert peer.take_log() == ["drain", "failed 0", "released 1-2", "credit 10"]
 
 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL, AcknowledgeMode.TRANSACTED])
-def test_m86_in_other_modes_nothing_is_said_of_it(mode: AcknowledgeMode) -> None:
-    """The application gives it back, or does not."""
+def test_listener_error_sends_nothing_in_manual_modes(mode: AcknowledgeMode) -> None:
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, mode, 3)
+    consumer = consumer_with_messages(peer, mode, 3)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
-    peer.told()
+    peer.take_log()
     assert peer.run(consumer.session.listener_failed()) == 0
-    assert peer.told() == []
+    assert peer.take_log() == []
 
 
 # --- CLIENT and INDIVIDUAL
 
 
-def test_m82_acknowledge_is_for_all_consumers_and_for_what_was_handed_over() -> None:
-    """Message 1 is in a buffer still."""
+def test_acknowledge_covers_all_consumers_of_the_session() -> None:
+    """Delivery 1 is still in a prefetch buffer, so it is not acknowledged."""
     peer = Peer(prefetch_bytes=None)
     session = peer.session(CLIENT)
     consumers = []
     for number, queue in enumerate(("q", "r")):
         consumer = ClientConsumer(session, Queue(queue), prefetch=2)
         peer.run(session.add_consumer(consumer))
-        peer.give(2, first=2 * number + 1)
+        peer.enqueue(2, first=2 * number + 1)
         consumers.append(consumer)
     peer.receive(consumers[0], 1)
     peer.receive(consumers[1], 2)
     assert not outcomes(peer)
-    peer.told()
+    peer.take_log()
     session.deliveries.acknowledge(session.deliveries.delivered[0])
-    assert [word for word in peer.told() if "credit" not in word] == ["accepted 0", "accepted 2-3"]
+    assert [line for line in peer.take_log() if "credit" not in line] == ["accepted 0", "accepted 2-3"]
 
 
-def test_m82_m113_an_old_message_acknowledges_the_newer_ones() -> None:
-    """Acknowledging is the session's, not the message's; in Qpid JMS a message can say it once."""
+def test_old_message_acknowledges_newer_ones() -> None:
+    """Acknowledgement applies to the session. In Qpid JMS, a message can only acknowledge once."""
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, CLIENT)
+    consumer = consumer_with_messages(peer, CLIENT)
     ledger = consumer.session.deliveries
     peer.receive(consumer, 1)
     first = ledger.delivered[0]
     ledger.acknowledge(first)
     peer.receive(consumer, 2)
     ledger.acknowledge(first)
-    assert peer.told() == ["accepted 0", "accepted 1-2"]
+    assert peer.take_log() == ["accepted 0", "accepted 1-2"]
 
 
-def test_m82_what_nobody_acknowledges_is_failed_by_default() -> None:
-    """Qpid JMS keeps modified(delivery-failed) as the state of each delivery; ours is the default outcome of the link
-    (D4), so the broker knows it without a word."""
+def test_default_outcome_is_delivery_failed() -> None:
     peer = Peer(prefetch_bytes=None)
-    given(peer, CLIENT)
+    consumer_with_messages(peer, CLIENT)
     source = peer.links[0].remote_source
     assert isinstance(source, Source) and source.default_outcome == Modified(delivery_failed=True)
 
 
-def test_m83_individual_accepts_one() -> None:
-    """Out of order, and each once."""
+def test_individual_accepts_one_message_once() -> None:
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, INDIVIDUAL)
+    consumer = consumer_with_messages(peer, INDIVIDUAL)
     peer.receive(consumer, 3)
     ledger = consumer.session.deliveries
     second = ledger.delivered[1]
     ledger.acknowledge(second)
-    assert peer.told() == ["accepted 1"]
+    assert peer.take_log() == ["accepted 1"]
     ledger.acknowledge(second)
-    assert peer.told() == []
+    assert peer.take_log() == []
 
 
-def test_m83_without_acknowledgement_the_link_is_settled() -> None:
-    """By its snd-settle-mode (1); what the broker forgets when it sends is accepted by default (D4)."""
+def test_no_acknowledge_mode_uses_a_presettled_link() -> None:
     peer = Peer(prefetch_bytes=None)
     consumer = peer.consumer(peer.session(AcknowledgeMode.NONE))
     (attach,) = [frame for frame in peer.frames if frame.name == "attach"]
@@ -161,10 +154,10 @@ def test_m83_without_acknowledgement_the_link_is_settled() -> None:
     peer.links[0].send(message(1), settled=True)
     peer.pump()
     peer.receive(consumer, 1)
-    assert not outcomes(peer), "nothing is said of it"
+    assert not outcomes(peer)
 
 
-# --- limits
+# --- Redelivery limit
 
 
 @pytest.mark.parametrize(
@@ -178,12 +171,11 @@ def test_m83_without_acknowledgement_the_link_is_settled() -> None:
         ("accepted", "accepted", {}),
     ],
 )
-def test_m85_delivered_too_often(policy: str | None, name: str, fields: dict[str, object]) -> None:
-    """By the header's delivery-count: one at the limit is handed over, one beyond it is refused by the policy."""
+def test_policy_applies_above_the_redelivery_limit(policy: str | None, name: str, fields: dict[str, object]) -> None:
     options: dict[str, Any] = {} if policy is None else {"redelivery_outcome": policy}
     peer = Peer(max_redeliveries=2, **options)
     consumer = peer.consumer(peer.session(INDIVIDUAL))
-    peer.messages = [counted("m3", delivery_count=3), counted("m2", delivery_count=2)]
+    peer.messages = [encode_message("m3", delivery_count=3), encode_message("m2", delivery_count=2)]
     peer.pump()
     delivery = peer.run(consumer.receive(None, wait=False))
     assert delivery is not None and delivery.payload.endswith(b"m2")
@@ -192,36 +184,34 @@ def test_m85_delivered_too_often(policy: str | None, name: str, fields: dict[str
     assert all(state.fields[field] == value for field, value in fields.items() if value is not ...)
 
 
-# --- giving back
+# --- Returning messages
 
 
-def test_m87_d3_recover_tells_the_broker() -> None:
-    """Qpid JMS puts them back into its own buffer and counts by itself; then the broker and its limits know nothing."""
+def test_recover_returns_messages_to_the_broker() -> None:
+    """Redelivering locally, as Qpid JMS does, would bypass the broker's delivery limit."""
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, CLIENT, 5, prefetch=10)
+    consumer = consumer_with_messages(peer, CLIENT, 5, prefetch=10)
     peer.receive(consumer, 2)
-    peer.told()
+    peer.take_log()
     peer.run(consumer.session.recover())
-    assert peer.told() == ["drain", "failed 0-1", "released 2-4", "credit 10"]
+    assert peer.take_log() == ["drain", "failed 0-1", "released 2-4", "credit 10"]
 
 
-@pytest.mark.parametrize("handed_over", [0, 2])
-def test_m88_the_end_of_a_session(handed_over: int) -> None:
-    """Failed for what the application has seen, released for what it has not: the broker has nothing to guess."""
+@pytest.mark.parametrize("delivered", [0, 2])
+def test_session_close_fails_delivered_and_releases_prefetched(delivered: int) -> None:
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, INDIVIDUAL, 5)
-    peer.receive(consumer, handed_over)
-    peer.told()
+    consumer = consumer_with_messages(peer, INDIVIDUAL, 5)
+    peer.receive(consumer, delivered)
+    peer.take_log()
     peer.run(consumer.session.close())
-    failed = [f"failed 0-{handed_over - 1}"] if handed_over else []
-    assert peer.told() == ["drain", *failed, f"released {handed_over}-4", "end"]
+    failed = [f"failed 0-{delivered - 1}"] if delivered else []
+    assert peer.take_log() == ["drain", *failed, f"released {delivered}-4", "end"]
 
 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL])
-def test_m108_what_a_lost_connection_leaves(mode: AcknowledgeMode) -> None:
-    """Nothing: the buffer is empty, and what was handed over cannot be acknowledged any more; that is said."""
+def test_acknowledge_raises_after_connection_loss(mode: AcknowledgeMode) -> None:
     peer = Peer(prefetch_bytes=None)
-    consumer = given(peer, mode, 5)
+    consumer = consumer_with_messages(peer, mode, 5)
     peer.receive(consumer, 2)
     ledger = consumer.session.deliveries
     first = ledger.delivered[0]

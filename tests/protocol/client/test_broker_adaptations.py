@@ -31,13 +31,13 @@ def receive(peer, consumer):
 
 
 def dispositions(peer):
-    return [line for line in peer.told() if not line.startswith(("credit", "drain"))]
+    return [line for line in peer.take_log() if not line.startswith(("credit", "drain"))]
 
 
 def test_rabbitmq_prefetch_grows_with_acknowledgements():
     peer = Peer(properties=RABBITMQ)
     session, consumer = open_consumer(peer)
-    peer.give(100)
+    peer.enqueue(100)
     peer.receive(consumer, 40)
     assert not consumer.buffer
     session.deliveries.acknowledge(None)
@@ -49,7 +49,7 @@ def test_rabbitmq_listener_holds_only_its_first_message():
     peer = Peer(properties=RABBITMQ)
     session, consumer = open_consumer(peer)
     consumer.set_listening(True)
-    peer.give(5)
+    peer.enqueue(5)
     assert session.next_for_listener()
     peer.pump()
     assert len(peer.messages) == 4
@@ -58,15 +58,15 @@ def test_rabbitmq_listener_holds_only_its_first_message():
     assert len(peer.messages) == 3
 
 
-def test_rabbitmq_recover_returns_only_the_failed_message_and_keeps_the_order():
+def test_rabbitmq_recover_returns_only_the_failed_message():
     peer = Peer(properties=RABBITMQ, max_redeliveries=2)
     session, consumer = open_consumer(peer)
-    peer.give(23)
+    peer.enqueue(23)
     peer.receive(consumer, 20)
     session.deliveries.acknowledge(None)
     for count in (1, 2, 3):
         assert receive(peer, consumer) == ("m21", count)
-        peer.told()
+        peer.take_log()
         peer.messages.append(ACQUIRED_BEFORE + message(21))
         peer.run(session.recover())
         assert [line.split()[0] for line in dispositions(peer)] == ["failed"]
@@ -79,7 +79,7 @@ def test_rabbitmq_batches_and_streams_are_redelivered_locally(prefix, count):
     session, consumer = open_consumer(peer)
     peer.messages = [prefix + message(n) for n in range(count)]
     peer.receive(consumer, count)
-    peer.told()
+    peer.take_log()
     peer.run(session.recover())
     assert [receive(peer, consumer) for _ in range(count)] == [(f"m{n}", 2) for n in range(count)]
     assert dispositions(peer) == []
@@ -136,7 +136,7 @@ def test_streamed_send_is_one_section_or_nothing(profile):
 def test_servicebus_dead_letters_instead_of_deferring():
     peer = Peer(profile="servicebus")
     session, consumer = open_consumer(peer)
-    peer.give(1)
+    peer.enqueue(1)
     peer.receive(consumer, 1)
     session.deliveries.acknowledge(None, 5)
     assert dispositions(peer)[-1] == "rejected 0"

@@ -1,4 +1,4 @@
-"""Tokens at the node $cbs, before links are attached and before they run out (Azure Service Bus)."""
+"""Claims-based security (Azure Service Bus): putting tokens to the $cbs node and renewing them."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from tests.support.protocol.peer import Peer
 AUTO = AcknowledgeMode.AUTO
 
 
-class Azure(Peer):
-    """A peer that has a node $cbs."""
+class CbsPeer(Peer):
+    """A scripted broker with a $cbs node."""
 
     def __init__(self, **options: Any) -> None:
         self.put: list[dict[str, Any]] = []
@@ -34,7 +34,7 @@ class Azure(Peer):
         super().__init__(**options)
         self.core.engine.hostname = "ns.servicebus.windows.net"
 
-    def with_key(self) -> Azure:
+    def with_key(self) -> CbsPeer:
         self.core.cbs = CbsClient(self.core, AccessKey("root", "secret").token)
         return self
 
@@ -45,23 +45,23 @@ class Azure(Peer):
         request = ReceivedMessage(delivery.payload)
         self.put.append({**request.application_properties(), "token": request.body()[1]})
         properties = encode_list([NULL] * 5 + [encode_string(str(request.property(0)))])
-        said = [encode_string("status-code"), encode(self.status)]
-        said += [encode_string("status-description"), encode_string("as I like it")]
-        answers = next(each for each in self.links if each.remote_source.address == "$cbs")
-        answers.send(
-            encode_described(0x73, properties) + encode_described(0x74, encode_map(said))
+        status = [encode_string("status-code"), encode(self.status)]
+        status += [encode_string("status-description"), encode_string("test status")]
+        responses = next(item for item in self.links if item.remote_source.address == "$cbs")
+        responses.send(
+            encode_described(0x73, properties) + encode_described(0x74, encode_map(status))
             + encode_described(0x77, NULL)
         )  # fmt: skip
 
 
-def consumer_of(peer: Azure, name: str) -> ClientConsumer:
+def consumer_of(peer: CbsPeer, name: str) -> ClientConsumer:
     consumer = ClientConsumer(peer.session(AUTO), Queue(name), prefetch=1)
     peer.run(consumer.session.add_consumer(consumer))
     return consumer
 
 
-def test_a_token_is_put_before_the_link_is_attached() -> None:
-    peer = Azure().with_key()
+def test_token_is_put_before_the_attach() -> None:
+    peer = CbsPeer().with_key()
     session = peer.session(AUTO)
     peer.frames.clear()
     peer.run(ClientProducer(session, Queue("orders")).attach())
@@ -73,26 +73,26 @@ def test_a_token_is_put_before_the_link_is_attached() -> None:
     assert targets[0] == "$cbs" and targets[-1] == "orders"
 
 
-def test_one_token_for_each_address_and_one_pair_of_links() -> None:
-    peer = Azure().with_key()
+def test_one_token_per_address_over_one_link_pair() -> None:
+    peer = CbsPeer().with_key()
     for name in ("a", "a", "b"):
         consumer_of(peer, name)
     assert [put["name"].rpartition("/")[2] for put in peer.put] == ["a", "b"]
-    assert len([each for each in peer.links if each.remote_source.address == "$cbs"]) == 1
+    assert len([item for item in peer.links if item.remote_source.address == "$cbs"]) == 1
 
 
-def test_a_refused_token_is_an_error_of_the_link_and_is_put_again_next_time() -> None:
-    peer = Azure().with_key()
+def test_rejected_token_raises_and_is_retried() -> None:
+    peer = CbsPeer().with_key()
     peer.status = 401
-    with pytest.raises(JMSSecurityError, match="rejected the token: as I like it"):
+    with pytest.raises(JMSSecurityError, match="rejected the token: test status"):
         consumer_of(peer, "a")
     peer.status = 200
     consumer_of(peer, "a")
     assert len(peer.put) == 2
 
 
-def test_a_token_is_renewed_before_it_runs_out() -> None:
-    peer = Azure().with_key()
+def test_token_is_renewed_before_it_expires() -> None:
+    peer = CbsPeer().with_key()
     consumer_of(peer, "a")
     due = peer.core.tick(1.0)
     assert due is not None and due == pytest.approx(0.8 * LIFETIME)
@@ -103,8 +103,8 @@ def test_a_token_is_renewed_before_it_runs_out() -> None:
     assert following is not None and following > due
 
 
-def test_a_renewal_that_is_refused_is_told_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    peer = Azure().with_key()
+def test_rejected_renewal_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    peer = CbsPeer().with_key()
     consumer_of(peer, "a")
     peer.status = 401
     with caplog.at_level(logging.WARNING, "jmsish.client"):
@@ -113,28 +113,28 @@ def test_a_renewal_that_is_refused_is_told_in_the_log(caplog: pytest.LogCaptureF
     assert "a token was not renewed" in caplog.text and "secret" not in caplog.text
 
 
-def test_the_application_is_asked_for_another_token_outside_of_the_ownership() -> None:
-    peer = Azure()
+def test_token_callback_runs_as_a_deferred_call() -> None:
+    peer = CbsPeer()
     peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", lambda: "second")
     consumer_of(peer, "a")
     assert peer.put[0]["type"] == "jwt" and peer.put[0]["token"] == "first"
     peer.core.calls.clear()
     assert peer.core.tick(LIFETIME) is not None
-    ((ask, arguments),) = peer.core.calls
+    ((callback, arguments),) = peer.core.calls
     peer.core.tick(LIFETIME + 0.5)
-    assert len(peer.core.calls) == 1 and len(peer.put) == 1, "asked once"
-    ask(*arguments)
+    assert len(peer.core.calls) == 1 and len(peer.put) == 1, "the callback must be scheduled only once"
+    callback(*arguments)
     peer.core.tick(LIFETIME + 1)
     peer.pump()
     assert peer.put[-1]["token"] == "second"
 
 
-def test_an_application_without_another_token_is_asked_again(caplog: pytest.LogCaptureFixture) -> None:
-    def none() -> str:
-        raise JMSSecurityError("none today")
+def test_failing_token_callback_is_retried_after_a_delay(caplog: pytest.LogCaptureFixture) -> None:
+    def failing_callback() -> str:
+        raise JMSSecurityError("token unavailable")
 
-    peer = Azure()
-    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", none)
+    peer = CbsPeer()
+    peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", failing_callback)
     consumer_of(peer, "a")
     peer.core.calls.clear()
     peer.core.tick(LIFETIME)
@@ -143,39 +143,41 @@ def test_an_application_without_another_token_is_asked_again(caplog: pytest.LogC
             assert len(peer.core.calls) == number
             peer.core.calls[-1][0]()
             peer.core.tick(LIFETIME + number * 60)
-            assert len(peer.core.calls) == number, "not at once"
+            assert len(peer.core.calls) == number, "the retry must be delayed"
             peer.core.tick(LIFETIME + number * 60 + 30)
-    assert caplog.text.count("none today") == 1, "told once"
+    assert caplog.text.count("token unavailable") == 1
 
 
-@pytest.mark.parametrize("wrong", [JMSSecurityError("none today"), TypeError("None"), ValueError("empty")], ids=repr)
-def test_whatever_is_given_in_place_of_a_token_it_is_asked_for_again(wrong: Exception) -> None:
-    given: list[Any] = [wrong, "second"]
+@pytest.mark.parametrize(
+    "error", [JMSSecurityError("token unavailable"), TypeError("None"), ValueError("empty")], ids=repr
+)
+def test_token_callback_is_retried_after_any_error(error: Exception) -> None:
+    results: list[Any] = [error, "second"]
 
     def fetch() -> str:
-        found = given.pop(0)
-        if isinstance(found, Exception):
-            raise found
-        return str(found)
+        result = results.pop(0)
+        if isinstance(result, Exception):
+            raise result
+        return str(result)
 
-    peer = Azure()
+    peer = CbsPeer()
     peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", fetch)
     consumer_of(peer, "a")
     peer.core.calls.clear()
-    for later in (0, 60, 120, 180):
-        peer.core.tick(LIFETIME + later)
-        for ask, arguments in peer.core.calls:
-            ask(*arguments)
+    for delay in (0, 60, 120, 180):
+        peer.core.tick(LIFETIME + delay)
+        for callback, arguments in peer.core.calls:
+            callback(*arguments)
         peer.core.calls.clear()
     peer.pump()
     assert peer.put[-1]["token"] == "second"
 
 
-def test_a_coroutine_function_is_awaited_where_listeners_are() -> None:
+def test_token_callback_may_be_a_coroutine_function() -> None:
     async def fetch() -> str:
         return "second"
 
-    peer = Azure()
+    peer = CbsPeer()
     peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "first", fetch)
     consumer_of(peer, "a")
     peer.core.calls.clear()
@@ -186,32 +188,31 @@ def test_a_coroutine_function_is_awaited_where_listeners_are() -> None:
     assert peer.put[-1]["token"] == "second"
 
 
-def test_what_the_broker_has_taken_outlives_the_links_it_came_by() -> None:
-    """They are idle, and it closes them; the token is put anew when its time comes, by new ones."""
-    peer = Azure().with_key()
+def test_token_survives_an_idle_detach_of_the_cbs_links() -> None:
+    peer = CbsPeer().with_key()
     consumer_of(peer, "a")
-    for link in [each for each in peer.links if "$cbs" in (each.remote_source.address, each.remote_target.address)]:
+    for link in [item for item in peer.links if "$cbs" in (item.remote_source.address, item.remote_target.address)]:
         link.detach(closed=True, error=AmqpError("amqp:link:detach-forced", "idle"))
     peer.pump()
     consumer_of(peer, "a")
-    assert len(peer.put) == 1, "it holds on"
+    assert len(peer.put) == 1, "the token is still valid"
     peer.core.tick(LIFETIME)
     peer.pump()
     assert len(peer.put) == 2 and peer.core.failure is None
 
 
-def test_a_connection_that_is_made_again_brings_a_new_token() -> None:
-    """That of the last one may have run out while it was away."""
-    place = parse_url("failover:(amqps://ns.servicebus.windows.net)", cbs=True, token=lambda: "asked").targets[0]
-    peer = Azure()
+def test_reconnect_uses_a_fresh_token() -> None:
+    """The previous token may have expired while the client was disconnected."""
+    target = parse_url("failover:(amqps://ns.servicebus.windows.net)", cbs=True, token=lambda: "asked").targets[0]
+    peer = CbsPeer()
     peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "old")
-    engine_maker(peer.core, place, "new", None)("container")
+    engine_maker(peer.core, target, "new", None)("container")
     consumer_of(peer, "a")
     assert peer.put[0]["token"] == "new"
 
 
-def test_who_waits_for_a_token_hears_of_the_loss() -> None:
-    peer = Azure().with_key()
+def test_connection_loss_fails_a_pending_token_request() -> None:
+    peer = CbsPeer().with_key()
     session = peer.session(AUTO)
     steps = ClientProducer(session, Queue("a")).attach()
     peer.begin(steps)
@@ -220,14 +221,14 @@ def test_who_waits_for_a_token_hears_of_the_loss() -> None:
         peer.run(steps)
 
 
-def test_without_the_option_nothing_is_put() -> None:
-    peer = Azure()
+def test_no_token_is_put_by_default() -> None:
+    peer = CbsPeer()
     consumer_of(peer, "a")
     assert peer.put == []
 
 
-def test_on_a_new_connection_all_tokens_are_put_again() -> None:
-    peer = Azure().with_key()
+def test_all_tokens_are_put_again_after_reconnect() -> None:
+    peer = CbsPeer().with_key()
     consumer_of(peer, "a")
     consumer_of(peer, "b")
     peer.run(peer.core.cbs.restore(["a", "b"]))
@@ -235,7 +236,7 @@ def test_on_a_new_connection_all_tokens_are_put_again() -> None:
 
 
 def test_response_link_does_not_run_out_of_credit():
-    peer = Azure().with_key()
+    peer = CbsPeer().with_key()
     peer.run(peer.core.authorise("first"))
     requests = next(link for link in peer.links[0].session.links.values() if not link.is_sender)
     requests.flow(200)

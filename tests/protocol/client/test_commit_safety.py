@@ -24,7 +24,7 @@ class LenientPeer(Peer):
 def send_one(peer, outcome):
     session = peer.session()
     producer = peer.producer(session)
-    peer.told()
+    peer.take_log()
     peer.outcome = outcome
     assert producer.post(message(1), None)
     return session, producer
@@ -38,11 +38,11 @@ def test_rejected_send_rolls_back_with_the_broker_reason(properties, outcome):
     with pytest.raises(jmsish.TransactionRolledBackError) as raised:
         peer.run(session.commit())
     assert (raised.value.condition, raised.value.description) == ("amqp:resource-limit-exceeded", "queue is full")
-    assert peer.told() == ["transfer", "rollback", "declare"]
+    assert peer.take_log() == ["transfer", "rollback", "declare"]
     peer.outcome = ACCEPTED
     assert producer.post(message(2), None)
     peer.run(session.commit())
-    assert peer.told() == ["transfer", "commit", "declare"]
+    assert peer.take_log() == ["transfer", "commit", "declare"]
 
 
 @pytest.mark.parametrize("outcome", [RELEASED, None])
@@ -51,7 +51,7 @@ def test_released_or_unanswered_send_rolls_back(outcome):
     session, _ = send_one(peer, outcome)
     with pytest.raises(jmsish.TransactionRolledBackError):
         peer.run(session.commit())
-    assert peer.told() == ["transfer", "rollback", "declare"]
+    assert peer.take_log() == ["transfer", "rollback", "declare"]
 
 
 def test_rejection_counts_after_the_producer_has_closed():
@@ -62,21 +62,21 @@ def test_rejection_counts_after_the_producer_has_closed():
         peer.run(session.commit())
 
 
-def test_rejection_after_a_rollback_does_not_affect_the_next_transaction():
+def test_late_rejection_does_not_affect_the_next_transaction():
     peer = LenientPeer()
     session, producer = send_one(peer, FULL)
     peer.run(session.rollback())
     peer.outcome = ACCEPTED
     assert producer.post(message(2), None)
     peer.run(session.commit())
-    assert peer.told()[-2:] == ["commit", "declare"]
+    assert peer.take_log()[-2:] == ["commit", "declare"]
 
 
 def test_bundled_broker_gets_presettled_sends():
     peer = LenientPeer(properties={"product": "jmsish"})
     session, _ = send_one(peer, None)
     peer.run(session.commit())
-    assert peer.told() == ["transfer", "commit", "declare"]
+    assert peer.take_log() == ["transfer", "commit", "declare"]
 
 
 @pytest.mark.parametrize("transacted", [False, True])

@@ -1,4 +1,4 @@
-"""What has expired on its way or in the buffer is not handed over, and takes no other message's place (M84)."""
+"""The client skips messages that expired in transit or in the prefetch buffer."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ NOW = 1_700_000_000_000
 
 
 def expiring(number: int, after: int) -> bytes:
-    """A message that expires so many milliseconds from the client's time."""
+    """Encode a message that expires `after` milliseconds from now."""
     return properties(NOW + after) + message(number)
 
 
 def properties(expiry: int) -> bytes:
-    """A properties section that says only when the message expires (Part 3, 3.2.4)."""
+    """Encode a properties section with only absolute-expiry-time (Part 3, 3.2.4)."""
     fields = b"\x40" * 8 + b"\x83" + expiry.to_bytes(8, "big")
     return b"\x00\x53\x73\xc0" + bytes([len(fields) + 1, 9]) + fields
 
@@ -28,29 +28,27 @@ def expired(first: int, last: int) -> list[bytes]:
 
 
 def bodies(peer: Peer, consumer: ClientConsumer, wait: bool = False) -> list[int]:
-    got = []
+    received = []
     while (delivery := peer.run(consumer.receive(None, wait=wait))) is not None:
-        got.append(int(delivery.payload.rpartition(b"m")[2]))
-    return got
+        received.append(int(delivery.payload.rpartition(b"m")[2]))
+    return received
 
 
 @pytest.mark.parametrize("destination", [Queue("q"), Topic("t")])
-def test_m84_expired_messages_are_given_back_as_undeliverable_here(destination: Queue | Topic) -> None:
-    """Failed, and not to come here again; what is behind them is handed over."""
+def test_expired_messages_are_returned_as_undeliverable_here(destination: Queue | Topic) -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.AUTO)
     consumer = ClientConsumer(session, destination, prefetch=10)
     peer.run(session.add_consumer(consumer))
     peer.messages = [*expired(1, 2), expiring(3, 1), expiring(4, 0), message(5)]
     assert bodies(peer, consumer) == [3, 5]
-    said = [str(frame.fields["state"]) for frame in peer.frames if frame.name == "disposition"]
-    undeliverable = [state for state in said if state.count("True") == 2]
-    assert len(undeliverable) == 2 and len(said) == 4, "0 and 1 in one range, 2, 3, 4"
+    states = [str(frame.fields["state"]) for frame in peer.frames if frame.name == "disposition"]
+    undeliverable = [state for state in states if state.count("True") == 2]
+    assert len(undeliverable) == 2 and len(states) == 4, "expected dispositions for 0-1, 2, 3 and 4"
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 4])
-def test_s150_a_bufferful_of_expired_messages(prefetch: int) -> None:
-    """150: however many windows of them come, the live ones behind are found by one receive that does not wait."""
+def test_receive_no_wait_skips_many_expired_messages(prefetch: int) -> None:
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=prefetch)
     peer.messages = [*expired(1, 9), *(message(number) for number in range(10, 14))]
@@ -58,25 +56,23 @@ def test_s150_a_bufferful_of_expired_messages(prefetch: int) -> None:
     assert not peer.messages and not consumer.buffer
 
 
-def test_s151_expired_in_flight_with_zero_prefetch() -> None:
-    """151: a receive that waits asks for one more, and waits on."""
+def test_zero_prefetch_replaces_an_expired_message() -> None:
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=0)
     receiving = peer.begin(consumer.receive(None))
     peer.messages = [*expired(1, 1), message(2)]
     delivery = peer.run(receiving)
     assert delivery is not None and delivery.payload == message(2)
-    assert peer.told().count("credit 1") == 2
+    assert peer.take_log().count("credit 1") == 2
 
 
-def test_a_browser_passes_over_what_has_expired_and_says_nothing() -> None:
-    """Its deliveries are settled: there is nothing to give back."""
+def test_browser_skips_expired_messages() -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.AUTO)
     browser = ClientConsumer(session, Queue("q"), prefetch=2, browsing=True)
     peer.run(session.add_consumer(browser))
     peer.messages = [*expired(1, 5), message(6), *expired(7, 7), message(8)]
-    got = []
+    received = []
     while (delivery := peer.run(browser.browse())) is not None:
-        got.append(delivery.payload)
-    assert got == [message(6), message(8)]
+        received.append(delivery.payload)
+    assert received == [message(6), message(8)]

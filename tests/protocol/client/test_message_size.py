@@ -1,4 +1,4 @@
-"""Maximum message size at the client: what it does not send, and what it does not take."""
+"""How the client enforces maximum message sizes when sending and receiving."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ LIMIT = 300
 EXCEEDED = "amqp:link:message-size-exceeded"
 
 
-class Limited(Peer):
-    """A peer that takes messages of so many octets; ``announced`` says whether its attach tells."""
+class LimitedPeer(Peer):
+    """A broker with a size limit, which it advertises in the attach if `announced` is true."""
 
     def __init__(self, *, announced: bool = True, credit: int = 100, **options: Any) -> None:
         self.credit = credit
@@ -54,7 +54,7 @@ def sized(size: int) -> bytes:
     return b"\x00\x53\x77\xb1" + (size - 8).to_bytes(4, "big") + b"x" * (size - 8)
 
 
-def producing(
+def open_producer(
     peer: Peer,
     mode: AcknowledgeMode = AcknowledgeMode.AUTO,
     destination: Queue | None = Queue("q"),  # noqa: B008
@@ -65,13 +65,13 @@ def producing(
 
 
 def send(peer: Peer, producer: ClientProducer, payload: bytes, context: Any = None) -> None:
-    """As a face does: at once, or with the waiting that it takes."""
+    """Send as the public API does: try the fast path, then wait if necessary."""
     if not producer.post(payload, context):
         peer.run(producer.send(payload, context))
     peer.pump()
 
 
-def refused(caught: Any, size: int, limit: int = LIMIT) -> None:
+def assert_too_large(caught: Any, size: int, limit: int = LIMIT) -> None:
     error = caught.value
     assert isinstance(error, SendRejectedError) and not error.outcome_unknown
     assert (error.condition, error.scope) == (EXCEEDED, "link")
@@ -81,36 +81,34 @@ def refused(caught: Any, size: int, limit: int = LIMIT) -> None:
 
 @pytest.mark.parametrize("destination", [Queue("q"), None])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.TRANSACTED])
-def test_what_is_too_large_raises_before_anything_is_sent_and_the_next_goes(
-    mode: AcknowledgeMode, destination: Queue | None
-) -> None:
-    peer = Limited()
-    producer = producing(peer, mode, destination)
+def test_oversized_send_raises_before_sending_anything(mode: AcknowledgeMode, destination: Queue | None) -> None:
+    peer = LimitedPeer()
+    producer = open_producer(peer, mode, destination)
     before = len(peer.transfers())
     for _ in range(3):
         with pytest.raises(SendRejectedError) as caught:
             send(peer, producer, sized(LIMIT + 1))
-        refused(caught, LIMIT + 1)
+        assert_too_large(caught, LIMIT + 1)
     assert len(peer.transfers()) == before
     send(peer, producer, sized(LIMIT))
     assert [len(delivery.payload) for delivery in peer.posted] == [LIMIT]
     if mode is AcknowledgeMode.TRANSACTED:
         peer.run(producer.session.commit())
-        assert "commit" in peer.told()
+        assert "commit" in peer.take_log()
 
 
-def test_it_needs_no_credit_to_be_refused() -> None:
-    peer = Limited(credit=0)
-    producer = producing(peer)
+def test_size_check_does_not_wait_for_credit() -> None:
+    peer = LimitedPeer(credit=0)
+    producer = open_producer(peer)
     with pytest.raises(SendRejectedError) as caught:
         producer.post(sized(LIMIT + 1), None)
-    refused(caught, LIMIT + 1)
-    assert producer.post(sized(LIMIT), None) is False, "this one waits for credit"
+    assert_too_large(caught, LIMIT + 1)
+    assert producer.post(sized(LIMIT), None) is False, "a valid message must wait for credit"
 
 
-def test_it_needs_no_transaction_to_be_refused() -> None:
-    peer = Limited()
-    producer = producing(peer, AcknowledgeMode.TRANSACTED)
+def test_size_check_does_not_wait_for_a_transaction() -> None:
+    peer = LimitedPeer()
+    producer = open_producer(peer, AcknowledgeMode.TRANSACTED)
     controller = producer.session.controller
     assert controller is not None
     controller.posting = None
@@ -118,10 +116,10 @@ def test_it_needs_no_transaction_to_be_refused() -> None:
         producer.post(sized(LIMIT + 1), None)
 
 
-def test_an_asynchronous_send_raises_in_the_caller_and_calls_nobody() -> None:
-    """Nothing was begun, so there is nothing to be completed (JMS 3.1, 7.3)."""
-    peer = Limited()
-    producer = producing(peer)
+def test_oversized_async_send_raises_without_a_callback() -> None:
+    """The send never started, so it has no completion (JMS 3.1, 7.3)."""
+    peer = LimitedPeer()
+    producer = open_producer(peer)
     completion = Completion(lambda message, error: pytest.fail("called"), TextMessage("m"), producer.session)
     with pytest.raises(SendRejectedError):
         producer.post(sized(LIMIT + 1), completion)
@@ -129,77 +127,73 @@ def test_an_asynchronous_send_raises_in_the_caller_and_calls_nobody() -> None:
 
 
 @pytest.mark.parametrize("announced", [True, False])
-def test_the_limit_can_be_read(announced: bool) -> None:
-    """azure-uamqp-c 98: an application that could not."""
-    peer = Limited(announced=announced)
-    producer = producing(peer)
+def test_producer_exposes_the_limit(announced: bool) -> None:
+    peer = LimitedPeer(announced=announced)
+    producer = open_producer(peer)
     assert producer.max_message_size == (LIMIT if announced else 0)
 
 
-def test_zero_and_absent_are_no_limit() -> None:
-    """vcabbage/amqp 56, 90."""
-    peer = Limited()
+def test_zero_means_unlimited() -> None:
+    peer = LimitedPeer()
     peer.answer_attach = lambda link: link.attach(max_message_size=0)
-    producer = producing(peer)
+    producer = open_producer(peer)
     send(peer, producer, sized(200_000))
     assert [len(delivery.payload) for delivery in peer.posted] == [200_000]
 
 
 @pytest.mark.parametrize("limit", [2**31, 2**32, 2**63 - 1, 2**64 - 1])
-def test_a_limit_of_more_than_31_bits(limit: int) -> None:
-    peer = Limited()
+def test_limit_may_exceed_31_bits(limit: int) -> None:
+    peer = LimitedPeer()
     peer.answer_attach = lambda link: link.attach(max_message_size=limit)
-    producer = producing(peer)
+    producer = open_producer(peer)
     assert producer.max_message_size == limit
     send(peer, producer, sized(200_000))
     assert len(peer.posted) == 1
 
 
-def test_a_message_larger_than_a_frame_is_cut_by_the_frame_size_alone() -> None:
-    """fe2o3 383, rhea 410: the two limits have nothing to do with each other."""
-    peer = Limited()
+def test_frame_splitting_is_independent_of_the_limit() -> None:
+    peer = LimitedPeer()
     peer.answer_attach = lambda link: link.attach(max_message_size=1 << 21)
-    producer = producing(peer)
+    producer = open_producer(peer)
     size = peer.core.engine.max_frame_out
     send(peer, producer, sized(size + 100))
     assert [len(delivery.payload) for delivery in peer.posted] == [size + 100]
     assert len(peer.transfers()) == 2
 
 
-# -- streams -----------------------------------------------------------------------------------------------------------
+# --- Streamed sends
 
 
-def test_a_stream_of_a_known_size_is_refused_before_it_begins() -> None:
-    peer = Limited(credit=0)
-    producer = producing(peer)
-    sending = StreamedSend(producer, None)
+def test_stream_of_known_size_is_refused_up_front() -> None:
+    peer = LimitedPeer(credit=0)
+    producer = open_producer(peer)
+    stream = StreamedSend(producer, None)
     with pytest.raises(SendRejectedError) as caught:
-        next(sending.begin(LIMIT + 1))
-    refused(caught, LIMIT + 1)
+        next(stream.begin(LIMIT + 1))
+    assert_too_large(caught, LIMIT + 1)
     assert peer.transfers() == [] and producer.send_waiter is None
 
 
-def test_a_stream_of_an_unknown_size_is_refused_as_soon_as_it_would_pass() -> None:
-    """What is there of it may be less than a frame; nothing was sent then."""
-    peer = Limited()
-    producer = producing(peer)
-    sending = StreamedSend(producer, None)
-    peer.run(sending.begin())
-    sending.check_size(LIMIT)
+def test_stream_of_unknown_size_is_refused_at_the_limit() -> None:
+    peer = LimitedPeer()
+    producer = open_producer(peer)
+    stream = StreamedSend(producer, None)
+    peer.run(stream.begin())
+    stream.check_size(LIMIT)
     with pytest.raises(SendRejectedError):
-        sending.check_size(LIMIT + 1)
-    sending.abort()
+        stream.check_size(LIMIT + 1)
+    stream.abort()
     peer.pump()
     assert peer.transfers() == []
     send(peer, producer, sized(LIMIT))
     assert len(peer.posted) == 1
 
 
-# -- a broker that says nothing of its limit ---------------------------------------------------------------------------
+# --- A broker that does not advertise its limit
 
 
-def broker_refuses(peer: Limited, *, close: bool) -> None:
-    """The answers of DISPATCH-975 to what was posted, all in one write."""
+def broker_refuses(peer: LimitedPeer, *, close: bool) -> None:
+    """Reject, detach and optionally close in one write, as Qpid Dispatch does (DISPATCH-975)."""
     [delivery] = peer.posted
     error = AmqpError(EXCEEDED, "Message size exceeded")
     if not delivery.remote_settled:
@@ -210,18 +204,17 @@ def broker_refuses(peer: Limited, *, close: bool) -> None:
     peer.pump()
 
 
-class Deaf(Limited):
-    """Takes what comes without an answer."""
+class UnresponsivePeer(LimitedPeer):
+    """Records deliveries without responding."""
 
     def _delivered(self, link: Link, delivery: Any) -> None:
         self.posted.append(delivery)
 
 
 @pytest.mark.parametrize("close", [True, False])
-def test_whoever_waits_hears_that_it_was_too_large_and_not_that_the_connection_went(close: bool) -> None:
-    """The rejection comes first; what ends after it is told by the calls that follow."""
-    peer = Deaf(announced=False)
-    producer = producing(peer)
+def test_sender_sees_the_rejection_rather_than_the_close(close: bool) -> None:
+    peer = UnresponsivePeer(announced=False)
+    producer = open_producer(peer)
     outcome: Future[Any] = Future()
     send(peer, producer, sized(LIMIT + 1), outcome)
     broker_refuses(peer, close=close)
@@ -231,30 +224,30 @@ def test_whoever_waits_hears_that_it_was_too_large_and_not_that_the_connection_w
         producer.check()
 
 
-# -- the client as a receiver ------------------------------------------------------------------------------------------
+# --- Receiving
 
 
-def consuming(**options: Any) -> tuple[Peer, ClientConsumer]:
+def open_consumer(**options: Any) -> tuple[Peer, ClientConsumer]:
     peer = Peer(max_message_size=LIMIT, **options)
     return peer, peer.consumer(peer.session(AcknowledgeMode.CLIENT))
 
 
-def test_the_option_is_told_the_broker() -> None:
-    peer, _ = consuming()
+def test_receive_limit_is_sent_in_the_attach() -> None:
+    peer, _ = open_consumer()
     assert [frame.max_message_size for frame in peer.frames if frame.name == "attach"] == [LIMIT]
-    without = Peer()
-    without.consumer(without.session(AcknowledgeMode.CLIENT))
-    assert [frame.fields.get("max_message_size") for frame in without.frames if frame.name == "attach"] == [None]
+    unlimited = Peer()
+    unlimited.consumer(unlimited.session(AcknowledgeMode.CLIENT))
+    assert [frame.fields.get("max_message_size") for frame in unlimited.frames if frame.name == "attach"] == [None]
 
 
-@pytest.mark.parametrize("in_pieces", [False, True])
-def test_a_message_beyond_it_ends_the_link_with_the_link_error(in_pieces: bool) -> None:
-    """Link by link, as vertx-proton 115 and RabbitMQ 14389 say. The message is the broker's still."""
-    peer, consumer = consuming()
-    if in_pieces:
+@pytest.mark.parametrize("multi_frame", [False, True])
+def test_oversized_delivery_detaches_the_link(multi_frame: bool) -> None:
+    """No disposition is sent, so the broker keeps the message."""
+    peer, consumer = open_consumer()
+    if multi_frame:
         peer.engine.max_frame_out = 512
-    told: list[JMSError] = []
-    peer.core.exception_listener = told.append
+    errors: list[JMSError] = []
+    peer.core.exception_listener = errors.append
     peer.messages += [sized(LIMIT), sized(700), sized(LIMIT)]
     peer.pump()
     [detach] = [frame for frame in peer.frames if frame.name == "detach"]
@@ -263,14 +256,14 @@ def test_a_message_beyond_it_ends_the_link_with_the_link_error(in_pieces: bool) 
     with pytest.raises(JMSError, match="more than 300 bytes") as caught:
         peer.run(consumer.receive(None, wait=False))
     assert caught.value.condition == EXCEEDED and not isinstance(caught.value, SendRejectedError)
-    assert [call[1][0].condition for call in peer.core.calls] == [EXCEEDED], "nobody waited: the listener is told"
+    assert [call[1][0].condition for call in peer.core.calls] == [EXCEEDED]
     peer.messages = [message(1)]
-    again = peer.consumer(consumer.session)
-    assert peer.receive(again, 1) == [message(1)]
+    replacement = peer.consumer(consumer.session)
+    assert peer.receive(replacement, 1) == [message(1)]
 
 
-def test_who_waits_is_told_and_the_listener_is_not() -> None:
-    peer, consumer = consuming()
+def test_blocked_receive_gets_the_error_instead_of_listener() -> None:
+    peer, consumer = open_consumer()
     waiting = peer.begin(consumer.receive(None))
     peer.messages.append(sized(LIMIT + 1))
     with pytest.raises(JMSError, match="more than 300 bytes"):
@@ -278,33 +271,33 @@ def test_who_waits_is_told_and_the_listener_is_not() -> None:
     assert peer.core.calls == []
 
 
-def test_one_of_exactly_the_limit_is_taken() -> None:
-    peer, consumer = consuming()
+def test_message_at_the_limit_is_received() -> None:
+    peer, consumer = open_consumer()
     peer.messages.append(sized(LIMIT))
     assert peer.receive(consumer, 1) == [sized(LIMIT)]
 
 
-def test_a_body_that_is_read_while_it_arrives_ends_with_the_same_error() -> None:
-    """Not as if it had ended: half a body is not a body."""
-    peer, consumer = consuming(stream_threshold=50)
+def test_oversized_streamed_body_raises() -> None:
+    """A truncated body must not look complete."""
+    peer, consumer = open_consumer(stream_threshold=50)
     head = b"\x00\x53\x75\xb0" + (1000).to_bytes(4, "big")
-    sending = OutgoingStream(peer.links[0], state=None, settled=False, context=None)
-    sending.put(head + bytes(100), last=False)
+    stream = OutgoingStream(peer.links[0], state=None, settled=False, context=None)
+    stream.put(head + bytes(100), last=False)
     peer.pump()
     delivery = peer.run(consumer.receive(None, wait=False))
     assert delivery is not None and delivery.stream is not None and not delivery.complete
     body = consumer.session.streamed_body
     assert body is not None and body.take(1000) == bytes(100) and body.take(1000) is None
     waiting = peer.begin(body.wait())
-    sending.put(bytes(LIMIT), last=True)
+    stream.put(bytes(LIMIT), last=True)
     peer.run(waiting)
     with pytest.raises(JMSError, match="more than 300 bytes") as caught:
         body.take(1000)
     assert caught.value.condition == EXCEEDED and consumer.session.engine_session.unread == 0
 
 
-def test_of_a_durable_subscription_the_link_is_detached_and_not_closed() -> None:
-    """To close it would end the subscription (M67)."""
+def test_oversize_does_not_close_a_durable_subscription() -> None:
+    """A closing detach would delete the subscription."""
     peer = Peer(max_message_size=LIMIT, client_id="me")
     session = peer.session(AcknowledgeMode.CLIENT)
     subscription = Subscription("news", durable=True, shared=False)
@@ -317,8 +310,7 @@ def test_of_a_durable_subscription_the_link_is_detached_and_not_closed() -> None
 
 
 @pytest.mark.parametrize("sizes", [(LIMIT + 1,), (100, LIMIT + 1, 100), (100, 100, LIMIT + 1)])
-def test_a_browser_that_got_too_much_says_so_and_not_that_this_is_all(sizes: tuple[int, ...]) -> None:
-    """What came before it may be shown first; what came behind it is not."""
+def test_browser_raises_instead_of_ending_early(sizes: tuple[int, ...]) -> None:
     peer = Peer(max_message_size=LIMIT)
     browser = ClientConsumer(peer.session(AcknowledgeMode.AUTO), Queue("q"), prefetch=10, browsing=True)
     peer.run(browser.session.add_consumer(browser))
@@ -332,8 +324,8 @@ def test_a_browser_that_got_too_much_says_so_and_not_that_this_is_all(sizes: tup
 
 
 @pytest.mark.parametrize(("limit", "enough"), [(1, False), (MAX_COMMAND_SIZE - 1, False), (MAX_COMMAND_SIZE, True)])
-def test_a_limit_below_a_commit_is_told_before_a_transaction_begins(limit: int, enough: bool) -> None:
-    """Such a broker would close the connection at the first of it; other sessions are as good as before."""
+def test_limit_too_small_for_a_commit_fails_session_creation(limit: int, enough: bool) -> None:
+    """Otherwise the broker would close the whole connection at the first control message."""
     peer = Peer()
     peer.answer_attach = lambda link: link.attach(max_message_size=limit)
     if enough:

@@ -16,7 +16,7 @@ def consume_backlog(sizes, **options):
 
 
 @pytest.mark.parametrize("small", [0, 3])
-def test_first_receive_leaves_a_backlog_of_large_messages_on_the_broker(small):
+def test_large_messages_stay_on_the_broker(small):
     peer, consumer = consume_backlog([10] * small + [2 << 20] * 150)
     peer.receive(consumer, 1)
     assert len(consumer.buffer) <= 16

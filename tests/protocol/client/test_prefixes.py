@@ -1,4 +1,4 @@
-"""M25: what a broker wants before the names of queues and topics it says in its open; programs never see it."""
+"""Queue and topic prefixes are added to addresses on the wire and hidden from the application."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def received(peer: Peer, payload: bytes) -> Message:
     return message
 
 
-def test_m25_prefixes_that_the_open_of_the_broker_names() -> None:
+def test_prefixes_advertised_by_the_broker_are_used() -> None:
     peer = Peer(properties={"queue-prefix": "queue://", "topic-prefix": "topic://"})
     payload = encode_message(properties=[None, None, "queue://q", None, "queue://answers"], body=(AMQP_VALUE, "x"))
     message = received(peer, payload)
@@ -29,7 +29,7 @@ def test_m25_prefixes_that_the_open_of_the_broker_names() -> None:
     assert attach.fields["source"].fields["address"] == "queue://q"
 
 
-def test_m25_the_options_go_before_the_open() -> None:
+def test_options_override_advertised_prefixes() -> None:
     peer = Peer(properties={"queue-prefix": "queue://"}, queue_prefix="mine.", topic_prefix="t.")
     payload = encode_message(
         annotations={"x-opt-jms-reply-to": 1}, properties=[None, None, "mine.q", None, "t.answers"]
@@ -38,6 +38,6 @@ def test_m25_the_options_go_before_the_open() -> None:
     assert (message.jms_destination, message.jms_reply_to) == (Queue("q"), Topic("answers"))
 
 
-def test_m25_without_prefixes_names_are_as_they_are() -> None:
+def test_names_are_unchanged_without_prefixes() -> None:
     message = received(Peer(), encode_message(properties=[None, None, "queue://q"], body=(AMQP_VALUE, "x")))
     assert message.jms_destination == Queue("queue://q")

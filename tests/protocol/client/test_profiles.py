@@ -1,4 +1,4 @@
-"""What the client says, and what it does not say, to a broker of each kind."""
+"""How broker profiles change the frames that the client sends."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ def consumer_of(peer: Peer, destination: Any = None, **options: Any) -> ClientCo
 
 
 @pytest.mark.parametrize("properties", [RABBIT_3, RABBIT_4, {"product": "Solace"}])
-def test_a_transacted_session_is_refused_before_anything_is_said(properties: dict[str, Any]) -> None:
+def test_unsupported_transactions_are_refused_locally(properties: dict[str, Any]) -> None:
     peer = Peer(properties=properties)
-    peer.told()
+    peer.take_log()
     with pytest.raises(UnsupportedFeatureError, match="has no transactions over AMQP"):
         peer.run(peer.core.create_session(AcknowledgeMode.TRANSACTED))
-    assert peer.told() == []
+    assert peer.take_log() == []
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "reason"),
     [
         ({"browsing": True}, "cannot browse"),
         ({"selector": "a = 1"}, "no selectors"),
@@ -52,33 +52,33 @@ def test_a_transacted_session_is_refused_before_anything_is_said(properties: dic
         ({"destination": Topic("t"), "subscription": Subscription("s", durable=True, shared=False)}, "subscriptions"),
     ],
 )
-def test_what_rabbitmq_lacks_is_refused_before_it_is_asked(options: dict[str, Any], sentence: str) -> None:
+def test_unsupported_rabbitmq_consumers_are_refused_locally(options: dict[str, Any], reason: str) -> None:
     peer = Peer(properties=RABBIT_4, client_id="c")
-    with pytest.raises(UnsupportedFeatureError, match=sentence):
+    with pytest.raises(UnsupportedFeatureError, match=reason):
         consumer_of(peer, **options)
-    assert "attach" not in peer.told()
+    assert "attach" not in peer.take_log()
 
 
-def test_a_temporary_destination_is_refused_before_it_is_asked() -> None:
+def test_unsupported_temporary_queue_is_refused_locally() -> None:
     peer = Peer(properties=RABBIT_3)
     with pytest.raises(UnsupportedFeatureError, match="no temporary destinations"):
         peer.run(peer.core.temporary.create(False))
-    assert "attach" not in peer.told()
+    assert "attach" not in peer.take_log()
 
 
-def test_delay_is_refused_where_it_would_be_ignored() -> None:
+def test_delay_is_refused_if_the_broker_would_ignore_it() -> None:
     peer = Peer(properties=RABBIT_4)
     producer = peer.producer(peer.session(AUTO))
     with pytest.raises(UnsupportedFeatureError, match="no delayed delivery"):
         producer.check_delay(Queue("q"))
 
 
-def test_delay_is_scheduled_where_the_broker_has_its_own_annotation() -> None:
+def test_servicebus_supports_delay() -> None:
     peer = Peer(profile="servicebus")
     peer.producer(peer.session(AUTO)).check_delay(Queue("q"))
 
 
-def test_addresses_of_rabbitmq() -> None:
+def test_rabbitmq_addresses() -> None:
     peer = Peer(properties=RABBIT_4)
     session = peer.session(AUTO)
     peer.run(ClientProducer(session, Queue("a b")).attach())
@@ -89,16 +89,16 @@ def test_addresses_of_rabbitmq() -> None:
     assert attach_of(peer)["source"].address == "/queues/a%20b"
 
 
-def test_addresses_that_the_broker_announces_go_before_the_profile_and_options_before_both() -> None:
-    said = {"product": "ActiveMQ", "queue-prefix": "Q."}
-    assert Peer(properties=said).core.prefixes == ("Q.", "topic://")
-    assert Peer(properties=said, queue_prefix="mine.").core.prefixes == ("mine.", "topic://")
-    assert Peer(properties=said, queue_prefix="").core.prefixes == ("", "topic://")
+def test_prefix_precedence_is_options_broker_profile() -> None:
+    advertised = {"product": "ActiveMQ", "queue-prefix": "Q."}
+    assert Peer(properties=advertised).core.prefixes == ("Q.", "topic://")
+    assert Peer(properties=advertised, queue_prefix="mine.").core.prefixes == ("mine.", "topic://")
+    assert Peer(properties=advertised, queue_prefix="").core.prefixes == ("", "topic://")
 
 
 @pytest.mark.parametrize("kind", [Queue, Topic])
-def test_ibm_mq_hears_the_kind_on_every_attach(kind: Any) -> None:
-    """Without it a queue becomes a topic."""
+def test_ibm_mq_attach_always_has_the_destination_type(kind: Any) -> None:
+    """Without the capability, IBM MQ treats a queue as a topic."""
     peer = Peer(profile="ibmmq")
     producer = ClientProducer(peer.session(AUTO), kind("x"))
     peer.run(producer.attach())
@@ -107,95 +107,96 @@ def test_ibm_mq_hears_the_kind_on_every_attach(kind: Any) -> None:
     assert tuple(attach_of(peer)["source"].capabilities) == (kind.capability,)
 
 
-def test_a_shared_subscription_at_ibm_mq_has_its_name_for_it() -> None:
+def test_ibm_mq_shared_subscription_link_name() -> None:
     peer = Peer(profile="ibmmq", offers=("SHARED-SUBS",))
     consumer_of(peer, Topic("news"), subscription=Subscription("s", durable=False, shared=True))
     assert attach_of(peer)["name"] == "share:s:news"
 
 
-# -- outcomes
+# --- Outcomes
 
 
-def test_modified_is_never_said_where_it_ends_the_session() -> None:
+def test_rabbitmq_3_gets_released_instead_of_modified() -> None:
+    """RabbitMQ 3 ends the session when it receives `modified`."""
     peer = Peer(properties=RABBIT_3)
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
     source = attach_of(peer)["source"]
     assert source.default_outcome.name == "released" and "amqp:modified:list" not in source.outcomes
-    peer.give(2)
+    peer.enqueue(2)
     peer.receive(consumer, 2)
-    peer.told()
+    peer.take_log()
     peer.run(session.recover())
-    assert "released 0-1" in peer.told()
+    assert "released 0-1" in peer.take_log()
 
 
-def test_undeliverable_here_is_rejected_where_there_is_no_modified() -> None:
+def test_rabbitmq_3_gets_rejected_for_undeliverable_here() -> None:
     peer = Peer(properties=RABBIT_3)
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
-    peer.give(1)
+    peer.enqueue(1)
     delivery = consumer.buffer.popleft()
-    peer.told()
+    peer.take_log()
     session.deliveries.send_outcome(delivery, Modified(delivery_failed=True, undeliverable_here=True))
-    assert peer.told() == ["rejected 0"]
+    assert peer.take_log() == ["rejected 0"]
 
 
-def test_modified_is_said_where_it_is_known() -> None:
+def test_rabbitmq_4_gets_modified() -> None:
     peer = Peer(properties=RABBIT_4)
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
-    peer.give(1)
+    peer.enqueue(1)
     peer.receive(consumer, 1)
-    peer.told()
+    peer.take_log()
     peer.run(session.recover())
-    assert "failed 0" in peer.told()
+    assert "failed 0" in peer.take_log()
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_inside_a_transaction_only_accepted_is_ever_said(end: str) -> None:
-    """Artemis, Classic: anything else is ignored, and the message stuck. Broker-J: released and rolled back is lost."""
+def test_only_accepted_is_sent_in_a_transaction(end: str) -> None:
+    """With other outcomes, Artemis and ActiveMQ Classic leave the message stuck, and Broker-J can lose it."""
     peer = Peer(properties=ARTEMIS, cancel_on_commit="always")
     session = peer.session()
     consumer = peer.consumer(session)
-    peer.give(5)
+    peer.enqueue(5)
     peer.receive(consumer, 2)
     peer.run(getattr(session, end)())
-    told = [line for line in peer.told() if "in a transaction" in line]
-    assert told and all(line.startswith("accepted in a transaction") for line in told)
+    lines = [line for line in peer.take_log() if "in a transaction" in line]
+    assert lines and all(line.startswith("accepted in a transaction") for line in lines)
     assert peer.core.profile.outcomes_in_transaction == ("accepted",)
 
 
-# -- drain
+# --- Drain
 
 
-def _answers_flows(peer: Peer) -> None:
-    """As RabbitMQ does: a flow with echo is answered by the engine; nothing is ever drained."""
+def _ignore_drains(peer: Peer) -> None:
+    """Behave like RabbitMQ 3: echo flows, but never complete a drain."""
     peer.answers_drains = False
 
 
-def test_credit_is_taken_back_without_a_drain() -> None:
+def test_rabbitmq_3_credit_is_revoked_without_a_drain() -> None:
     peer = Peer(properties=RABBIT_3)
-    _answers_flows(peer)
+    _ignore_drains(peer)
     consumer = consumer_of(peer)
-    peer.told()
+    peer.take_log()
     assert peer.run(consumer.receive(None, wait=False)) is None
-    told = peer.told()
-    assert "credit 0" in told and "drain" not in told
-    assert told[-1] == "credit 10", "and given again"
+    lines = peer.take_log()
+    assert "credit 0" in lines and "drain" not in lines
+    assert lines[-1] == "credit 10", "the credit must be restored"
 
 
-def test_a_message_under_way_when_the_credit_is_taken_back_is_not_lost() -> None:
+def test_message_in_flight_survives_revoking_the_credit() -> None:
     peer = Peer(properties=RABBIT_3)
-    _answers_flows(peer)
+    _ignore_drains(peer)
     consumer = consumer_of(peer)
     steps = peer.begin(consumer.receive(None, wait=False))
     peer.messages.append(b"\x00\x53\x77\xa1\x02m1")
     link: Link = peer.links[0]
-    link.send(peer.messages.pop())  # before the broker has read that there is no credit any more
+    link.send(peer.messages.pop())  # Sent before the broker sees the revocation.
     assert peer.run(steps) is not None
 
 
-def test_an_echo_that_never_comes_ends_in_time() -> None:
+def test_missing_echo_times_out() -> None:
     peer = Peer(properties=RABBIT_3)
     consumer = consumer_of(peer)
     steps = consumer.receive(None, wait=False)
@@ -207,8 +208,8 @@ def test_an_echo_that_never_comes_ends_in_time() -> None:
     assert consumer.drain.future is None
 
 
-def test_rabbitmq_3_is_asked_to_keep_the_queues_it_makes() -> None:
-    """Otherwise its plugin makes queues that a restart takes away, persistent messages and all."""
+def test_rabbitmq_3_termini_are_durable() -> None:
+    """Otherwise its plugin creates transient queues, and a restart loses even persistent messages."""
     peer = Peer(properties=RABBIT_3)
     consumer_of(peer)
     assert attach_of(peer)["source"].durable == 1
@@ -217,7 +218,7 @@ def test_rabbitmq_3_is_asked_to_keep_the_queues_it_makes() -> None:
     assert attach_of(peer)["target"].durable == 1
 
 
-def test_other_brokers_are_not_asked_to() -> None:
+def test_other_brokers_get_non_durable_termini() -> None:
     peer = Peer(properties=ARTEMIS)
     consumer_of(peer)
     assert attach_of(peer)["source"].durable in (None, 0)

@@ -1,4 +1,4 @@
-"""Temporary destinations and prefixes, frame by frame (M25, M41, M103, M104)."""
+"""The frames that create and delete temporary destinations."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from jmsish.types import Described
 from tests.support.protocol.peer import Peer
 
 
-class Scene:
-    """A client facing a peer that gives dynamic nodes names of its own."""
+class Harness:
+    """A client session on a scripted broker that assigns addresses to dynamic nodes."""
 
     def __init__(self, **options: Any) -> None:
         self.peer = Peer(**options)
         self.session = self.peer.session(AcknowledgeMode.AUTO)
         self.senders: list[Link] = []
-        self.peer.answer_attach = self.grant
+        self.peer.answer_attach = self.accept_attach
 
-    def grant(self, link: Link) -> None:
+    def accept_attach(self, link: Link) -> None:
         target = link.remote_target
         if isinstance(target, Target) and target.dynamic:
             self.senders.append(link)
@@ -34,7 +34,7 @@ class Scene:
         else:
             link.attach()
 
-    def make(self, topic: bool = False) -> Destination:
+    def create(self, topic: bool = False) -> Destination:
         return self.peer.run(self.peer.core.temporary.create(topic))  # type: ignore[no-any-return]
 
     def consume(self, destination: Destination) -> ClientConsumer:
@@ -47,12 +47,11 @@ class Scene:
 
 
 @pytest.mark.parametrize("topic", [False, True])
-def test_m41_m103_a_temporary_destination_is_the_target_of_a_sender(topic: bool) -> None:
-    """On the connection's own session: dynamic, gone with its link, of its kind; the peer's answer names it."""
-    scene = Scene()
-    made = scene.make(topic)
-    assert made == (TemporaryTopic("node-1") if topic else TemporaryQueue("node-1"))
-    (link,) = scene.senders
+def test_temporary_destination_is_a_dynamic_target(topic: bool) -> None:
+    harness = Harness()
+    created = harness.create(topic)
+    assert created == (TemporaryTopic("node-1") if topic else TemporaryQueue("node-1"))
+    (link,) = harness.senders
     target = link.remote_target
     assert isinstance(target, Target)
     kind = "temporary-topic" if topic else "temporary-queue"
@@ -61,88 +60,82 @@ def test_m41_m103_a_temporary_destination_is_the_target_of_a_sender(topic: bool)
     assert target.capabilities == (kind,)
     policy = (target.dynamic_node_properties or {}).get("lifetime-policy")
     assert isinstance(policy, Described) and policy.descriptor == 0x2B
-    scene.make(topic)
-    assert len(scene.sent("begin")) == 2, "one session of the application, one that serves all of these"
+    harness.create(topic)
+    assert len(harness.sent("begin")) == 2, "expected the application's session and one internal session"
 
 
-def test_m103_what_the_broker_refuses_is_raised() -> None:
-    """And the next one may be granted."""
-    scene = Scene()
-    scene.peer.answer_attach = lambda link: link.refuse(AmqpError("amqp:resource-limit-exceeded", "enough"))
+def test_refused_creation_raises() -> None:
+    harness = Harness()
+    harness.peer.answer_attach = lambda link: link.refuse(AmqpError("amqp:resource-limit-exceeded", "enough"))
     with pytest.raises(ResourceAllocationError, match="enough"):
-        scene.make()
-    scene.peer.answer_attach = scene.grant
-    assert scene.make() == TemporaryQueue("node-1")
+        harness.create()
+    harness.peer.answer_attach = harness.accept_attach
+    assert harness.create() == TemporaryQueue("node-1")
 
 
-def test_m104_to_delete_is_to_close_that_link() -> None:
-    """Once nobody of this connection consumes from it; a second time there is nothing to close."""
-    scene = Scene()
-    made = scene.make()
-    consumer = scene.consume(made)
+def test_delete_closes_the_creating_link() -> None:
+    harness = Harness()
+    created = harness.create()
+    consumer = harness.consume(created)
     with pytest.raises(IllegalStateError, match="1 consumer"):
-        scene.peer.run(scene.peer.core.temporary.delete(made))
-    assert not scene.sent("detach")
-    scene.peer.run(consumer.close())
+        harness.peer.run(harness.peer.core.temporary.delete(created))
+    assert not harness.sent("detach")
+    harness.peer.run(consumer.close())
     for _ in range(2):
-        scene.peer.run(scene.peer.core.temporary.delete(made))
-    closed = [frame for frame in scene.sent("detach") if frame.channel == scene.sent("begin")[1].channel]
+        harness.peer.run(harness.peer.core.temporary.delete(created))
+    closed = [frame for frame in harness.sent("detach") if frame.channel == harness.sent("begin")[1].channel]
     assert [frame.closed for frame in closed] == [True]
     with pytest.raises(InvalidDestinationError):
-        scene.consume(made)
+        harness.consume(created)
 
 
-def test_m104_the_error_on_the_close_is_raised() -> None:
-    """Somebody else may use it."""
-    scene = Scene()
-    made = scene.make()
-    scene.peer.answer_close = lambda link: AmqpError("amqp:resource-locked", "in use")
+def test_delete_raises_the_detach_error() -> None:
+    harness = Harness()
+    created = harness.create()
+    harness.peer.answer_close = lambda link: AmqpError("amqp:resource-locked", "in use")
     with pytest.raises(JMSError, match="in use"):
-        scene.peer.run(scene.peer.core.temporary.delete(made))
+        harness.peer.run(harness.peer.core.temporary.delete(created))
 
 
-def test_a_temporary_destination_the_broker_takes_away() -> None:
-    """Its link is detached: to delete it then means nothing, and the connection goes on."""
-    scene = Scene()
-    made = scene.make()
-    scene.senders[0].detach(closed=True, error=AmqpError("amqp:resource-deleted", "by an administrator"))
-    scene.peer.pump()
-    scene.peer.run(scene.peer.core.temporary.delete(made))
-    assert scene.make() == TemporaryQueue("node-2")
+def test_delete_is_a_no_op_after_the_broker_deleted_it() -> None:
+    harness = Harness()
+    created = harness.create()
+    harness.senders[0].detach(closed=True, error=AmqpError("amqp:resource-deleted", "by an administrator"))
+    harness.peer.pump()
+    harness.peer.run(harness.peer.core.temporary.delete(created))
+    assert harness.create() == TemporaryQueue("node-2")
 
 
-def test_the_broker_ends_the_session_that_made_it() -> None:
-    """All that it made is gone, and nobody consumes from it any more; a new one is made in a new session."""
-    scene = Scene()
-    made = scene.make()
-    scene.senders[0].session.end(AmqpError("amqp:internal-error", "oh"))
-    scene.peer.pump()
+def test_end_of_internal_session_invalidates_destinations() -> None:
+    harness = Harness()
+    created = harness.create()
+    harness.senders[0].session.end(AmqpError("amqp:internal-error", "oh"))
+    harness.peer.pump()
     with pytest.raises(InvalidDestinationError):
-        scene.consume(made)
-    assert scene.make() == TemporaryQueue("node-2")
-    assert len(scene.sent("begin")) == 3
+        harness.consume(created)
+    assert harness.create() == TemporaryQueue("node-2")
+    assert len(harness.sent("begin")) == 3
 
 
-def test_m25_prefixes_are_put_before_names_once() -> None:
-    """Those of queues, those of topics; not before the names of temporary destinations, which the broker gave."""
-    scene = Scene()
-    scene.peer.core.prefixes = ("queue://", "topic://")
-    made = [scene.make(), scene.make(topic=True)]
+def test_prefix_is_added_once_and_not_to_temporary_names() -> None:
+    harness = Harness()
+    harness.peer.core.prefixes = ("queue://", "topic://")
+    created = [harness.create(), harness.create(topic=True)]
     expected = {
         Queue("q"): "queue://q",
         Topic("t"): "topic://t",
         Queue("queue://q"): "queue://q",
         Queue("topic://t"): "queue://topic://t",
-        made[0]: "node-1",
-        made[1]: "node-2",
+        created[0]: "node-1",
+        created[1]: "node-2",
     }
     for destination, address in expected.items():
-        scene.consume(destination)
-        source = scene.peer.links[-1].remote_source
+        harness.consume(destination)
+        source = harness.peer.links[-1].remote_source
         assert isinstance(source, Source) and source.address == address
         assert source.capabilities[0] == destination.capability
-        producer = ClientProducer(scene.session, destination)
-        scene.peer.run(producer.attach())
+        producer = ClientProducer(harness.session, destination)
+        harness.peer.run(producer.attach())
         assert producer.link is not None and isinstance(producer.link.remote_target, Target)
         assert producer.link.remote_target.address == address
         assert producer.link.remote_target.capabilities == (destination.capability,)

@@ -1,4 +1,4 @@
-"""Transactions as the client puts them on the wire (scenarios G, as b.4 reads it)."""
+"""The order of the frames that the client sends on commit, rollback, recover and close."""
 
 from __future__ import annotations
 
@@ -22,120 +22,119 @@ from tests.support.protocol.peer import Peer, message
 def received_two_of_five(peer: Peer, prefetch: int = 10) -> tuple:  # type: ignore[type-arg]
     session = peer.session()
     consumer = peer.consumer(session, prefetch)
-    peer.give(5)
+    peer.enqueue(5)
     assert peer.receive(consumer, 2) == [message(1), message(2)]
     return session, consumer
 
 
-def test_s115_m96_an_acknowledgement_is_settled_at_hand_over_under_the_transaction() -> None:
+def test_receive_sends_a_transactional_acknowledgement() -> None:
     peer = Peer()
     session = peer.session()
     consumer = peer.consumer(session)
-    peer.give(2)
-    peer.told()
+    peer.enqueue(2)
+    peer.take_log()
     peer.receive(consumer, 1)
-    assert peer.told() == ["accepted in a transaction 0"]
+    assert peer.take_log() == ["accepted in a transaction 0"]
 
 
-def test_s116_m95_commit_with_the_consumer_open_is_discharge_and_declare_and_nothing_else() -> None:
+def test_commit_sends_only_discharge_and_declare() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
-    peer.told()
+    peer.take_log()
     peer.run(session.commit())
-    assert peer.told() == ["commit", "declare"]
+    assert peer.take_log() == ["commit", "declare"]
 
 
-def test_s116_one_round_trip() -> None:
-    """One message in and one out: post, acknowledgement, discharge and declare leave in one write."""
+def test_frame_order_of_receive_send_and_commit() -> None:
     peer = Peer()
     session = peer.session()
     consumer, producer = peer.consumer(session), peer.producer(session)
-    peer.give(1)
-    peer.told()
+    peer.enqueue(1)
+    peer.take_log()
     assert consumer.receive_now() is not None
     assert producer.post(message(9), None)
     peer.run(session.commit())
-    assert peer.told() == ["transfer", "accepted in a transaction 0", "commit", "declare"]
+    assert peer.take_log() == ["transfer", "accepted in a transaction 0", "commit", "declare"]
 
 
-def test_s117_m89_closed_before_the_commit_the_link_goes_last() -> None:
+def test_closed_consumer_detaches_after_the_commit() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
-    peer.told()
+    peer.take_log()
     peer.run(consumer.close())
-    assert peer.told() == ["drain", "released 2-4"]
+    assert peer.take_log() == ["drain", "released 2-4"]
     peer.run(session.commit())
-    assert peer.told() == ["commit", "declare", "detach"]
+    assert peer.take_log() == ["commit", "declare", "detach"]
 
 
-def test_s118_closed_after_the_commit() -> None:
+def test_consumer_closed_after_commit_detaches_at_once() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
     peer.run(session.commit())
-    peer.told()
+    peer.take_log()
     peer.run(consumer.close())
-    assert peer.told() == ["drain", "released 2-4", "detach"]
+    assert peer.take_log() == ["drain", "released 2-4", "detach"]
 
 
-def test_s119_m90_rollback_drains_discharges_releases_and_only_then_gives_credit() -> None:
+def test_rollback_releases_before_granting_credit() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
-    peer.told()
+    peer.take_log()
     peer.run(session.rollback())
-    assert peer.told() == ["drain", "rollback", "declare", "released 2-4", "credit 10"]
+    assert peer.take_log() == ["drain", "rollback", "declare", "released 2-4", "credit 10"]
 
 
-def test_s120_rollback_after_the_consumer_closed() -> None:
+def test_closed_consumer_detaches_after_the_rollback() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
-    peer.told()
+    peer.take_log()
     peer.run(consumer.close())
     peer.run(session.rollback())
-    assert peer.told() == ["drain", "released 2-4", "rollback", "declare", "detach"]
+    assert peer.take_log() == ["drain", "released 2-4", "rollback", "declare", "detach"]
 
 
-def test_s121_a_full_buffer_needs_no_drain() -> None:
+def test_full_buffer_needs_no_drain() -> None:
     peer = Peer()
     session = peer.session()
     consumer = peer.consumer(session, prefetch=5)
-    peer.give(5)
-    consumer.prefetch = 0  # no credit is granted again while it reads
+    peer.enqueue(5)
+    consumer.prefetch = 0  # Prevent credit top-ups while receiving.
     peer.receive(consumer, 2)
-    peer.told()
+    peer.take_log()
     consumer.prefetch = 5
     peer.run(session.rollback())
-    assert peer.told() == ["rollback", "declare", "released 2-4", "credit 5"]
+    assert peer.take_log() == ["rollback", "declare", "released 2-4", "credit 5"]
 
 
-def test_s122_what_the_drain_brings_is_given_back_unmarked() -> None:
+def test_messages_arriving_during_the_drain_are_released() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
     peer.answers_drains = False
-    peer.told()
+    peer.take_log()
     steps = peer.begin(session.rollback())
     data = peer.core.take_output()
-    peer.messages = [message(6), message(7)]  # under way when the drain arrives
+    peer.messages = [message(6), message(7)]  # In flight when the drain arrives.
     peer.engine.receive(data)
     peer.answers_drains = True
     peer.pump()
     assert [d.payload for d in consumer.buffer] == [message(n) for n in range(3, 8)]
     peer.run(steps)
-    assert "released 2-6" in peer.told()
+    assert "released 2-6" in peer.take_log()
 
 
-def test_s123_a_drain_that_is_never_answered_does_not_stop_the_rollback() -> None:
+def test_drain_timeout_does_not_prevent_the_rollback() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answers_drains = False
-    peer.told()
+    peer.take_log()
     with pytest.raises(OperationTimeoutError):
         peer.run(session.rollback())
-    told = peer.told()
-    assert told[0] == told[1] == "drain", "asked again"
-    assert [line for line in told if line != "drain"][:2] == ["rollback", "declare"]
+    lines = peer.take_log()
+    assert lines[0] == lines[1] == "drain", "the drain must be retried"
+    assert [line for line in lines if line != "drain"][:2] == ["rollback", "declare"]
 
 
-def test_s124_the_source_of_a_transacted_consumer() -> None:
+def test_source_of_a_transacted_consumer() -> None:
     peer = Peer()
     peer.consumer(peer.session())
     source = peer.links[0].remote_source
@@ -144,38 +143,38 @@ def test_s124_the_source_of_a_transacted_consumer() -> None:
     assert set(source.outcomes or ()) == {f"amqp:{n}:list" for n in ("accepted", "rejected", "released", "modified")}
 
 
-def test_s125_m97_a_rejected_discharge_is_a_rollback() -> None:
+def test_rejected_discharge_is_a_rollback() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answer = lambda fail: Rejected(AmqpError("amqp:transaction:rollback", "no room"))
     with pytest.raises(TransactionRolledBackError, match="no room") as caught:
         peer.run(session.commit())
     assert caught.value.condition == "amqp:transaction:rollback"
-    told = peer.told()
-    assert told[-5:] == ["commit", "declare", "drain", "released 2-4", "credit 10"]
+    lines = peer.take_log()
+    assert lines[-5:] == ["commit", "declare", "drain", "released 2-4", "credit 10"]
     peer.answer = None
-    peer.run(session.commit())  # without work nothing is asked
-    assert peer.told() == []
+    peer.run(session.commit())  # An empty transaction sends nothing.
+    assert peer.take_log() == []
 
 
-def test_s126_the_control_link_closed_before_the_commit() -> None:
+def test_control_link_loss_before_commit_rolls_back() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
     peer.coordinators[0].detach(closed=True, error=AmqpError("amqp:transaction:timeout", "too long"))
     peer.pump()
-    peer.told()
+    peer.take_log()
     peer.receive(consumer, 1)
-    assert not any("in a transaction" in line for line in peer.told()), "no disposition after the loss"
+    assert not any("in a transaction" in line for line in peer.take_log()), "no disposition after the loss"
     with pytest.raises(TransactionRolledBackError, match="too long"):
         peer.run(session.commit())
-    assert "failed 2" in peer.told(), "what was handed over after the loss goes back, counted"
-    peer.give(1, first=6)
+    assert "failed 2" in peer.take_log(), "a message received after the loss must be returned as failed"
+    peer.enqueue(1, first=6)
     assert peer.run(consumer.receive(None, wait=False)) is not None
     peer.run(session.commit())
-    assert peer.told()[-2:] == ["commit", "declare"], "a fresh transaction on a fresh control link"
+    assert peer.take_log()[-2:] == ["commit", "declare"], "a fresh transaction on a fresh control link"
 
 
-def test_s126_m98_the_control_link_closed_instead_of_an_answer() -> None:
+def test_rollback_detach_during_commit_raises_rolled_back() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answer = None
@@ -186,7 +185,7 @@ def test_s126_m98_the_control_link_closed_instead_of_an_answer() -> None:
         peer.run(steps)
 
 
-def test_s126_a_rollback_after_the_loss_raises_nothing() -> None:
+def test_rollback_succeeds_after_control_link_loss() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.coordinators[0].detach(closed=True)
@@ -194,7 +193,7 @@ def test_s126_a_rollback_after_the_loss_raises_nothing() -> None:
     peer.run(session.rollback())
 
 
-def test_s127_m100_a_commit_that_is_never_answered_is_in_doubt_and_the_session_goes_on() -> None:
+def test_commit_timeout_is_in_doubt_and_session_survives() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
     peer.answer = None
@@ -206,7 +205,7 @@ def test_s127_m100_a_commit_that_is_never_answered_is_in_doubt_and_the_session_g
         peer.run(session.commit())
 
 
-def test_s127_a_rollback_that_is_never_answered_times_out() -> None:
+def test_unanswered_rollback_times_out() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answer = None
@@ -214,66 +213,65 @@ def test_s127_a_rollback_that_is_never_answered_times_out() -> None:
         peer.run(session.rollback())
 
 
-def test_s128_a_session_that_closes_rolls_back_and_ends() -> None:
+def test_session_close_rolls_back() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
-    peer.told()
+    peer.take_log()
     peer.run(session.close())
-    assert peer.told() == ["drain", "rollback", "released 2-4", "end"]
+    assert peer.take_log() == ["drain", "rollback", "released 2-4", "end"]
 
 
-def test_s128_without_work_too() -> None:
+def test_session_close_discharges_an_empty_transaction() -> None:
     peer = Peer()
     session = peer.session()
-    peer.told()
+    peer.take_log()
     peer.run(session.close())
-    assert peer.told() == ["rollback", "end"]
+    assert peer.take_log() == ["rollback", "end"]
 
 
-def test_s084_close_then_recover() -> None:
-    """At the close only a drain is seen; at the recover both go back counted, then the link goes."""
+def test_closed_consumer_detaches_after_recover() -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
-    peer.give(2)
+    peer.enqueue(2)
     peer.receive(consumer, 2)
-    peer.told()
+    peer.take_log()
     peer.run(consumer.close())
-    assert peer.told() == ["drain"]
+    assert peer.take_log() == ["drain"]
     peer.run(session.recover())
-    assert peer.told() == ["failed 0-1", "detach"]
+    assert peer.take_log() == ["failed 0-1", "detach"]
 
 
-def test_s085_m89_close_then_acknowledge() -> None:
+def test_closed_consumer_detaches_after_acknowledge() -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
-    peer.give(5)
+    peer.enqueue(5)
     peer.receive(consumer, 3)
     third = session.deliveries.delivered[2]
-    peer.told()
+    peer.take_log()
     peer.run(consumer.close())
-    assert peer.told() == ["drain", "released 3-4"]
+    assert peer.take_log() == ["drain", "released 3-4"]
     session.deliveries.acknowledge(third)
-    assert peer.told() == ["accepted 0-2", "detach"]
+    assert peer.take_log() == ["accepted 0-2", "detach"]
 
 
-def test_s087_m88_close_of_the_session_counts_what_was_handed_over() -> None:
+def test_session_close_fails_delivered_messages() -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
-    peer.give(5)
+    peer.enqueue(5)
     peer.receive(consumer, 3)
     third = session.deliveries.delivered[2]
-    peer.told()
+    peer.take_log()
     peer.run(session.close())
-    assert peer.told() == ["drain", "failed 0-2", "released 3-4", "end"]
+    assert peer.take_log() == ["drain", "failed 0-2", "released 3-4", "end"]
     with pytest.raises(IllegalStateError):
         session.deliveries.acknowledge(third)
 
 
-def test_a_drain_answered_in_mid_delivery_waits_for_its_rest() -> None:
-    """proton-j answers a drain after the first frame of a delivery, and sends the rest for new credit only."""
+def test_drain_waits_for_a_partial_delivery() -> None:
+    """Proton-J can complete a drain in mid-delivery, and then needs new credit to send the rest."""
     peer = Peer()
     session, consumer = received_two_of_five(peer)
     link, limit = peer.links[0], peer.links[0].delivery_count + peer.links[0].credit
@@ -281,15 +279,15 @@ def test_a_drain_answered_in_mid_delivery_waits_for_its_rest() -> None:
     steps = peer.begin(session.rollback())
     peer.pump()
     numbers = {"next_incoming_id": 0, "incoming_window": 2048, "outgoing_window": 2048, "handle": link.handle}
-    whole = message(6)
+    encoded = message(6)
     peer.core.receive(
-        write("transfer", payload=whole[:3], handle=link.handle, delivery_id=5, delivery_tag=b"6", more=True)
+        write("transfer", payload=encoded[:3], handle=link.handle, delivery_id=5, delivery_tag=b"6", more=True)
         + write("flow", **numbers, next_outgoing_id=6, delivery_count=limit, link_credit=0, drain=True)
     )
-    assert consumer.drain.future is not None and not consumer.drain.future.done(), "half a delivery is still under way"
+    assert consumer.drain.future is not None and not consumer.drain.future.done()
     assert consumer.link is not None and consumer.link.credit == 1
     peer.core.receive(
-        write("transfer", payload=whole[3:], handle=link.handle, delivery_id=5, delivery_tag=b"6")
+        write("transfer", payload=encoded[3:], handle=link.handle, delivery_id=5, delivery_tag=b"6")
         + write("flow", **numbers, next_outgoing_id=7, delivery_count=limit + 1, link_credit=0, drain=True)
     )
     assert consumer.drain.future.done()
@@ -297,13 +295,13 @@ def test_a_drain_answered_in_mid_delivery_waits_for_its_rest() -> None:
     steps.close()
 
 
-# -- links detached in the middle --------------------------------------------------------------------------------------
+# --- Links detached during a transaction
 
-GONE = AmqpError("amqp:link:detach-forced", "not wanted here")
+DETACH_FORCED = AmqpError("amqp:link:detach-forced", "not wanted here")
 
 
 def used_in_a_transaction(peer: Peer, how: str) -> Any:
-    """A session with something in its transaction, by the link last attached."""
+    """Return a session whose transaction has work on the most recently attached link."""
     if how == "received":
         return received_two_of_five(peer)[0]
     session = peer.session()
@@ -313,26 +311,26 @@ def used_in_a_transaction(peer: Peer, how: str) -> Any:
 
 
 @pytest.mark.parametrize("how", ["received", "sent"])
-def test_a_link_detached_in_the_middle_of_a_transaction_makes_its_commit_a_rollback(how: str) -> None:
-    """What is under way by a link that the broker has detached is dropped there; the rest alone is no transaction."""
+def test_detach_during_the_transaction_fails_the_commit(how: str) -> None:
+    """The broker drops work in flight on the detached link, so a commit could be partial."""
     peer = Peer()
     session = used_in_a_transaction(peer, how)
-    the_link(peer).detach(closed=True, error=GONE)
+    last_link(peer).detach(closed=True, error=DETACH_FORCED)
     peer.pump()
-    peer.told()
+    peer.take_log()
     with pytest.raises(TransactionRolledBackError, match="detached the .* in the middle of the transaction"):
         peer.run(session.commit())
-    assert peer.told() == ["rollback", "declare"]
-    peer.run(session.commit())  # the next has no part in it
+    assert peer.take_log() == ["rollback", "declare"]
+    peer.run(session.commit())  # The next transaction is unaffected.
 
 
 @pytest.mark.parametrize("how", ["received", "sent"])
-def test_a_link_detached_before_the_answer_to_a_commit_leaves_it_in_doubt(how: str) -> None:
+def test_detach_during_the_commit_leaves_it_in_doubt(how: str) -> None:
     peer = Peer()
     session = used_in_a_transaction(peer, how)
 
     def answer(fail: bool) -> Any:
-        the_link(peer).detach(closed=True, error=GONE)
+        last_link(peer).detach(closed=True, error=DETACH_FORCED)
         return ACCEPTED
 
     peer.answer = answer
@@ -343,18 +341,18 @@ def test_a_link_detached_before_the_answer_to_a_commit_leaves_it_in_doubt(how: s
     peer.run(session.commit())
 
 
-def test_a_link_detached_that_has_no_part_in_the_transaction_is_nothing_to_it() -> None:
+def test_detach_of_an_unused_link_does_not_affect_commit() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.producer(session)
-    the_link(peer).detach(closed=True, error=GONE)
+    last_link(peer).detach(closed=True, error=DETACH_FORCED)
     peer.pump()
-    peer.told()
+    peer.take_log()
     peer.run(session.commit())
-    assert peer.told() == ["commit", "declare"]
+    assert peer.take_log() == ["commit", "declare"]
 
 
-def the_link(peer: Peer) -> Link:
+def last_link(peer: Peer) -> Link:
     """The broker's end of the link that was attached last."""
     return [link for session in peer.engine.sessions.values() for link in session.links.values()
             if link not in peer.coordinators and link.attached][-1]  # fmt: skip

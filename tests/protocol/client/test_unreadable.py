@@ -1,4 +1,4 @@
-"""What cannot be read is given back and reported, never dropped and never looped."""
+"""An undecodable message is returned to the broker and reported, without a redelivery loop."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ UNREADABLE = [
 ]
 
 
-@pytest.mark.parametrize("octets", UNREADABLE, ids=bytes.hex)
-def test_an_unreadable_message_goes_back_for_others_and_is_reported(octets: bytes) -> None:
+@pytest.mark.parametrize("data", UNREADABLE, ids=bytes.hex)
+def test_unreadable_message_is_returned_and_reported(data: bytes) -> None:
     peer = Peer()
-    heard: list[object] = []
-    peer.core.exception_listener = heard.append
+    errors: list[object] = []
+    peer.core.exception_listener = errors.append
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
-    peer.messages = [octets, message(2)]
-    peer.told()
+    peer.messages = [data, message(2)]
+    peer.take_log()
     assert peer.receive(consumer, 1) == [message(2)]
-    assert peer.told()[:2] == ["failed 0", "accepted 1"]
-    given_back = next(frame for frame in peer.frames if frame.name == "disposition")
-    assert str(given_back.fields["state"]).count("True") == 2, "failed, and undeliverable here"
+    assert peer.take_log()[:2] == ["failed 0", "accepted 1"]
+    disposition = next(frame for frame in peer.frames if frame.name == "disposition")
+    assert str(disposition.fields["state"]).count("True") == 2, "expected delivery-failed and undeliverable-here"
     ((function, (error,)),) = peer.core.calls
     assert function == peer.core.exception_listener and "cannot be read" in str(error)

@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.transactions.scene import Scene
+from tests.support.transactions.harness import RecordingHarness
 
 
 @pytest.fixture
-def scene() -> Scene:
-    return Scene()
+def harness() -> RecordingHarness:
+    return RecordingHarness()

@@ -1,4 +1,4 @@
-"""Part 4, 4.2: declare (T30-T36)."""
+"""Declaring transactions (Part 4, 4.2)."""
 
 from __future__ import annotations
 
@@ -7,16 +7,15 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode, encode_described, encode_list
-from jmsish.codec.transactions import ACCEPTED, Coordinator, Declare, Discharge
+from jmsish.codec.transactions import ACCEPTED, Coordinator, Declare, Declared, Discharge
+from tests.support.broker.world import in_transaction
 from tests.support.protocol.frames import composite
-from tests.support.transactions.scene import (
+from tests.support.transactions.harness import (
     ACCEPTED_ONLY,
     UNKNOWN_ID,
-    Declared,
-    Scene,
-    Stage,
+    RecordingHarness,
+    TxnClient,
     condition_of,
-    in_transaction,
     rejected_with,
     states,
 )
@@ -26,77 +25,76 @@ DECLARE = AMQP_VALUE + composite("declare").octets
 
 
 @pytest.mark.parametrize("command", [Declare(), Discharge(b"any")], ids=["declare", "discharge"])
-def test_t030_a_settled_control_message_ends_the_link(scene: Scene, command: Declare | Discharge) -> None:
-    """ "The transaction controller MUST NOT send the message settled"; the resource answers by detaching."""
-    peer = scene.connect()
+def test_presettled_control_message_detaches(harness: RecordingHarness, command: Declare | Discharge) -> None:
+    peer = harness.connect()
     control = peer.controller()
     control.command(command, settled=True)
     assert condition_of(control) == "amqp:not-allowed"
-    assert scene.broker.transactions() == [] and not peer.ended
+    assert harness.broker.transactions() == [] and not peer.ended
 
 
-def test_t031_success_is_declared(scene: Scene) -> None:
-    (answer,) = scene.connect().controller().command(Declare())
-    assert isinstance(answer, Declared)
-    assert [view.id for view in scene.broker.transactions()] == [answer.txn_id]
+def test_declare_returns_the_transaction_id(harness: RecordingHarness) -> None:
+    (response,) = harness.connect().controller().command(Declare())
+    assert isinstance(response, Declared)
+    assert [view.id for view in harness.broker.transactions()] == [response.txn_id]
 
 
-def test_t032_failure_is_rejected_where_the_source_takes_that(scene: Scene) -> None:
-    control = scene.connect().controller()
-    (answer,) = control.command(Declare(global_id=b"g"))
-    assert rejected_with(answer) == UNKNOWN_ID and not control.detached
+def test_failed_declare_is_rejected(harness: RecordingHarness) -> None:
+    control = harness.connect().controller()
+    (response,) = control.command(Declare(global_id=b"g"))
+    assert rejected_with(response) == UNKNOWN_ID and not control.detached
 
 
-def test_t032_failure_detaches_where_it_does_not(scene: Scene) -> None:
-    peer = scene.connect()
+def test_failed_declare_detaches_if_rejected_is_unsupported(harness: RecordingHarness) -> None:
+    peer = harness.connect()
     control = peer.controller(outcomes=ACCEPTED_ONLY)
     assert control.command(Declare(global_id=b"g")) == []
     assert condition_of(control) == UNKNOWN_ID and not peer.ended
 
 
-def test_t033_settled_by_the_resource_where_the_receiver_settles_first(scene: Scene) -> None:
-    peer = scene.connect()
+def test_response_is_settled_in_mode_first(harness: RecordingHarness) -> None:
+    peer = harness.connect()
     control = peer.controller()
-    number = scene.transfer(control, DECLARE)
-    ((settled, state),) = states(scene.frames(peer), number)
+    number = harness.transfer(control, DECLARE)
+    ((settled, state),) = states(harness.frames(peer), number)
     assert settled and state.name == "declared"
-    number = scene.transfer(control, AMQP_VALUE + composite("discharge", txn_id=b"none").octets)
-    ((settled, state),) = states(scene.frames(peer), number)
+    number = harness.transfer(control, AMQP_VALUE + composite("discharge", txn_id=b"none").octets)
+    ((settled, state),) = states(harness.frames(peer), number)
     assert settled and state.name == "rejected"
 
 
-def test_t033_not_settled_where_it_settles_second(scene: Scene) -> None:
+def test_response_is_unsettled_in_mode_second(harness: RecordingHarness) -> None:
     """Part 2, 2.8.3: "the receiver will only settle after sending the disposition to the sender and receiving a
     disposition indicating settlement of the delivery from the sender"."""
-    peer = scene.connect()
-    link = peer.session.sender("control", source=None, target=Coordinator(), rcv_settle_mode=1, context=Listener())
-    scene.run()
-    answers: list[Any] = []
-    delivery = link.send(DECLARE, context=answers)
-    scene.run()
-    (declared,) = answers
+    peer = harness.connect()
+    link = peer.session.sender("control", source=None, target=Coordinator(), rcv_settle_mode=1, context=LinkContext())
+    harness.run()
+    responses: list[Any] = []
+    delivery = link.send(DECLARE, context=responses)
+    harness.run()
+    (declared,) = responses
     assert isinstance(declared, Declared) and not delivery.remote_settled
     peer.session.disposition(delivery, declared, True)
-    scene.run()
+    harness.run()
     (session,) = peer.connection._sessions
     assert not session.incoming, "settled by both"
 
 
-class Listener:
-    """A link's context that only has to be there."""
+class LinkContext:
+    """A placeholder link context."""
 
     detached = False
     error = None
 
 
-def test_t034_a_control_transfer_needs_no_message_format(scene: Scene) -> None:
-    peer = scene.connect()
-    number = scene.transfer(peer.controller(), DECLARE, message_format=None)
-    ((settled, state),) = states(scene.frames(peer), number)
+def test_message_format_may_be_omitted(harness: RecordingHarness) -> None:
+    peer = harness.connect()
+    number = harness.transfer(peer.controller(), DECLARE, message_format=None)
+    ((settled, state),) = states(harness.frames(peer), number)
     assert settled and state.name == "declared"
 
 
-NO_COMMANDS: dict[str, bytes] = {
+INVALID_COMMANDS: dict[str, bytes] = {
     "a string": AMQP_VALUE + encode("declare"),
     "a list": AMQP_VALUE + encode_list([]),
     "another described type": AMQP_VALUE + composite("accepted").octets,
@@ -112,23 +110,23 @@ NO_COMMANDS: dict[str, bytes] = {
 }
 
 
-@pytest.mark.parametrize("what", NO_COMMANDS)
-def test_t035_what_is_no_command_ends_the_link_and_no_more(scene: Scene, what: str) -> None:
-    stage = Stage(scene)
-    scene.transfer(stage.control, NO_COMMANDS[what])
-    assert condition_of(stage.control) == "amqp:decode-error"
-    assert not stage.peer.ended and not stage.peer.closed
-    assert scene.broker.transactions() == [], "and what it had declared is rolled back (T50)"
-    stage.peer.controller().declare()
+@pytest.mark.parametrize("case", INVALID_COMMANDS)
+def test_invalid_command_detaches_only_the_control_link(harness: RecordingHarness, case: str) -> None:
+    client = TxnClient(harness)
+    harness.transfer(client.control, INVALID_COMMANDS[case])
+    assert condition_of(client.control) == "amqp:decode-error"
+    assert not client.peer.ended and not client.peer.closed
+    assert harness.broker.transactions() == [], "the link's transactions must be rolled back"
+    client.peer.controller().declare()
 
 
-def test_t036_commands_are_done_in_order_and_a_refusal_stops_none(scene: Scene) -> None:
-    """As Qpid JMS pipelines: the next declare right behind each discharge."""
-    stage = Stage(scene)
-    post = stage.peer.sender()
-    post.send("m1", state=in_transaction(stage.txn), run=False)
-    good = stage.control.command(Discharge(stage.txn), run=False)
-    bad = stage.control.command(Discharge(stage.txn), run=False)
-    declared = stage.control.command(Declare())
+def test_pipelined_commands_run_in_order_despite_a_rejection(harness: RecordingHarness) -> None:
+    """Qpid JMS pipelines a declare after each discharge."""
+    client = TxnClient(harness)
+    post = client.peer.sender()
+    post.send("m1", state=in_transaction(client.txn), run=False)
+    good = client.control.command(Discharge(client.txn), run=False)
+    bad = client.control.command(Discharge(client.txn), run=False)
+    declared = client.control.command(Declare())
     assert good == [ACCEPTED] and rejected_with(bad[0]) == UNKNOWN_ID
-    assert isinstance(declared[0], Declared) and scene.bodies() == ["m1"]
+    assert isinstance(declared[0], Declared) and harness.bodies() == ["m1"]

@@ -1,15 +1,11 @@
-"""The default outcome (Part 3, 3.5.3; D1-D9) where a transaction has to do with it, and outcomes by commit.
-
-Outside of transactions, and at each way a link ends, it is the matter of tests/unit/broker/test_default_outcome.py,
-from
-which the names and values of the defaults are taken.
-"""
+"""Outcomes and the source's default outcome (Part 3, 3.5.3) in transactions."""
 
 from __future__ import annotations
 
 import pytest
 
 from jmsish.codec.transactions import (
+    ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,
     RELEASED,
@@ -17,123 +13,137 @@ from jmsish.codec.transactions import (
     Modified,
     Rejected,
 )
-from tests.support.transactions.scene import ACCEPTED, Scene, Stage, in_transaction
-from tests.unit.broker.test_default_outcome import BY_OUTCOME, COUNTED, DEFAULTS, GONE
+from tests.support.broker.world import in_transaction
+from tests.support.transactions.harness import RecordingHarness, TxnClient
 
-EACH = pytest.mark.parametrize(("name", "default"), DEFAULTS, ids=[name for name, _ in DEFAULTS])
-WAYS = pytest.mark.parametrize("way", ["rollback", "control link", "session", "connection", "timeout"])
+# Each default outcome, and what it leaves of m1 on the queue ("+1" is the delivery count).
+DEFAULTS = {
+    "absent": (None, ["m1+1"]),
+    "accepted": (ACCEPTED, []),
+    "rejected": (Rejected(), ["m1+1"]),
+    "released": (RELEASED, ["m1"]),
+    "modified": (Modified(), ["m1"]),
+    "modified-failed": (MODIFIED_FAILED, ["m1+1"]),
+    "modified-failed-undeliverable": (MODIFIED_FAILED_UNDELIVERABLE, ["m1+1"]),
+}
+
+EACH_DEFAULT = pytest.mark.parametrize(
+    ("name", "default"), [(name, default) for name, (default, _) in DEFAULTS.items()], ids=list(DEFAULTS)
+)
+EACH_ENDING = pytest.mark.parametrize("way", ["rollback", "control link", "session", "connection", "timeout"])
 
 
 def expected(name: str) -> list[str]:
-    """By 3.4; where none was given the retirement counts as an attempt (W1)."""
-    what = COUNTED if name == "absent" else BY_OUTCOME[name]
-    return ["m2"] if what == GONE else [what, "m2"]
+    """Return the expected queue contents. Without a default outcome, the delivery counts as failed."""
+    return [*DEFAULTS[name][1], "m2"]
 
 
-def end(stage: Stage, way: str) -> None:
-    if way == "rollback":
-        assert stage.control.roll_back(stage.txn) is None
-    elif way == "control link":
-        stage.control.detach()
-    elif way == "session":
-        stage.peer.session.end()
-        stage.scene.run()
-    elif way == "connection":
-        stage.peer.cut()
+def end(client: TxnClient, method: str) -> None:
+    if method == "rollback":
+        assert client.control.roll_back(client.txn) is None
+    elif method == "control link":
+        client.control.detach()
+    elif method == "session":
+        client.peer.session.end()
+        client.harness.run()
+    elif method == "connection":
+        client.peer.cut()
     else:
-        stage.scene.advance(11)
+        client.harness.advance(11)
 
 
-@WAYS
-@EACH
-def test_d1_a_settled_retirement_that_is_not_committed(way: str, name: str, default: DeliveryState | None) -> None:
-    stage = Stage(Scene({"policy": {"transaction_timeout": 10}}), "m1", "m2")
-    receiver, held = stage.taken(default_outcome=default)
-    receiver.dispose(held, in_transaction(stage.txn, ACCEPTED))
-    end(stage, way)
-    assert stage.left() == expected(name)
+@EACH_ENDING
+@EACH_DEFAULT
+def test_default_applies_to_uncommitted_settled_retirement(way: str, name: str, default: DeliveryState | None) -> None:
+    client = TxnClient(RecordingHarness({"policy": {"transaction_timeout": 10}}), "m1", "m2")
+    receiver, held = client.taken(default_outcome=default)
+    receiver.dispose(held, in_transaction(client.txn, ACCEPTED))
+    end(client, way)
+    assert client.remaining() == expected(name)
 
 
-@EACH
-def test_d1_a_settled_retirement_without_an_outcome_commits_the_default(
-    scene: Scene, name: str, default: DeliveryState | None
+@EACH_DEFAULT
+def test_commit_without_outcome_applies_the_default(
+    harness: RecordingHarness, name: str, default: DeliveryState | None
 ) -> None:
-    stage = Stage(scene, "m1", "m2")
-    receiver, held = stage.taken(default_outcome=default)
-    receiver.dispose(held, in_transaction(stage.txn, None))
-    assert stage.control.commit(stage.txn) is None
-    assert stage.left() == (["m1", "m2"] if name == "absent" else expected(name)), "W6: as released without one"
+    client = TxnClient(harness, "m1", "m2")
+    receiver, held = client.taken(default_outcome=default)
+    receiver.dispose(held, in_transaction(client.txn, None))
+    assert client.control.commit(client.txn) is None
+    assert client.remaining() == (["m1", "m2"] if name == "absent" else expected(name))
 
 
-@EACH
-def test_d1_presettled_acquisition_commits_the_default(scene: Scene, name: str, default: DeliveryState | None) -> None:
-    stage = Stage(scene, "m1", "m2")
-    stage.acquired(default_outcome=default, snd_settle_mode=1)
-    assert stage.control.commit(stage.txn) is None
-    assert stage.left() == (["m2"] if name == "absent" else expected(name)), "seed 000: absent removes"
-
-
-@EACH
-def test_t087_presettled_acquisition_rolled_back_is_back_whatever_the_default(
-    scene: Scene, name: str, default: DeliveryState | None
+@EACH_DEFAULT
+def test_presettled_acquisition_commits_the_default(
+    harness: RecordingHarness, name: str, default: DeliveryState | None
 ) -> None:
-    stage = Stage(scene, "m1", "m2")
-    stage.acquired(default_outcome=default, snd_settle_mode=1)
-    assert stage.control.roll_back(stage.txn) is None
-    assert stage.left() == ["m1", "m2"]
+    client = TxnClient(harness, "m1", "m2")
+    client.acquired(default_outcome=default, snd_settle_mode=1)
+    assert client.control.commit(client.txn) is None
+    assert client.remaining() == (["m2"] if name == "absent" else expected(name))
 
 
-@EACH
-def test_t088_an_acquisition_with_an_outcome_rolled_back_is_back_whatever_the_default(
-    scene: Scene, name: str, default: DeliveryState | None
+@EACH_DEFAULT
+def test_presettled_acquisition_rollback_ignores_the_default(
+    harness: RecordingHarness, name: str, default: DeliveryState | None
 ) -> None:
-    stage = Stage(scene, "m1", "m2")
-    receiver, held = stage.acquired(default_outcome=default)
-    receiver.dispose(held, in_transaction(stage.txn, ACCEPTED))
-    assert stage.control.roll_back(stage.txn) is None
-    assert [body.partition("+")[0] for body in stage.left()] == ["m1", "m2"]
+    client = TxnClient(harness, "m1", "m2")
+    client.acquired(default_outcome=default, snd_settle_mode=1)
+    assert client.control.roll_back(client.txn) is None
+    assert client.remaining() == ["m1", "m2"]
 
 
-@EACH
-def test_d4_unsettled_retirements_are_not_touched_by_it(scene: Scene, name: str, default: DeliveryState | None) -> None:
-    stage = Stage(scene, "m1", "m2")
-    receiver, held = stage.taken(default_outcome=default)
-    receiver.dispose(held, in_transaction(stage.txn, ACCEPTED), False)
-    assert stage.control.roll_back(stage.txn) is None
-    assert scene.depth() == (1, 1)
+@EACH_DEFAULT
+def test_accepted_acquisition_rollback_ignores_the_default(
+    harness: RecordingHarness, name: str, default: DeliveryState | None
+) -> None:
+    client = TxnClient(harness, "m1", "m2")
+    receiver, held = client.acquired(default_outcome=default)
+    receiver.dispose(held, in_transaction(client.txn, ACCEPTED))
+    assert client.control.roll_back(client.txn) is None
+    assert [body.partition("+")[0] for body in client.remaining()] == ["m1", "m2"]
+
+
+@EACH_DEFAULT
+def test_default_does_not_apply_to_unsettled_retirement(
+    harness: RecordingHarness, name: str, default: DeliveryState | None
+) -> None:
+    client = TxnClient(harness, "m1", "m2")
+    receiver, held = client.taken(default_outcome=default)
+    receiver.dispose(held, in_transaction(client.txn, ACCEPTED), False)
+    assert client.control.roll_back(client.txn) is None
+    assert harness.depth() == (1, 1)
     receiver.dispose(held, RELEASED)
-    assert stage.left() == ["m1", "m2"]
+    assert client.remaining() == ["m1", "m2"]
 
 
-def test_d1_undeliverable_here_keeps_it_from_this_link_and_from_no_other(scene: Scene) -> None:
-    stage = Stage(scene, "m1")
-    receiver, held = stage.taken(default_outcome=MODIFIED_FAILED_UNDELIVERABLE)
-    receiver.dispose(held, in_transaction(stage.txn, ACCEPTED))
-    assert stage.control.roll_back(stage.txn) is None
-    assert receiver.receive(5) == [] and stage.left() == ["m1+1"]
+def test_undeliverable_here_default_skips_only_that_link(harness: RecordingHarness) -> None:
+    client = TxnClient(harness, "m1")
+    receiver, held = client.taken(default_outcome=MODIFIED_FAILED_UNDELIVERABLE)
+    receiver.dispose(held, in_transaction(client.txn, ACCEPTED))
+    assert client.control.roll_back(client.txn) is None
+    assert receiver.receive(5) == [] and client.remaining() == ["m1+1"]
 
 
-def test_d1_rolled_back_retirements_count_towards_the_limit(scene: Scene) -> None:
-    """D5, D8: known to have been handed over, so attempts; the put-back that makes them the maximum dead-letters."""
-    scene.broker.declare_queue("q", max_delivery_attempts=3)
-    stage = Stage(scene, "m1")
-    receiver = stage.peer.receiver(default_outcome=MODIFIED_FAILED)
+def test_rollbacks_count_towards_the_delivery_limit(harness: RecordingHarness) -> None:
+    harness.broker.declare_queue("q", max_delivery_attempts=3)
+    client = TxnClient(harness, "m1")
+    receiver = client.peer.receiver(default_outcome=MODIFIED_FAILED)
     for attempt in range(3):
         receiver.flow(1)
-        receiver.dispose(receiver.take(), in_transaction(stage.txn, ACCEPTED))
-        assert stage.control.roll_back(stage.txn) is None
-        stage.txn = stage.control.declare()
-        assert scene.queue().depth == (1 if attempt < 2 else 0)
-    assert scene.bodies("DLQ") == ["m1"]
+        receiver.dispose(receiver.take(), in_transaction(client.txn, ACCEPTED))
+        assert client.control.roll_back(client.txn) is None
+        client.txn = client.control.declare()
+        assert harness.queue().depth == (1 if attempt < 2 else 0)
+    assert harness.bodies("DLQ") == ["m1"]
 
 
-def test_d8_a_browser_cannot_retire(scene: Scene) -> None:
-    """Nothing was acquired, so its dispositions, in a transaction or not, change nothing."""
-    stage = Stage(scene, "m1")
-    browser = stage.peer.receiver(credit=1, distribution_mode="copy", default_outcome=ACCEPTED)
-    browser.dispose(browser.take(), in_transaction(stage.txn, ACCEPTED))
-    assert stage.control.commit(stage.txn) is None
-    assert stage.left() == ["m1"]
+def test_browser_dispositions_have_no_effect(harness: RecordingHarness) -> None:
+    client = TxnClient(harness, "m1")
+    browser = client.peer.receiver(credit=1, distribution_mode="copy", default_outcome=ACCEPTED)
+    browser.dispose(browser.take(), in_transaction(client.txn, ACCEPTED))
+    assert client.control.commit(client.txn) is None
+    assert client.remaining() == ["m1"]
 
 
 OUTCOMES: dict[str, tuple[DeliveryState, list[str]]] = {
@@ -148,25 +158,24 @@ OUTCOMES: dict[str, tuple[DeliveryState, list[str]]] = {
 
 @pytest.mark.parametrize("name", OUTCOMES)
 @pytest.mark.parametrize("settled", [True, False], ids=["settled", "unsettled"])
-def test_t073_each_outcome_is_applied_by_the_commit_and_not_before(scene: Scene, name: str, settled: bool) -> None:
-    """Real brokers ignore a released in a transaction and leave the message stuck, or lose it."""
-    outcome, left = OUTCOMES[name]
-    stage = Stage(scene, "m1")
-    receiver, held = stage.taken()
-    receiver.dispose(held, in_transaction(stage.txn, outcome), settled)
-    assert scene.depth() == (0, 1) and stage.left() == []
-    assert stage.control.commit(stage.txn) is None
-    assert stage.left() == left
-    assert scene.depth() == (0, 0) or left
-    assert ("DLQ" in [view.name for view in scene.broker.queues()]) is (name == "rejected")
+def test_outcome_is_applied_only_on_commit(harness: RecordingHarness, name: str, settled: bool) -> None:
+    outcome, remaining = OUTCOMES[name]
+    client = TxnClient(harness, "m1")
+    receiver, held = client.taken()
+    receiver.dispose(held, in_transaction(client.txn, outcome), settled)
+    assert harness.depth() == (0, 1) and client.remaining() == []
+    assert client.control.commit(client.txn) is None
+    assert client.remaining() == remaining
+    assert harness.depth() == (0, 0) or remaining
+    assert ("DLQ" in [view.name for view in harness.broker.queues()]) is (name == "rejected")
 
 
 @pytest.mark.parametrize("name", OUTCOMES)
-def test_t074_and_none_of_it_by_a_rollback(scene: Scene, name: str) -> None:
-    stage = Stage(scene, "m1")
-    receiver, held = stage.taken()
-    receiver.dispose(held, in_transaction(stage.txn, OUTCOMES[name][0]), False)
-    assert stage.control.roll_back(stage.txn) is None
-    assert scene.depth() == (0, 1)
+def test_outcome_is_discarded_on_rollback(harness: RecordingHarness, name: str) -> None:
+    client = TxnClient(harness, "m1")
+    receiver, held = client.taken()
+    receiver.dispose(held, in_transaction(client.txn, OUTCOMES[name][0]), False)
+    assert client.control.roll_back(client.txn) is None
+    assert harness.depth() == (0, 1)
     receiver.dispose(held, RELEASED)
-    assert stage.left() == ["m1"]
+    assert client.remaining() == ["m1"]

@@ -1,4 +1,4 @@
-"""What a commit costs on the wire, client and broker together, by the frames in each direction (issue 4, speed)."""
+"""Round trips per commit between the client and the bundled broker."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.support.client.rig import Rig, encode
 from tests.support.protocol.frames import read
 
 
-class Counted:
-    """A transacted session at a broker; each exchange is one write of the client and all the broker says to it."""
+class RoundTripRecorder:
+    """A transacted session that records the frame names of each round trip."""
 
     def __init__(self) -> None:
         self.rig = Rig()
@@ -21,20 +21,20 @@ class Counted:
         self.consumer = self.rig.consumer(self.session)
         self.producer = self.rig.producer(self.session, "out")
         self.server = self.rig.pairs[-1][1]
-        self.said: list[list[str]] = []
-        self.heard: list[list[str]] = []
+        self.sent: list[list[str]] = []
+        self.received: list[list[str]] = []
 
     def exchange(self) -> None:
         data = self.core.take_output()
         self.server.receive(data)
         self.rig.broker.step()
-        back = self.server.take_output()
-        self.core.receive(back)
-        self.said.append([frame.name for frame in read(data)])
-        self.heard.append([frame.name for frame in read(back)])
+        reply = self.server.take_output()
+        self.core.receive(reply)
+        self.sent.append([frame.name for frame in read(data)])
+        self.received.append([frame.name for frame in read(reply)])
 
     def run(self, steps: Any) -> None:
-        """Run a procedure, with an exchange whenever it waits for what has not come yet."""
+        """Run a procedure, making a round trip whenever it blocks."""
         result = None
         try:
             while True:
@@ -46,37 +46,39 @@ class Counted:
             return
 
 
-def test_one_message_in_one_out_and_the_commit_are_one_round_trip() -> None:
-    here = Counted()
-    assert here.consumer.receive_now() is not None
-    assert here.producer.post(encode("r1"), None)
-    here.run(here.session.commit())
-    assert here.said == [["transfer", "disposition", "transfer", "transfer"]], "post, retirement, discharge, declare"
-    assert here.heard == [["disposition", "disposition"]], "the two answers"
-    assert here.core.take_output() == b"" and here.rig.broker.queue("out").depth == 1
-    assert here.rig.broker.queue("q").depth == 2
+def test_receive_send_and_commit_take_one_round_trip() -> None:
+    recorder = RoundTripRecorder()
+    assert recorder.consumer.receive_now() is not None
+    assert recorder.producer.post(encode("r1"), None)
+    recorder.run(recorder.session.commit())
+    assert recorder.sent == [["transfer", "disposition", "transfer", "transfer"]], (
+        "post, retirement, discharge, declare"
+    )
+    assert recorder.received == [["disposition", "disposition"]], "expected the responses to discharge and declare"
+    assert recorder.core.take_output() == b"" and recorder.rig.broker.queue("out").depth == 1
+    assert recorder.rig.broker.queue("q").depth == 2
 
 
 @pytest.mark.parametrize("count", [10, 100])
-def test_more_messages_are_more_frames_and_no_more_round_trips(count: int) -> None:
-    here = Counted()
+def test_many_sends_still_take_one_round_trip(count: int) -> None:
+    recorder = RoundTripRecorder()
     for number in range(count):
-        assert here.producer.post(encode(f"r{number}"), None)
-    here.run(here.session.commit())
-    assert len(here.said) == 1 and here.said[0].count("transfer") == count + 2
-    assert here.rig.broker.queue("out").depth == count
+        assert recorder.producer.post(encode(f"r{number}"), None)
+    recorder.run(recorder.session.commit())
+    assert len(recorder.sent) == 1 and recorder.sent[0].count("transfer") == count + 2
+    assert recorder.rig.broker.queue("out").depth == count
 
 
-def test_an_empty_transaction_costs_nothing() -> None:
-    here = Counted()
-    here.run(here.session.commit())
-    here.run(here.session.rollback())
-    assert here.said == [] and here.core.take_output() == b""
+def test_empty_transaction_takes_no_round_trip() -> None:
+    recorder = RoundTripRecorder()
+    recorder.run(recorder.session.commit())
+    recorder.run(recorder.session.rollback())
+    assert recorder.sent == [] and recorder.core.take_output() == b""
 
 
-def test_a_rollback_without_messages_taken_is_one_round_trip_too() -> None:
-    here = Counted()
-    assert here.producer.post(encode("r1"), None)
-    here.run(here.session.rollback())
-    assert here.said == [["transfer", "transfer", "transfer"]]
-    assert here.rig.broker.queue("out").depth == 0
+def test_send_only_rollback_takes_one_round_trip() -> None:
+    recorder = RoundTripRecorder()
+    assert recorder.producer.post(encode("r1"), None)
+    recorder.run(recorder.session.rollback())
+    assert recorder.sent == [["transfer", "transfer", "transfer"]]
+    assert recorder.rig.broker.queue("out").depth == 0

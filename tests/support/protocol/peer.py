@@ -1,7 +1,7 @@
-"""A broker end that does as the test says, facing a client core: frames are recorded and told in short words.
+"""A scripted broker for testing the client core. It records each frame and a one-line summary of it.
 
-Nothing moves by itself: `Peer.run` steps a procedure of the client and carries the octets to and fro until it is done
-or nothing moves any more, in which case its time is over.
+There are no threads. `Peer.run` steps a client procedure and exchanges bytes until the procedure finishes. If
+neither side can make progress, the pending wait times out immediately.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from tests.support.protocol.frames import Frame, read
 
 
 class Peer:
-    """The far end of one client connection."""
+    """A client core and the broker end of its connection."""
 
     def __init__(
         self,
@@ -45,28 +45,28 @@ class Peer:
         **options: Any,
     ) -> None:
         self.engine = Engine(server=True, container_id="peer", offered_capabilities=offers, properties=properties)
-        near = Engine(server=False, container_id=client_id or "client", backend=load_backend(None))
-        self.core = ClientConnection(near, ConnectionOptions(**options), lambda: 1_700_000_000.0, "peer")
+        local = Engine(server=False, container_id=client_id or "client", backend=load_backend(None))
+        self.core = ClientConnection(local, ConnectionOptions(**options), lambda: 1_700_000_000.0, "peer")
         self.core.client_id = client_id
         self.log: list[str] = []
         self.frames: list[Frame] = []
         self.messages: list[bytes] = []
         self.links: list[Link] = []
         self.coordinators: list[Link] = []
-        self._begun: dict[Any, Any] = {}
+        self._started: dict[Any, Any] = {}
         self.declared = 0
         self.answers_drains = True
         self.answers_declares = True
         self.answer: Callable[[bool], Any] | None = lambda fail: ACCEPTED
-        """What a discharge is answered with; None is no answer."""
+        """Returns the outcome for a discharge. None sends no response."""
         self.answer_attach: Callable[[Link], Any] = Link.attach
-        """What is done about an attach: by default it is granted as it was asked for."""
+        """Handles an attach. The default accepts it as requested."""
         self.answer_close: Callable[[Link], AmqpError | None] = lambda link: None
-        """The error that answers a detach."""
+        """Returns the error for the response to a detach."""
         self.run(self.core.open())
         self.core.start()
 
-    # -- moving ------------------------------------------------------------------------------------------------------
+    # --- Running procedures
 
     def pump(self) -> None:
         while True:
@@ -75,23 +75,23 @@ class Peer:
                 self._record(data)
                 self.engine.receive(data)
             self._react()
-            back = self.engine.take_output()
-            if back:
-                self.core.receive(back)
-            if not data and not back:
+            reply = self.engine.take_output()
+            if reply:
+                self.core.receive(reply)
+            if not data and not reply:
                 return
 
     def begin(self, steps: Any) -> Any:
-        """The first step of a procedure, without moving anything; `run` goes on with it."""
-        self._begun[steps] = next(steps)
+        """Run the first step of a procedure without exchanging bytes. `run` continues it."""
+        self._started[steps] = next(steps)
         return steps
 
     def run(self, steps: Any) -> Any:
         result, error = None, None
         while True:
             try:
-                if steps in self._begun:
-                    future, _ = self._begun.pop(steps)
+                if steps in self._started:
+                    future, _ = self._started.pop(steps)
                 else:
                     future, _ = steps.throw(error) if error is not None else steps.send(result)
             except StopIteration as stop:
@@ -103,19 +103,19 @@ class Peer:
             self.pump()
             result, error = None, None
             if not future.done():
-                error = OperationTimeoutError("nothing moves any more")
+                error = OperationTimeoutError("neither side can make progress")
             elif future.exception() is not None:
                 error = future.exception()
             else:
                 result = future.result()
 
-    def told(self) -> list[str]:
-        """What the client said since the last call."""
+    def take_log(self) -> list[str]:
+        """Return summaries of the frames that the client sent since the last call."""
         self.pump()
-        told, self.log = self.log, []
-        return told
+        lines, self.log = self.log, []
+        return lines
 
-    # -- what the client does ----------------------------------------------------------------------------------------
+    # --- Client actions
 
     def session(self, mode: AcknowledgeMode = AcknowledgeMode.TRANSACTED) -> ClientSession:
         return self.run(self.core.create_session(mode))  # type: ignore[no-any-return]
@@ -131,18 +131,18 @@ class Peer:
         return producer
 
     def receive(self, consumer: ClientConsumer, count: int) -> list[bytes]:
-        got = []
+        received = []
         for _ in range(count):
             delivery = self.run(consumer.receive(None, wait=False))
             assert delivery is not None, "nothing in the buffer"
-            got.append(delivery.payload)
+            received.append(delivery.payload)
         self.pump()
-        return got
+        return received
 
-    # -- what this end does ------------------------------------------------------------------------------------------
+    # --- Broker actions
 
-    def give(self, count: int, first: int = 1) -> None:
-        """Send so many messages to the consumer as its credit allows."""
+    def enqueue(self, count: int, first: int = 1) -> None:
+        """Enqueue `count` messages and deliver as many as the credit allows."""
         self.messages += [message(number) for number in range(first, first + count)]
         self.pump()
 
@@ -197,14 +197,14 @@ class Peer:
         elif self.answer is not None:
             link.session.disposition(delivery, self.answer(control.fail), True)
 
-    # -- records -----------------------------------------------------------------------------------------------------
+    # --- Recording
 
     def _record(self, data: bytes) -> None:
         for frame in read(data):
             self.frames.append(frame)
-            self.log.append(self._say(frame))
+            self.log.append(self._summarise(frame))
 
-    def _say(self, frame: Frame) -> str:
+    def _summarise(self, frame: Frame) -> str:
         fields = frame.fields
         if frame.name == "transfer" and frame.payload[:3] == b"\x00\x53\x77" and b"\x53\x31" in frame.payload[:8]:
             return "declare"
@@ -213,25 +213,25 @@ class Peer:
         if frame.name == "flow":
             return "drain" if fields.get("drain") else f"credit {fields.get('link_credit')}"
         if frame.name == "disposition":
-            return f"{outcome_of(frame)} {span(fields)}"
+            return f"{outcome_of(frame)} {id_range(fields)}"
         return frame.name
 
 
-def span(fields: dict[str, Any]) -> str:
+def id_range(fields: dict[str, Any]) -> str:
     first, last = fields["first"], fields.get("last")
     return str(first) if last is None or last == first else f"{first}-{last}"
 
 
 def outcome_of(frame: Frame) -> str:
-    """`accepted`, `released`, `failed`, and `accepted in txn-1`; `unsettled` where it is."""
+    """Summarise a disposition, for example as `failed` or `unsettled accepted in a transaction`."""
     name = str(frame.fields.get("state"))
     words = [word for word in ("accepted", "released", "rejected") if word in name]
     if "modified" in name:
         words.append("failed" if "True" in name or "true" in name else "modified")
-    said = words[0] if words else "nothing"
+    summary = words[0] if words else "nothing"
     if "transactional-state" in name or "txn" in name:
-        said += " in a transaction"
-    return said if frame.fields.get("settled") else f"unsettled {said}"
+        summary += " in a transaction"
+    return summary if frame.fields.get("settled") else f"unsettled {summary}"
 
 
 def message(number: int) -> bytes:

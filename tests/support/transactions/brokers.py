@@ -1,4 +1,4 @@
-"""Brokers that do it their own way, for the client to bear."""
+"""Scripted transaction coordinators for testing the client."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from jmsish.engine.native.link import Link
 from tests.support.protocol.peer import Peer
 
 
-class Broker(Peer):
-    """A peer whose coordinator answers as it is told."""
+class CoordinatorPeer(Peer):
+    """A broker whose coordinator has configurable responses."""
 
     control_credit = 100
     capabilities: tuple[str, ...] = ("amqp:local-transactions",)
@@ -28,9 +28,9 @@ class Broker(Peer):
             super()._attached(link)
             return
         self.coordinators.append(link)
-        self._take_control(link)
+        self._attach_control_link(link)
 
-    def _take_control(self, link: Link) -> None:
+    def _attach_control_link(self, link: Link) -> None:
         link.attach(target=Coordinator(self.capabilities))
         link.flow(self.control_credit)
 
@@ -41,44 +41,44 @@ class Broker(Peer):
         command = decode_control(delivery.payload)
         if isinstance(command, Declare):
             self.commands.append("declare")
-            answer = self.declare_answer
-            if answer == "declared":
+            response = self.declare_answer
+            if response == "declared":
                 self.declared += 1
-                answer = Declared(b"txn-%d" % self.declared)
+                response = Declared(b"txn-%d" % self.declared)
         else:
             self.commands.append("rollback" if command.fail else "commit")
-            answer = self.discharge_answer
-        if answer is not None and not link.muted:
-            link.session.disposition(delivery, answer, self.settles)
+            response = self.discharge_answer
+        if response is not None and not link.muted:
+            link.session.disposition(delivery, response, self.settles)
         if self.detach_after_discharge and not isinstance(command, Declare):
-            link.detach(closed=True, error=AmqpError("amqp:internal-error", "tired"))
+            link.detach(closed=True, error=AmqpError("amqp:internal-error", "coordinator failed"))
         elif link.credit == 0:
             link.flow(self.control_credit)
 
 
-class BrokerJ(Broker):
-    """Qpid Broker-J: an empty coordinator, and one credit after each command."""
+class BrokerJ(CoordinatorPeer):
+    """Like Qpid Broker-J: advertises no capabilities and grants one credit per command."""
 
     control_credit = 1
     capabilities = ()
 
 
-class Grudging(Broker):
-    """A coordinator that has these capabilities and no others."""
+class CapabilitiesPeer(CoordinatorPeer):
+    """A coordinator with exactly the given capabilities."""
 
     def __init__(self, capabilities: tuple[str, ...]) -> None:
         self.capabilities = capabilities
         super().__init__()
 
 
-class Silent(Broker):
-    """One that declares, and answers no discharge until it is told to."""
+class SilentCoordinator(CoordinatorPeer):
+    """Responds to the first declare, then stays silent until `resume` is called."""
 
     def __init__(self) -> None:
         super().__init__()
         self.discharge_answer = None
 
-    def answers(self) -> None:
+    def resume(self) -> None:
         self.discharge_answer = ACCEPTED
 
     def _delivered(self, link: Link, delivery: Any) -> None:
@@ -86,15 +86,15 @@ class Silent(Broker):
         super()._delivered(link, delivery)
 
 
-class NoCoordinator(Broker):
-    """A broker that has no coordinator, and one of several ways to say so."""
+class NoCoordinator(CoordinatorPeer):
+    """A broker that refuses the control link in one of several ways."""
 
     def __init__(self, how: str, condition: str) -> None:
         self.how = how
         self.error = AmqpError(condition, "no such thing here")
         super().__init__()
 
-    def _take_control(self, link: Link) -> None:
+    def _attach_control_link(self, link: Link) -> None:
         if self.how == "session ended":
             link.session.end(self.error)
         elif self.how == "attach refused":

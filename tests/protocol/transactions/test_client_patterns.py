@@ -1,4 +1,4 @@
-"""Transactions as the broker bears them (scenarios G, 129 to 134, where another client or broker is described)."""
+"""The broker's handling of frame sequences that other clients, such as Qpid JMS, send in transactions."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ def world() -> World:
     return World()
 
 
-def test_s118_releases_after_the_detach_are_heard(world: World) -> None:
-    """Qpid JMS detaches first and releases what it has not read afterwards: nothing gains a count by it."""
+def test_release_after_detach_is_not_counted(world: World) -> None:
+    """Qpid JMS detaches first and then releases its prefetched messages."""
     peer = world.connect()
     peer.sender().send("m1", "m2", "m3")
     receiver = peer.receiver(credit=3)
@@ -26,8 +26,8 @@ def test_s118_releases_after_the_detach_are_heard(world: World) -> None:
     assert peer.receiver().drain() == ["m1", "m2", "m3"]
 
 
-def test_s119_m102_prefetched_messages_released_behind_the_rollback_are_in_order(world: World) -> None:
-    """What Qpid JMS does: drain, discharge(fail), released for the unread, credit."""
+def test_release_after_rollback_keeps_the_order(world: World) -> None:
+    """Qpid JMS drains, rolls back, releases its prefetched messages and then grants credit."""
     peer = world.connect()
     peer.sender().send("m1", "m2", "m3", "m4", "m5")
     controller = peer.controller()
@@ -41,7 +41,7 @@ def test_s119_m102_prefetched_messages_released_behind_the_rollback_are_in_order
     assert receiver.receive(credit=10) == ["m1+1", "m2+1", "m3", "m4", "m5"]
 
 
-def test_s129_a_disposition_in_a_transaction_after_the_link_has_gone(world: World) -> None:
+def test_acknowledgement_after_detach_commits(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
     sender.send("m1")
@@ -56,7 +56,7 @@ def test_s129_a_disposition_in_a_transaction_after_the_link_has_gone(world: Worl
     assert peer.receiver().drain() == ["m2"]
 
 
-def test_s130_a_rolled_back_retirement_is_available_again(world: World) -> None:
+def test_rolled_back_acknowledgement_requeues(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     controller = peer.controller()
@@ -70,14 +70,14 @@ def test_s130_a_rolled_back_retirement_is_available_again(world: World) -> None:
 
 
 @pytest.mark.parametrize("rejected_allowed", [True, False])
-def test_s131_an_unknown_id_in_a_discharge(world: World, rejected_allowed: bool) -> None:
+def test_unknown_id_in_a_discharge(world: World, rejected_allowed: bool) -> None:
     outcomes = ("amqp:accepted:list", "amqp:rejected:list") if rejected_allowed else ("amqp:accepted:list",)
     controller = world.connect().controller(outcomes=outcomes)
     assert controller.commit(b"made up") == UNKNOWN
     assert (controller.error is None) == rejected_allowed
 
 
-def test_s131_an_unknown_id_in_a_transfer(world: World) -> None:
+def test_unknown_id_in_a_transfer(world: World) -> None:
     peer = world.connect()
     peer.controller()
     sender = peer.sender()
@@ -86,7 +86,7 @@ def test_s131_an_unknown_id_in_a_transfer(world: World) -> None:
     assert world.queue().depth == 0
 
 
-def test_s131_an_unknown_id_in_a_disposition(world: World) -> None:
+def test_unknown_id_in_a_disposition(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1")
     peer.controller()
@@ -97,8 +97,8 @@ def test_s131_an_unknown_id_in_a_disposition(world: World) -> None:
 
 
 @pytest.mark.parametrize("settled", [True, False])
-def test_s132_s133_one_transaction_over_several_sessions_rolled_back(world: World, settled: bool) -> None:
-    """Settled accepts: 1 to 10 come again, in order.  Unsettled ones: they stay with their receivers until released."""
+def test_rollback_across_sessions_keeps_the_order(world: World, settled: bool) -> None:
+    """Settled deliveries are requeued. Unsettled ones stay with their receivers until released."""
     peer = world.connect()
     peer.sender().send(*[f"m{n}" for n in range(1, 12)])
     controller = peer.controller()
@@ -121,7 +121,7 @@ def test_s132_s133_one_transaction_over_several_sessions_rolled_back(world: Worl
     assert peer.receiver().drain() == [f"m{n}" for n in range(1, 11)]
 
 
-def test_s134_a_connection_lost_in_a_transaction_gives_everything_back(world: World) -> None:
+def test_connection_loss_rolls_back(world: World) -> None:
     peer = world.connect()
     peer.sender().send("m1", "m2")
     controller = peer.controller()

@@ -1,4 +1,4 @@
-"""What large and many transactions may cost; times are the bench's affair."""
+"""Memory use and size limit of transactions."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from tests.support.broker.world import World, in_transaction
 ROLLBACK = "amqp:transaction:rollback"
 
 
-def test_an_open_transaction_without_work_is_under_two_kilobytes() -> None:
+def test_empty_transaction_uses_under_two_kilobytes() -> None:
     assert weigh(2_000) < 2_000
 
 
-def test_a_transaction_that_grows_too_large_can_only_be_rolled_back() -> None:
-    """The one step of a discharge stays short for the others, and what is held stays bounded."""
+def test_oversized_transaction_cannot_commit() -> None:
+    """The limit bounds both memory and the time for which a discharge blocks other clients."""
     world = World({"policy": {"max_transaction_size": 10}})
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender()
-    for size, answer in ((10, None), (11, ROLLBACK)):
+    for size, response in ((10, None), (11, ROLLBACK)):
         txn = controller.declare()
         sender.send(*["m"] * size, state=in_transaction(txn), settled=True)
-        assert controller.commit(txn) == answer
+        assert controller.commit(txn) == response
     assert world.queue().depth == 10
     with pytest.raises(ValueError, match="max_transaction_size"):
         World({"policy": {"max_transaction_size": -1}})

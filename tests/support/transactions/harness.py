@@ -1,13 +1,13 @@
-"""A broker in memory, peers made of engines, and every frame between them on record."""
+"""An in-memory broker for transaction tests that records the frames it sends to each client."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from jmsish.codec import encode_string
-from jmsish.codec.transactions import ACCEPTED, Declared, Rejected, TransactionalState
+from jmsish.codec.transactions import Rejected, TransactionalState
 from jmsish.types import Symbol
-from tests.support.broker.world import Controller, Peer, Receiver, Sender, World, in_transaction, message, properties
+from tests.support.broker.world import Controller, Peer, Receiver, Sender, World, properties
 from tests.support.protocol.frames import Frame, Raw, composite, read
 
 ROLLBACK = "amqp:transaction:rollback"
@@ -17,16 +17,16 @@ ACCEPTED_ONLY = ("amqp:accepted:list",)
 SYMBOL_TXN_ID = Symbol("txn-id")
 
 
-class Scene(World):
-    """A world whose peers keep the frames they hear."""
+class RecordingHarness(World):
+    """Records the frames that each peer receives, and can inject raw frames."""
 
     def __init__(self, config: dict[str, Any] | None = None) -> None:
         super().__init__(config)
-        self.heard: dict[Peer, list[Frame]] = {}
+        self.received: dict[Peer, list[Frame]] = {}
 
     def connect(self, container_id: str | None = None, **options: Any) -> Peer:
         peer = super().connect(container_id, **options)
-        frames = self.heard[peer] = []
+        frames = self.received[peer] = []
         take_output = peer.connection.take_output
 
         def recorded() -> bytes:
@@ -38,31 +38,33 @@ class Scene(World):
         return peer
 
     def frames(self, peer: Peer, *names: str) -> list[Frame]:
-        """What the peer heard since the last call, of these kinds where some are named."""
-        heard = list(self.heard[peer])
-        self.heard[peer].clear()
-        return [frame for frame in heard if not names or frame.name in names]
+        """Return the frames that the peer received since the last call, optionally filtered by name."""
+        received = list(self.received[peer])
+        self.received[peer].clear()
+        return [frame for frame in received if not names or frame.name in names]
 
-    def say(self, peer: Peer, name: str, payload: bytes = b"", *, session: Any = None, **fields: Any) -> None:
-        """Write a frame by hand, wrong ones included, and let everybody answer."""
+    def send_frame(self, peer: Peer, name: str, payload: bytes = b"", *, session: Any = None, **fields: Any) -> None:
+        """Inject a frame, which may be invalid, and run until idle."""
         channel = (session or peer.session).channel
         peer.engine.write(channel, composite(name, **fields).octets + payload)
         self.run()
 
     def transfer(self, end: Sender | Controller, payload: bytes, *, number: int | None = None, **fields: Any) -> int:
-        """A transfer by hand on a link of ours; gives its delivery-id. ``number``: a further frame of that delivery."""
+        """Inject a transfer and return its delivery id. Pass `number` to continue an earlier delivery."""
         session = end.link.session
         if number is None:
             number = session.next_delivery_id
             session.next_delivery_id += 1
             fields = {"delivery_tag": b"tag-%d" % number, "message_format": 0, **fields}
-        session.remote_left -= 1  # else the engine would not know of this frame
-        self.say(end.peer, "transfer", payload, session=session, handle=end.link.handle, delivery_id=number, **fields)
+        session.remote_left -= 1  # Keep the engine's window accounting in step.
+        self.send_frame(
+            end.peer, "transfer", payload, session=session, handle=end.link.handle, delivery_id=number, **fields
+        )
         return number
 
 
 def states(frames: list[Frame], number: int) -> list[tuple[bool, Any]]:
-    """(settled, state) of each disposition among the frames that covers the delivery."""
+    """Return (settled, state) for each disposition that covers the delivery."""
     return [
         (bool(frame.settled), frame.state)
         for frame in frames
@@ -71,60 +73,54 @@ def states(frames: list[Frame], number: int) -> list[tuple[bool, Any]]:
 
 
 def state_of(txn_id: bytes | None, outcome: str | None = "accepted", **fields: Any) -> Raw:
-    """A transactional-state for a frame by hand."""
+    """Encode a transactional-state for an injected frame."""
     return composite(
         "transactional-state", txn_id=txn_id, outcome=None if outcome is None else composite(outcome, **fields)
     )
 
 
-class Stage:
-    """One peer with the usual: a control link, a transaction declared on it, and messages on the queue q."""
+class TxnClient:
+    """A client with a control link and a declared transaction. `bodies` are sent to queue `q` first."""
 
-    def __init__(self, scene: Scene, *bodies: str, **options: Any) -> None:
-        self.scene = scene
-        self.peer = scene.connect()
+    def __init__(self, harness: RecordingHarness, *bodies: str, **options: Any) -> None:
+        self.harness = harness
+        self.peer = harness.connect()
         if bodies:
             self.peer.sender().send(*bodies)
         self.control = self.peer.controller(**options)
         self.txn = self.control.declare()
 
     def taken(self, credit: int = 1, **options: Any) -> tuple[Receiver, list[Any]]:
-        """A receiver, and so many messages it has got."""
+        """Attach a receiver and return it with its deliveries."""
         receiver = self.peer.receiver(credit=credit, **options)
         return receiver, receiver.take()
 
     def acquired(self, credit: int = 1, **options: Any) -> tuple[Receiver, list[Any]]:
-        """A receiver, and so many messages acquired under the transaction."""
+        """Attach a receiver that acquires in the transaction, and return it with its deliveries."""
         receiver = self.peer.receiver(**options)
         receiver.flow(credit, properties={SYMBOL_TXN_ID: self.txn})
         return receiver, receiver.take()
 
-    def left(self, name: str = "q") -> list[str]:
-        """What anybody could get from a queue now."""
-        return self.scene.connect().receiver(name).drain()
+    def remaining(self, name: str = "q") -> list[str]:
+        """Drain a queue from a new connection and return the bodies."""
+        return self.harness.connect().receiver(name).drain()
 
 
 def condition_of(end: Any) -> str | None:
-    """The condition with which the broker detached a link, or None for one that is attached."""
+    """Return the condition of the broker's detach, or None if the link is attached."""
     if not end.detached:
         return None
     assert end.error is not None
     return str(end.error.condition)
 
 
-def rejected_with(answer: Any) -> str:
-    """The condition of an outcome that must be rejected."""
-    outcome = answer.outcome if isinstance(answer, TransactionalState) else answer
+def rejected_with(response: Any) -> str:
+    """Assert that the outcome is `rejected` and return its condition."""
+    outcome = response.outcome if isinstance(response, TransactionalState) else response
     assert isinstance(outcome, Rejected) and outcome.error is not None
     return outcome.error.condition
 
 
-__all__ = [
-    "ACCEPTED", "ACCEPTED_ONLY", "ROLLBACK", "TIMEOUT", "UNKNOWN_ID", "Declared", "Scene", "Stage", "condition_of",
-    "in_transaction", "message", "rejected_with", "state_of", "states",
-]  # fmt: skip
-
-
 def properties_to(address: str) -> bytes:
-    """A properties section that says where a message on an anonymous link goes."""
+    """Encode a properties section with only the `to` field."""
     return properties(b"\x40", b"\x40", encode_string(address))
