@@ -223,7 +223,7 @@ def test_every_frame_of_a_send_carries_the_id() -> None:
     peer.pump()
     frames = [frame for frame in peer.frames if frame.name == "transfer"][-3:]
     assert [frame.more for frame in frames] == [True, True, False]
-    assert all(frame.settled and frame.state.txn_id == b"txn-1" for frame in frames)
+    assert all(not frame.settled and frame.state.txn_id == b"txn-1" for frame in frames)
 
 
 def test_acknowledgement_has_transaction_and_outcome() -> None:

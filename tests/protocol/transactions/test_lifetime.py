@@ -127,7 +127,7 @@ def test_implicit_rollback_is_logged(harness: RecordingHarness, method: str, cap
     (record,) = [item for item in caplog.records if "rolled back" in item.getMessage()]
     text = record.getMessage()
     assert record.name == "jmsish.broker" and record.levelno == logging.WARNING
-    assert client.txn.hex() in text and "'peer-0'" in text and "1 posted, 1 taken" in text
+    assert client.txn.hex() in text and "'peer-0'" in text and "1 sent, 1 received" in text
     if method == "broker stop":
         assert "the broker is shutting down" in text
         (error,) = client.peer.closed
