@@ -193,10 +193,11 @@ class NodeRegistry:
 
     def dead_letter(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | str | None) -> None:
         """Move an acquired entry to the dead-letter queue. If it is already in that queue, drop it."""
+        # Copy before removing, so that an interrupt in between cannot lose a stored message.
+        self._move_to(queue, entry, queue.settings.dead_letter, reason, error)
         entry.state = ACQUIRED
         queue.archive(entry)
         queue.dead_lettered += 1
-        self._move_to(queue, entry, queue.settings.dead_letter, reason, error)
 
     def forward_expired(self, queue: Queue, entry: Entry) -> None:
         """Move an expired, already removed message to the expiry address, if there is one."""

@@ -55,6 +55,8 @@ class Operation:
     bodies: dict[int, Body] = field(default_factory=dict)
     """By the identity of the payload, so that a message routed to many queues is stored once."""
     completions: list[Completion] = field(default_factory=list)
+    needs_another_sync: bool = False
+    """Applying it recorded further changes, which its confirmation must wait for too."""
 
 
 @dataclass(slots=True)
@@ -228,6 +230,7 @@ class Journal:
 def _finish(operation: Operation, error: str | None) -> None:
     for completion in operation.completions:
         _call(completion, error)
+    operation.completions.clear()  # they refer back to it
 
 
 def _call(callback: Callable[[Any], None], result: object) -> None:

@@ -74,7 +74,7 @@ class OperationWriter:
             for work in enlistments:
                 work.commit(settlement)
             if any(isinstance(work.outcome, Modified) for work in decided):
-                connection.hold_output()  # the new delivery counts and annotations were only just recorded
+                operation.needs_another_sync = True  # for the new delivery counts and annotations
 
         operation.completions.append(apply)
         self._submit(connection, operation, posts, done)
@@ -108,6 +108,8 @@ class OperationWriter:
                 connection.end_waiting()
             for request in requests if error is None else ():
                 enqueue(*request)
+            if operation.needs_another_sync:
+                connection.hold_output()
             done(error)
             connection.touched()
 

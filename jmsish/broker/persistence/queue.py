@@ -12,7 +12,7 @@ from typing import Final
 
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
-from jmsish.broker.persistence.journal import Body, Journal
+from jmsish.broker.persistence.journal import Body, Journal, Operation
 from jmsish.broker.queues.entries import ACQUIRED, DEAD, Arrival, Block, Entry, History
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue, QueueHost
@@ -197,17 +197,19 @@ class StoredQueue(Queue):
         assert isinstance(destination, StoredQueue)
         arrival = destination._store(arrival, scheduled=scheduled)
         destination._reserve(arrival, 1)
-        operation.completions.append(partial(self._publish, destination, arrival))
+        operation.completions.append(partial(self._publish, operation, destination, arrival))
 
     def _reserve(self, arrival: Arrival, change: int) -> None:
         self.depth += change
         self.size += change * len(arrival.payload)
         self._account(arrival.history, change)
 
-    def _publish(self, destination: StoredQueue, arrival: Arrival, error: str | None) -> None:
+    def _publish(self, operation: Operation, destination: StoredQueue, arrival: Arrival, error: str | None) -> None:
         destination._reserve(arrival, -1)
         if error is None and not self.deleted:
-            self.add(arrival)  # moves the record if a redirect has begun or ended meanwhile
+            if destination is not self.destination:  # a redirect began or ended meanwhile, so the record moves
+                operation.needs_another_sync = True
+            self.add(arrival)
             return
         if isinstance(arrival.history, StoredHistory):
             if error is None:
