@@ -8,8 +8,8 @@ from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.freeze import Freeze
 from jmsish.broker.exchanges.gates import Gate
 from jmsish.codec import encode_string
-from jmsish.codec.transactions import ACCEPTED, Target
-from tests.support.broker.world import Peer, Sender, World, body_of, message, properties
+from jmsish.codec.transactions import Target
+from tests.support.broker.world import Peer, Sender, World, message, properties
 
 TYPES = ("direct", "topic", "fanout", "headers")
 ALL = {"x-match": "all"}
@@ -71,14 +71,14 @@ class Play(World):
         named = self.broker.nodes.exchanges.require(exchange)
         return self.freezes.write(named, action, owner, timeout=timeout).done
 
-    def binds(self, queue: str, key: str = "k", **options: Any) -> Any:
+    def submit_bind(self, queue: str, key: str = "k", **options: Any) -> Any:
         exchange = options.get("exchange", "x")
         return self.write(lambda: self.bind(exchange, queue, key), **options)
 
     def publisher(self, address: str | None = "x/k", peer: Peer | None = None, **options: Any) -> Sender:
         return (peer or self.connect()).sender(target=Target(address=address), **options)
 
-    def let_time_pass(self, seconds: float) -> None:
+    def advance_broker_clock(self, seconds: float) -> None:
         """Advance only the broker's clock, so that connections do not time out."""
         self.clock.now += seconds
         self.broker.tick(self.clock.now)
@@ -88,7 +88,7 @@ class Play(World):
         return not any(exchange.gate.closed for exchange in self.broker.nodes.exchanges)
 
 
-def partly(peer: Peer, size: int) -> bytes:
+def feed_partial(peer: Peer, size: int) -> bytes:
     """Feed the first ``size`` bytes of the peer's output to the broker and return the rest."""
     data = peer.engine.take_output()
     assert 0 < size < len(data)
@@ -100,7 +100,7 @@ def numbers(bodies: list[str]) -> list[int]:
     return [int(body.rpartition(":")[2]) for body in bodies]
 
 
-def of(publisher: str, bodies: list[str]) -> list[int]:
+def numbers_from(publisher: str, bodies: list[str]) -> list[int]:
     """Return the sequence numbers of one publisher's messages, in order."""
     return numbers([body for body in bodies if body.startswith(f"{publisher}:")])
 
@@ -110,4 +110,9 @@ def addressed(body: str, to: str) -> bytes:
     return message(body, properties=properties(b"\x40", b"\x40", encode_string(to)))
 
 
-__all__ = ["ACCEPTED", "ALL", "TYPES", "Play", "addressed", "body_of", "numbers", "of", "partly"]
+def fanout(**settings: Any) -> Play:
+    world = Play()
+    world.exchange(type="fanout", **settings)
+    world.queues("q")
+    world.bind("x", "q", "")
+    return world

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from jmsish.codec import NULL, encode_binary, encode_string
 from jmsish.sasl.negotiation import SaslClient
-from tests.support.broker.world import Peer, World
+from tests.support.broker.world import Peer, World, properties
 
 CONNECTION = ("amqp:resource-limit-exceeded", "connection disallowed by local policy")
 SESSION = ("amqp:resource-limit-exceeded", "session disallowed by local policy")
@@ -35,7 +36,7 @@ def config(vhost: dict[str, Any] | None = None, **settings: Any) -> dict[str, An
     return {"vhosts": {"$default": {"groups": {"all": group(**settings)}, **(vhost or {})}}}
 
 
-def world(vhost: dict[str, Any] | None = None, **settings: Any) -> World:
+def policy_world(vhost: dict[str, Any] | None = None, **settings: Any) -> World:
     return World(config(vhost, **settings))
 
 
@@ -58,3 +59,21 @@ def is_let_in(peer: Peer) -> bool:
     assert peer.engine.remote is not None and peer.engine.remote.properties is not None
     assert peer.engine.remote.properties["amqp:connection-establishment-failed"] is True
     return False
+
+
+def denial_counts(world: World) -> tuple[int, int, int, int]:
+    """Return the total of denied links, then the vhost's denied sessions, senders and receivers."""
+    found = world.broker.denials.vhosts["$default"]
+    assert world.broker.denials.total_denials == world.broker.denials.links_denied + found.sessions_denied
+    return world.broker.denials.links_denied, found.sessions_denied, found.senders_denied, found.receivers_denied
+
+
+def to(address: str | None, user: str | None = None) -> bytes:
+    user_id = NULL if user is None else encode_binary(user.encode())
+    return properties(NULL, user_id, NULL if address is None else encode_string(address))
+
+
+class LinkRecorder:
+    error: Any = None
+    detached = False
+    arrived: list[Any] = []

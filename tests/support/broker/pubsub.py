@@ -5,9 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish.broker import SubscriptionView
+from jmsish.codec import NULL, encode_string
 from jmsish.codec.transactions import Source, Target
 from jmsish.types import Described, Symbol, ULong
-from tests.support.broker.world import ALL_OUTCOMES, End, Peer, Receiver, Sender, World
+from tests.support.broker.world import (
+    ALL_OUTCOMES,
+    End,
+    Peer,
+    Receiver,
+    Sender,
+    World,
+    message,
+    properties,
+)
 
 SELECTOR_CODE, NO_LOCAL_CODE = ULong(0x0000468C00000004), ULong(0x0000468C00000003)
 
@@ -20,7 +30,7 @@ def no_local(value: Any = "NoLocalFilter{}", descriptor: Any = NO_LOCAL_CODE) ->
     return {Symbol("no-local"): Described(descriptor, value)}
 
 
-class Named(Receiver):
+class NamedReceiver(Receiver):
     """A receiver with an explicit link name."""
 
     def __init__(self, peer: Peer, session: Any, name: str, options: dict[str, Any]) -> None:
@@ -40,7 +50,7 @@ def attach(
     if name is None:
         receiver = Receiver(peer, session or peer.session, None, options)
     else:
-        receiver = Named(peer, session or peer.session, name, options)
+        receiver = NamedReceiver(peer, session or peer.session, name, options)
     peer.world.run()
     if credit and not receiver.detached:
         receiver.flow(credit)
@@ -62,20 +72,20 @@ def durable(peer: Peer, name: str = "sub", topic: str = "news", **options: Any) 
 
 
 def shared(
-    peer: Peer, name: str = "sub|volatile1", topic: str = "news", *, to_all: bool = False, **options: Any
+    peer: Peer, name: str = "sub|volatile1", topic: str = "news", *, is_global: bool = False, **options: Any
 ) -> Receiver:
     """Attach to a shared non-durable subscription. Clients without a client id use global ones."""
-    return subscriber(peer, topic, name=name, capabilities=_shared_capabilities(to_all), **options)
+    return subscriber(peer, topic, name=name, capabilities=_shared_capabilities(is_global), **options)
 
 
 def shared_durable(
-    peer: Peer, name: str = "sub", topic: str = "news", *, to_all: bool = False, **options: Any
+    peer: Peer, name: str = "sub", topic: str = "news", *, is_global: bool = False, **options: Any
 ) -> Receiver:
-    return durable(peer, name, topic, capabilities=_shared_capabilities(to_all), **options)
+    return durable(peer, name, topic, capabilities=_shared_capabilities(is_global), **options)
 
 
-def _shared_capabilities(to_all: bool) -> tuple[str, ...]:
-    return ("topic", "shared", "global") if to_all else ("topic", "shared")
+def _shared_capabilities(is_global: bool) -> tuple[str, ...]:
+    return ("topic", "shared", "global") if is_global else ("topic", "shared")
 
 
 class LookupLink(Receiver):
@@ -87,8 +97,8 @@ class LookupLink(Receiver):
         self.link = session.receiver(name, source=None, target=Target(), context=self, desired_capabilities=desired)
 
 
-def look_up(peer: Peer, name: str = "sub", *, to_all: bool = False, session: Any = None) -> LookupLink:
-    lookup = LookupLink(peer, session or peer.session, name, ("shared", "global") if to_all else ())
+def look_up(peer: Peer, name: str = "sub", *, is_global: bool = False, session: Any = None) -> LookupLink:
+    lookup = LookupLink(peer, session or peer.session, name, ("shared", "global") if is_global else ())
     peer.world.run()
     return lookup
 
@@ -97,7 +107,7 @@ def publisher(peer: Peer, topic: str = "news", **options: Any) -> Sender:
     return peer.sender(target=Target(address=topic, capabilities=("topic",)), **options)
 
 
-def only(world: World) -> SubscriptionView:
+def only_subscription(world: World) -> SubscriptionView:
     """Return the broker's only subscription."""
     (view,) = world.broker.subscriptions()
     return view
@@ -106,3 +116,18 @@ def only(world: World) -> SubscriptionView:
 def condition(end: Any) -> str | None:
     """Return the error condition that the link was detached with, if any."""
     return end.error.condition if end.detached and end.error is not None else None
+
+
+def send_one(sender: Any, body: str, **parts: Any) -> list[Any]:
+    """Send a message with the given sections and return its delivery states."""
+    outcomes: list[Any] = sender.transfer(message(body, **parts))
+    sender.world.run()
+    return outcomes
+
+
+def subject(text: str) -> bytes:
+    return properties(NULL, NULL, NULL, encode_string(text))
+
+
+def applied_filters(receiver: Receiver) -> dict[Any, Any]:
+    return dict(receiver.link.remote_source.filter or {})

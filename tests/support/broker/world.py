@@ -8,7 +8,7 @@ from typing import Any
 
 from jmsish.broker import QueueView
 from jmsish.broker.emulation.broker import create_broker
-from jmsish.codec import encode_described, encode_list, encode_string, encode_ulong
+from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.message import Header, encode_header, split_header
 from jmsish.codec.transactions import (
     ACCEPTED,
@@ -363,6 +363,3 @@ def described(delivery: Any) -> str:
     count = count_of(delivery.payload)
     body = body_of(delivery.payload)
     return f"{body}+{count}" if count else body
-
-
-__all__ = ["Clock", "Controller", "Peer", "Receiver", "Sender", "World", "encode_ulong"]

@@ -28,8 +28,8 @@ from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.message.selectors import MAX_SCANNED_BYTES
 from jmsish.codec.transactions import ACCEPTED, CONTROL_LIMIT, AmqpError, Modified, Rejected, Target
 from jmsish.types import Described, Int, Symbol, ULong
+from tests.support.broker.management import manage, request
 from tests.support.broker.world import Peer, Receiver, Sender, World, in_transaction, message
-from tests.unit.broker.test_management import ask, request
 
 LIMIT = "amqp:resource-limit-exceeded"
 SELECTOR = Symbol("jms-selector")
@@ -118,7 +118,7 @@ def test_annotating_default_outcome_limits_unsettled() -> None:
     assert world.depth() == (MAX_UNSETTLED_WITH_ANNOTATIONS + 10, 0)
 
 
-# --- rejections
+# --- Rejections
 
 
 def test_dead_letter_error_text_is_truncated() -> None:
@@ -160,7 +160,7 @@ def test_close_finishes_pending_dead_lettering() -> None:
     assert world.queue("DLQ").depth == count
 
 
-# --- selectors
+# --- Selectors
 
 
 @pytest.mark.parametrize(
@@ -186,7 +186,7 @@ def test_binding_with_oversized_selector_is_rejected() -> None:
     world = World()
     world.broker.declare_queue("q")
     arguments = {"x-filter-jms-selector": " OR ".join(["a=1"] * 2000)}
-    status, description, _ = ask(
+    status, description, _ = manage(
         world, "CREATE", "binding", {"exchange": "amq.topic", "queue": "q", "key": "k", "arguments": arguments}
     )
     assert status == 400 and f"the limit is {MAX_SELECTOR_SIZE}" in description
@@ -301,9 +301,9 @@ def test_oversized_annotations_are_rejected(address: str | None) -> None:
     sender = peer.sender(address)
     bare = encode_described(0x73, encode(["m", None, "q"])) + message("m")
     assert sender.send_octets(annotations_of(MAX_PREFIX_BYTES - 1000) + bare) == [ACCEPTED]
-    (answer,) = sender.send_octets(annotations_of(MAX_PREFIX_BYTES + 1000) + bare)
-    assert isinstance(answer, Rejected) and answer.error is not None
-    assert answer.error.condition == "amqp:decode-error" and f"limit is {MAX_PREFIX_BYTES}" in str(answer.error)
+    (outcome,) = sender.send_octets(annotations_of(MAX_PREFIX_BYTES + 1000) + bare)
+    assert isinstance(outcome, Rejected) and outcome.error is not None
+    assert outcome.error.condition == "amqp:decode-error" and f"limit is {MAX_PREFIX_BYTES}" in str(outcome.error)
     assert not sender.detached and world.queue().depth == 1
 
 
@@ -312,15 +312,15 @@ def test_duplicate_section_is_rejected(section: bytes) -> None:
     """A 10 MB message could otherwise make the broker parse a million sections."""
     sender = World().connect().sender()
     assert sender.send_octets(section + message("m")) == [ACCEPTED]
-    (answer,) = sender.send_octets(section * 2 + message("m"))
-    assert isinstance(answer, Rejected) and answer.error is not None
-    assert answer.error.condition == "amqp:decode-error"
+    (outcome,) = sender.send_octets(section * 2 + message("m"))
+    assert isinstance(outcome, Rejected) and outcome.error is not None
+    assert outcome.error.condition == "amqp:decode-error"
 
 
 def test_oversized_management_request_is_rejected() -> None:
     world = World()
     items = [{"queue": "q", "key": f"{number}"} for number in range(MAX_REQUEST_SIZE // 20)]
-    status, description, _ = ask(world, "REBIND", "exchange", {"add": items}, name="amq.topic")
+    status, description, _ = manage(world, "REBIND", "exchange", {"add": items}, name="amq.topic")
     assert status == 400 and f"the limit is {MAX_REQUEST_SIZE}" in description
 
 
@@ -337,7 +337,7 @@ def test_query_attribute_count_is_limited() -> None:
     """Every attribute adds a cell to the row of every entity."""
     world = World()
     for names, expected in ((["x"] * MAX_COLUMNS, 200), (["x"] * (MAX_COLUMNS + 1), 400)):
-        status, description, _ = ask(world, "QUERY", "org.amqp.management", {"attributeNames": names})
+        status, description, _ = manage(world, "QUERY", "org.amqp.management", {"attributeNames": names})
         assert status == expected
     assert f"the limit is {MAX_COLUMNS}" in description
 
@@ -431,7 +431,7 @@ def test_header_names_are_collected_lazily_and_once(world: World, monkeypatch: p
     for number in range(50):
         binding = {"exchange": "amq.match", "queue": "q", "key": f"{number}",
                    "arguments": {"x-match": "any", f"h{number}": 1}}  # fmt: skip
-        assert ask(world, "CREATE", "binding", binding)[0] == 201
+        assert manage(world, "CREATE", "binding", binding)[0] == 201
     assert not calls
     sender = world.connect().sender("amq.match")
     properties = encode_described(0x74, encode({"h7": 1}))

@@ -15,54 +15,60 @@ from jmsish.broker.exchanges.bindings import target_id
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.tables import MAX_CACHED_MATCHES, BindingTable
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
-from tests.support.broker.wiring import Wiring, bearing, names, put
+from tests.support.broker.topology import (
+    OVERLAPPING_PATTERNS,
+    TYPES,
+    Topology,
+    app_properties,
+    arguments_for,
+    headers_match,
+    names,
+    put,
+)
 from tests.support.broker.world import World
 from tests.support.effort import examples
-from tests.unit.broker.test_exchange_types import TYPES, arguments_for
-from tests.unit.broker.test_exchanges import FORKS
-from tests.unit.broker.test_headers_exchange import plainly
 
 
 @pytest.fixture
-def wiring() -> Wiring:
-    return Wiring()
+def topology() -> Topology:
+    return Topology()
 
 
 # --- Bind and unbind
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_bind_is_idempotent(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
+def test_bind_is_idempotent(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
     arguments = arguments_for(type)
-    assert wiring.bind(exchange, "q0", "k", arguments)
+    assert topology.bind(exchange, "q0", "k", arguments)
     table = exchange.table
-    assert not wiring.bind(exchange, "q0", "k", arguments)
+    assert not topology.bind(exchange, "q0", "k", arguments)
     assert exchange.table is table
     assert [bound.binding for bound in table] == [Binding("x", "q0", "k", arguments)]
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_unbind_reports_missing_binding(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
-    wiring.bind(exchange, "q0", "k", arguments_for(type))
-    assert not wiring.unbind(exchange, "q0", "other") and not wiring.unbind(exchange, "q1", "k")
-    assert wiring.unbind(exchange, "q0", "k")
-    assert not wiring.unbind(exchange, "q0", "k")
+def test_unbind_reports_missing_binding(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
+    topology.bind(exchange, "q0", "k", arguments_for(type))
+    assert not topology.unbind(exchange, "q0", "other") and not topology.unbind(exchange, "q1", "k")
+    assert topology.unbind(exchange, "q0", "k")
+    assert not topology.unbind(exchange, "q0", "k")
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_changing_arguments_requires_replace(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
+def test_changing_arguments_requires_replace(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
     plain = arguments_for(type)
     chosen = {**(plain or {}), "x-filter-jms-selector": "n = 1"}
-    wiring.bind(exchange, "q0", "k", plain)
+    topology.bind(exchange, "q0", "k", plain)
     with pytest.raises(ValueError, match="unbind it first, or pass replace"):
-        wiring.bind(exchange, "q0", "k", chosen)
+        topology.bind(exchange, "q0", "k", chosen)
     assert names(exchange, "k") == ["q0"]
-    assert wiring.bind(exchange, "q0", "k", chosen, replace=True)
-    assert not wiring.bind(exchange, "q0", "k", chosen, replace=True)
-    assert names(exchange, "k") == [] and names(exchange, "k", bearing(n=1)) == ["q0"]
+    assert topology.bind(exchange, "q0", "k", chosen, replace=True)
+    assert not topology.bind(exchange, "q0", "k", chosen, replace=True)
+    assert names(exchange, "k") == [] and names(exchange, "k", app_properties(n=1)) == ["q0"]
 
 
 def test_binding_is_immutable_value() -> None:
@@ -70,38 +76,38 @@ def test_binding_is_immutable_value() -> None:
     assert binding == Binding("x", "q", "k", {"x-match": "all"}) and hash(binding) == hash(Binding("x", "q", "k"))
     assert binding.kind == "queue" and Binding("x", "q", kind="exchange") != Binding("x", "q")
     with pytest.raises(AttributeError):
-        binding.key = "other"  # type: ignore[misc]
+        binding.key = "other"
 
 
-def test_bind_copies_arguments(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "headers")
+def test_bind_copies_arguments(topology: Topology) -> None:
+    exchange = topology.declare("x", "headers")
     arguments = {"x-match": "all", "a": 1}
-    wiring.bind(exchange, "q0", "k", arguments)
+    topology.bind(exchange, "q0", "k", arguments)
     arguments["a"] = 2
     (bound,) = exchange.table
     assert bound.binding.arguments == {"x-match": "all", "a": 1}
-    assert names(exchange, "", bearing(a=1)) == ["q0"]
+    assert names(exchange, "", app_properties(a=1)) == ["q0"]
 
 
 @pytest.mark.parametrize("type", TYPES)
 @pytest.mark.parametrize("key", [None, 5, b"k", ["k"]])
-def test_key_must_be_string(wiring: Wiring, type: str, key: Any) -> None:
-    exchange = wiring.declare("x", type)
+def test_key_must_be_string(topology: Topology, type: str, key: Any) -> None:
+    exchange = topology.declare("x", type)
     with pytest.raises(TypeError, match="the key of a binding must be a str"):
-        wiring.bind(exchange, "q0", key, arguments_for(type))
+        topology.bind(exchange, "q0", key, arguments_for(type))
     with pytest.raises(TypeError, match="the key of a binding must be a str"):
-        wiring.unbind(exchange, "q0", key)
+        topology.unbind(exchange, "q0", key)
     assert exchange.table.size == 0
 
 
-def test_deleted_node_cannot_be_bound(wiring: Wiring) -> None:
-    exchange, queue = wiring.declare("x", "fanout"), wiring.queues["q0"]
-    wiring.delete_queue("q0")
+def test_deleted_node_cannot_be_bound(topology: Topology) -> None:
+    exchange, queue = topology.declare("x", "fanout"), topology.queues["q0"]
+    topology.delete_queue("q0")
     with pytest.raises(InvalidDestinationError, match="the queue 'q0' was deleted"):
         exchange.bind(queue)
-    wiring.exchanges.remove(exchange)
+    topology.exchanges.remove(exchange)
     with pytest.raises(InvalidDestinationError, match="the exchange 'x' was deleted"):
-        wiring.bind(exchange, "q1")
+        topology.bind(exchange, "q1")
 
 
 # --- Rebind
@@ -112,8 +118,8 @@ def table_of(exchange: Exchange) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout"])
-def test_rebind_is_atomic(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
+def test_rebind_is_atomic(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
     exchange.rebind(add=[("q0", "a"), ("q1", "b")])
     before = exchange.table
     exchange.rebind(
@@ -125,16 +131,16 @@ def test_rebind_is_atomic(wiring: Wiring, type: str) -> None:
     assert sum(1 for _ in exchange.table) == exchange.table.size == 4
 
 
-def test_rebind_can_replace_arguments(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "direct")
-    wiring.bind(exchange, "q0", "a")
+def test_rebind_can_replace_arguments(topology: Topology) -> None:
+    exchange = topology.declare("x", "direct")
+    topology.bind(exchange, "q0", "a")
     exchange.rebind(add=[("q0", "a", {"x-filter-jms-selector": "n = 1"})], remove=[("q0", "a")])
-    assert names(exchange, "a") == [] and names(exchange, "a", bearing(n=1)) == ["q0"]
+    assert names(exchange, "a") == [] and names(exchange, "a", app_properties(n=1)) == ["q0"]
 
 
-def test_empty_rebind_keeps_table(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "direct")
-    wiring.bind(exchange, "q0", "a")
+def test_empty_rebind_keeps_table(topology: Topology) -> None:
+    exchange = topology.declare("x", "direct")
+    topology.bind(exchange, "q0", "a")
     table = exchange.table
     exchange.rebind()
     exchange.rebind(add=[("q0", "a")])
@@ -160,22 +166,22 @@ WRONG: list[tuple[str, Any, Any, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("item", "error", "words"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
-def test_invalid_item_aborts_rebind(wiring: Wiring, item: Any, error: Any, words: str) -> None:
-    exchange = wiring.declare("x", "topic")
+@pytest.mark.parametrize(("item", "error", "fragment"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
+def test_invalid_item_aborts_rebind(topology: Topology, item: Any, error: Any, fragment: str) -> None:
+    exchange = topology.declare("x", "topic")
     exchange.rebind(add=[("q0", "a"), ("q0", "b")])
-    table, where = exchange.table, dict(wiring.exchanges._by_target)
-    with pytest.raises(error, match=words):
+    table, where = exchange.table, dict(topology.exchanges._by_target)
+    with pytest.raises(error, match=fragment):
         exchange.rebind(add=[("q2", "a"), item, ("q3", "a")], remove=[("q0", "b")])
-    assert exchange.table is table and wiring.exchanges._by_target == where
+    assert exchange.table is table and topology.exchanges._by_target == where
     assert names(exchange, "a") == ["q0"] == names(exchange, "b")
 
 
 @pytest.mark.parametrize("item", [("q0", "c"), ("q1", "a"), Binding("x", "q0", "a", None, "exchange"), ("q0x", "a")])
-def test_removing_missing_binding_aborts_rebind(wiring: Wiring, item: Any) -> None:
-    wiring.declare("q0", "fanout")
-    exchange = wiring.declare("x", "topic")
-    wiring.bind(exchange, "q0", "a")
+def test_removing_missing_binding_aborts_rebind(topology: Topology, item: Any) -> None:
+    topology.declare("q0", "fanout")
+    exchange = topology.declare("x", "topic")
+    topology.bind(exchange, "q0", "a")
     table = exchange.table
     with pytest.raises((ValueError, InvalidDestinationError), match="q0|q1"):
         exchange.rebind(add=[("q2", "a")], remove=[item])
@@ -184,9 +190,9 @@ def test_removing_missing_binding_aborts_rebind(wiring: Wiring, item: Any) -> No
     assert exchange.table is table
 
 
-def test_uncommitted_changes_have_no_effect(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "direct")
-    wiring.bind(exchange, "q0", "a")
+def test_uncommitted_changes_have_no_effect(topology: Topology) -> None:
+    exchange = topology.declare("x", "direct")
+    topology.bind(exchange, "q0", "a")
     changes = exchange.changes()
     changes.add(("q1", "a"))
     changes.remove(("q0", "a"))
@@ -194,11 +200,11 @@ def test_uncommitted_changes_have_no_effect(wiring: Wiring) -> None:
     assert names(exchange, "a") == ["q0"]
 
 
-def test_commit_detects_concurrent_change(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "direct")
+def test_commit_detects_concurrent_change(topology: Topology) -> None:
+    exchange = topology.declare("x", "direct")
     changes = exchange.changes()
     changes.add(("q1", "a"))
-    wiring.bind(exchange, "q0", "a")
+    topology.bind(exchange, "q0", "a")
     with pytest.raises(RuntimeError, match="changed concurrently"):
         changes.commit()
     assert names(exchange, "a") == ["q0"]
@@ -208,150 +214,154 @@ def test_commit_detects_concurrent_change(wiring: Wiring) -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_queue_deletion_replaces_each_table_once(wiring: Wiring, type: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    exchanges = [wiring.declare(name, type) for name in ("x", "y")]
+def test_queue_deletion_replaces_each_table_once(
+    topology: Topology, type: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    exchanges = [topology.declare(name, type) for name in ("x", "y")]
     for exchange in exchanges:
         for number in range(300):
-            wiring.bind(exchange, "q0", f"k.{number}", arguments_for(type))
-        wiring.bind(exchange, "q1", "k.1", arguments_for(type))
+            topology.bind(exchange, "q0", f"k.{number}", arguments_for(type))
+        topology.bind(exchange, "q1", "k.1", arguments_for(type))
     tables = [exchange.table for exchange in exchanges]
     replaced: list[BindingTable] = []
     monkeypatch.setattr(BindingTable, "retire", lambda table: replaced.append(table))
-    wiring.delete_queue("q0")
+    topology.delete_queue("q0")
     assert replaced == tables and all(exchange.table.size == 1 for exchange in exchanges)
     assert names(exchanges[0], "k.1") == ["q1"]
     assert [table.size for table in tables] == [301, 301]
 
 
-def test_unbinding_one_key_keeps_the_other(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "topic")
-    wiring.bind(exchange, "q0", "a.#")
-    wiring.bind(exchange, "q0", "#.a")
-    wiring.unbind(exchange, "q0", "a.#")
+def test_unbinding_one_key_keeps_the_other(topology: Topology) -> None:
+    exchange = topology.declare("x", "topic")
+    topology.bind(exchange, "q0", "a.#")
+    topology.bind(exchange, "q0", "#.a")
+    topology.unbind(exchange, "q0", "a.#")
     assert names(exchange, "a") == ["q0"] and names(exchange, "a.b") == []
     # The reverse index must still list the queue.
-    wiring.delete_queue("q0")
-    assert exchange.table.size == 0 and wiring.exchanges._by_target == {}
+    topology.delete_queue("q0")
+    assert exchange.table.size == 0 and topology.exchanges._by_target == {}
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_unbind_frees_all_state(wiring: Wiring, type: str) -> None:
+def test_unbind_frees_all_state(topology: Topology, type: str) -> None:
     """Trie nodes, caches and the reverse index are freed (compare QPID-3403 and QPID-7679)."""
-    exchange = wiring.declare("x", type)
+    exchange = topology.declare("x", type)
     for number in range(100):
-        wiring.bind(exchange, f"q{number % 10}", f"k.{number}.*", arguments_for(type))
-        names(exchange, f"k.{number}.x", bearing(a=number))
+        topology.bind(exchange, f"q{number % 10}", f"k.{number}.*", arguments_for(type))
+        names(exchange, f"k.{number}.x", app_properties(a=number))
     for number in range(100):
-        wiring.unbind(exchange, f"q{number % 10}", f"k.{number}.*")
+        topology.unbind(exchange, f"q{number % 10}", f"k.{number}.*")
     table = exchange.table
     assert table.size == 0 and not table.cache and list(table) == [] and not table._targets.size
-    assert getattr(table, "is_empty", True) and wiring.exchanges._by_target == {}
+    assert getattr(table, "is_empty", True) and topology.exchanges._by_target == {}
 
 
-def test_unbinding_overlapping_patterns_empties_trie(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "topic")
-    for number, pattern in enumerate(FORKS):
-        wiring.queue(f"p{number}")
-        wiring.bind(exchange, f"p{number}", pattern)
-    order = list(enumerate(FORKS))
+def test_unbinding_overlapping_patterns_empties_trie(topology: Topology) -> None:
+    exchange = topology.declare("x", "topic")
+    for number, pattern in enumerate(OVERLAPPING_PATTERNS):
+        topology.queue(f"p{number}")
+        topology.bind(exchange, f"p{number}", pattern)
+    order = list(enumerate(OVERLAPPING_PATTERNS))
     random.Random(4616).shuffle(order)
     while order:
         for key in ("a.b.c.d", "a", "d", "d.a", "", "a.c.x", "x.b"):
             assert names(exchange, key) == sorted(f"p{number}" for number, pattern in order if matches(pattern, key))
         number, pattern = order.pop()
-        assert wiring.unbind(exchange, f"p{number}", pattern)
-    assert exchange.table.is_empty  # type: ignore[attr-defined]
+        assert topology.unbind(exchange, f"p{number}", pattern)
+    assert exchange.table.is_empty
 
 
-def test_commit_invalidates_route_cache(wiring: Wiring) -> None:
+def test_commit_invalidates_route_cache(topology: Topology) -> None:
     for type in TYPES:
-        exchange = wiring.declare(f"x{type}", type)
-        wiring.bind(exchange, "q0", "k", arguments_for(type))
+        exchange = topology.declare(f"x{type}", type)
+        topology.bind(exchange, "q0", "k", arguments_for(type))
         changes = exchange.changes()
-        changes.bind(wiring.queues["q1"], "k", None, arguments_for(type))
-        changes.unbind(wiring.queues["q0"], "k")
+        changes.bind(topology.queues["q1"], "k", None, arguments_for(type))
+        changes.unbind(topology.queues["q0"], "k")
         assert names(exchange, "k") == ["q0"]
         changes.commit()
         assert names(exchange, "k") == ["q1"]
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_route_cache_is_bounded(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
-    wiring.bind(exchange, "q0", "k", {"x-match": "any", "n": None} if type == "headers" else None)
+def test_route_cache_is_bounded(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
+    topology.bind(exchange, "q0", "k", {"x-match": "any", "n": None} if type == "headers" else None)
     for number in range(MAX_CACHED_MATCHES + 100):
-        exchange.route(f"{number}", bearing(n=number), 0, None)
+        exchange.route(f"{number}", app_properties(n=number), 0, None)
         assert len(exchange.table.cache) <= MAX_CACHED_MATCHES
 
 
-# --- exchanges bound to exchanges
+# --- Exchanges bound to exchanges
 
 
-def test_all_bound_exchanges_are_followed(wiring: Wiring) -> None:
-    outer = wiring.declare("outer", "fanout")
+def test_all_bound_exchanges_are_followed(topology: Topology) -> None:
+    outer = topology.declare("outer", "fanout")
     for number in range(5):
-        inner = wiring.declare(f"inner{number}", "fanout")
+        inner = topology.declare(f"inner{number}", "fanout")
         assert outer.bind(inner)
-        wiring.bind(inner, f"q{number}")
-    wiring.bind(outer, "q9")
+        topology.bind(inner, f"q{number}")
+    topology.bind(outer, "q9")
     assert names(outer) == ["q0", "q1", "q2", "q3", "q4", "q9"]
-    assert not outer.bind(wiring.exchanges.require("inner3"))
+    assert not outer.bind(topology.exchanges.require("inner3"))
 
 
-def test_chain_can_mix_exchange_types(wiring: Wiring) -> None:
-    topic, direct, headers = (wiring.declare(name, name) for name in ("topic", "direct", "headers"))
+def test_chain_can_mix_exchange_types(topology: Topology) -> None:
+    topic, direct, headers = (topology.declare(name, name) for name in ("topic", "direct", "headers"))
     topic.bind(direct, "a.#")
     direct.bind(headers, "a.b")
-    wiring.bind(headers, "q0", "", {"x-match": "all", "n": 1})
-    assert names(topic, "a.b", bearing(n=1)) == ["q0"]
-    assert names(topic, "a.b", bearing(n=2)) == names(topic, "a.c", bearing(n=1)) == names(topic, "b") == []
+    topology.bind(headers, "q0", "", {"x-match": "all", "n": 1})
+    assert names(topic, "a.b", app_properties(n=1)) == ["q0"]
+    assert (
+        names(topic, "a.b", app_properties(n=2)) == names(topic, "a.c", app_properties(n=1)) == names(topic, "b") == []
+    )
 
 
-def test_multiple_paths_deliver_one_copy(wiring: Wiring) -> None:
-    outer = wiring.declare("outer", "fanout")
+def test_multiple_paths_deliver_one_copy(topology: Topology) -> None:
+    outer = topology.declare("outer", "fanout")
     for number in range(3):
-        inner = wiring.declare(f"inner{number}", "topic")
+        inner = topology.declare(f"inner{number}", "topic")
         outer.bind(inner)
-        wiring.bind(inner, "q0", "#")
-        wiring.bind(inner, "q0", "*")
-    wiring.bind(outer, "q0")
+        topology.bind(inner, "q0", "#")
+        topology.bind(inner, "q0", "*")
+    topology.bind(outer, "q0")
     assert put(outer, "m1", "k") == ["q0"]
-    assert wiring.queues["q0"].depth == 1
+    assert topology.queues["q0"].depth == 1
 
 
 @pytest.mark.parametrize("length", [1, 2, 3, 10])
-def test_cycles_terminate(wiring: Wiring, length: int) -> None:
-    cycle = [wiring.declare(f"x{number}", "fanout") for number in range(length)]
+def test_cycles_terminate(topology: Topology, length: int) -> None:
+    cycle = [topology.declare(f"x{number}", "fanout") for number in range(length)]
     for number, exchange in enumerate(cycle):
         assert exchange.bind(cycle[(number + 1) % length])
-        wiring.bind(exchange, f"q{number}")
+        topology.bind(exchange, f"q{number}")
     for exchange in cycle:
         assert names(exchange) == [f"q{number}" for number in range(length)]
     assert all(exchange.received == length for exchange in cycle)
 
 
-def test_chain_can_exceed_recursion_limit(wiring: Wiring) -> None:
-    chain = [wiring.declare(f"x{number}", "fanout") for number in range(3000)]
+def test_chain_can_exceed_recursion_limit(topology: Topology) -> None:
+    chain = [topology.declare(f"x{number}", "fanout") for number in range(3000)]
     for exchange, following in zip(chain, chain[1:], strict=False):
         exchange.bind(following)
-    wiring.bind(chain[-1], "q0")
-    assert names(chain[0]) == ["q0"] and chain[0].reachable_queues("") == (wiring.queues["q0"],)
+    topology.bind(chain[-1], "q0")
+    assert names(chain[0]) == ["q0"] and chain[0].reachable_queues("") == (topology.queues["q0"],)
 
 
-def test_selector_on_exchange_binding(wiring: Wiring) -> None:
-    outer, inner = wiring.declare("outer", "fanout"), wiring.declare("inner", "fanout")
+def test_selector_on_exchange_binding(topology: Topology) -> None:
+    outer, inner = topology.declare("outer", "fanout"), topology.declare("inner", "fanout")
     outer.bind(inner, "", None, {"x-filter-jms-selector": "n > 1"})
-    wiring.bind(inner, "q0")
-    assert names(outer, "", bearing(n=2)) == ["q0"] and names(outer, "", bearing(n=1)) == []
+    topology.bind(inner, "q0")
+    assert names(outer, "", app_properties(n=2)) == ["q0"] and names(outer, "", app_properties(n=1)) == []
     assert (inner.received, outer.dropped) == (1, 1)
     assert outer.require_binding(target_id(inner), "").matched == 1
 
 
-def test_counters_along_chain(wiring: Wiring) -> None:
-    outer, inner, idle = (wiring.declare(name, "direct") for name in ("outer", "inner", "idle"))
+def test_counters_along_chain(topology: Topology) -> None:
+    outer, inner, idle = (topology.declare(name, "direct") for name in ("outer", "inner", "idle"))
     outer.bind(inner, "k")
     outer.bind(idle, "k")
-    wiring.bind(inner, "q0", "k")
+    topology.bind(inner, "q0", "k")
     assert names(outer, "k", b"12345") == ["q0"]
     assert [(each.received, each.routed, each.dropped, each.rejected) for each in (outer, inner, idle)] == [
         (1, 1, 0, 0), (1, 1, 0, 0), (1, 0, 1, 0),
@@ -359,13 +369,13 @@ def test_counters_along_chain(wiring: Wiring) -> None:
     assert inner.received_bytes == 5
 
 
-def test_inner_exchange_uses_its_own_alternate(wiring: Wiring) -> None:
-    rest = wiring.declare("rest", "fanout")
-    wiring.bind(rest, "q9")
-    outer, inner = wiring.declare("outer", "fanout"), wiring.declare("inner", "direct", alternate="rest")
+def test_inner_exchange_uses_its_own_alternate(topology: Topology) -> None:
+    rest = topology.declare("rest", "fanout")
+    topology.bind(rest, "q9")
+    outer, inner = topology.declare("outer", "fanout"), topology.declare("inner", "direct", alternate="rest")
     outer.bind(inner)
-    wiring.bind(outer, "q0")
-    wiring.bind(inner, "q1", "k")
+    topology.bind(outer, "q0")
+    topology.bind(inner, "q1", "k")
     assert names(outer, "k") == ["q0", "q1"] and names(outer, "other") == ["q0", "q9"]
 
 
@@ -398,12 +408,12 @@ def test_unbound_exchange_is_not_followed(world: World) -> None:
 
 def test_binding_unknown_node_fails(world: World) -> None:
     view = world.broker.exchange("amq.direct")
-    for call, words in (
+    for call, fragment in (
         (lambda: view.bind("none"), "no queue 'none'"), (lambda: view.unbind("none"), "no queue 'none'"),
         (lambda: view.bind_exchange("none"), "no exchange 'none'"),
         (lambda: view.unbind_exchange("none"), "no exchange 'none'"),
     ):  # fmt: skip
-        with pytest.raises(InvalidDestinationError, match=words):
+        with pytest.raises(InvalidDestinationError, match=fragment):
             call()
     assert [queue.name for queue in world.broker.queues()] == []
 
@@ -476,7 +486,7 @@ class Model:
         kind = self.types[exchange]
         if kind == "headers":
             mode = arguments.pop("x-match")
-            return plainly(mode, arguments, properties)
+            return headers_match(mode, arguments, properties)
         return kind == "fanout" or (key == bound_key if kind == "direct" else matches(bound_key, key))
 
 
@@ -504,11 +514,11 @@ class ModelChecker:
     """Applies each operation to both the real exchanges and the model."""
 
     def __init__(self, types: list[str], alternates: dict[str, str]) -> None:
-        self.wiring = Wiring(3)
+        self.topology = Topology(3)
         self.model = Model(dict(zip(exchange_names, types, strict=True)), alternates)
-        self.exchanges = {name: self.wiring.declare(name, type) for name, type in self.model.types.items()}
+        self.exchanges = {name: self.topology.declare(name, type) for name, type in self.model.types.items()}
         for name, alternate in alternates.items():
-            self.wiring.declare(name, self.model.types[name], alternate=alternate)
+            self.topology.declare(name, self.model.types[name], alternate=alternate)
 
     def to_binding(self, exchange: str, item: Any) -> Binding:
         (kind, target), key, plain, criteria = item
@@ -551,8 +561,8 @@ class ModelChecker:
         self.model.bound = after
 
     def delete(self, queue: str) -> None:
-        self.wiring.delete_queue(queue)
-        self.wiring.queue(queue)
+        self.topology.delete_queue(queue)
+        self.topology.queue(queue)
         self.model.bound = {each: args for each, args in self.model.bound.items() if each[1:3] != ("queue", queue)}
 
     def identity(self, binding: Binding) -> Identity:
@@ -567,7 +577,7 @@ class ModelChecker:
                 for properties in PROPERTIES:
                     expected = self.model.route(name, key, properties)
                     for _ in range(2):  # uncached, then cached
-                        assert names(exchange, key, bearing(properties)) == expected
+                        assert names(exchange, key, app_properties(properties)) == expected
             assert exchange.table.size == len(list(exchange.table))
         found = {
             (each.binding.exchange, each.binding.kind, each.binding.queue, each.binding.key)
@@ -595,17 +605,17 @@ def test_routing_matches_model(types: list[str], alternates: dict[str, str], seq
             changes.remove(bound.binding)
         changes.commit()
         assert exchange.table.size == 0 and getattr(exchange.table, "is_empty", True)
-    assert checker.wiring.exchanges._by_target == {}
+    assert checker.topology.exchanges._by_target == {}
 
 
 @pytest.mark.parametrize("type", TYPES)
 def test_long_random_history_matches_model(type: str) -> None:
-    chance = random.Random(9698)
+    rng = random.Random(9698)
     checker = ModelChecker([type, "fanout", "fanout"], {})
     for number in range(400):
-        (kind, target), key = ("queue", f"q{chance.randrange(3)}"), chance.choice(PATTERNS)
-        item = ((kind, target), key, chance.choice([None, SELECTED]), chance.choice(CRITERIA))
-        if chance.random() < 0.6:
+        (kind, target), key = ("queue", f"q{rng.randrange(3)}"), rng.choice(PATTERNS)
+        item = ((kind, target), key, rng.choice([None, SELECTED]), rng.choice(CRITERIA))
+        if rng.random() < 0.6:
             checker.bind("x0", item, True)
         else:
             checker.unbind("x0", item)
@@ -635,19 +645,21 @@ REPORTS = [
 ]
 
 
-@pytest.mark.parametrize(("pattern", "key", "wanted"), [row[1:] for row in REPORTS], ids=[row[0] for row in REPORTS])
-def test_wildcard_edge_cases(wiring: Wiring, pattern: str, key: str, wanted: bool) -> None:
-    exchange = wiring.declare("x", "topic")
-    wiring.bind(exchange, "q0", pattern)
-    assert names(exchange, key) == ["q0"] * wanted
+@pytest.mark.parametrize(
+    ("pattern", "key", "should_match"), [row[1:] for row in REPORTS], ids=[row[0] for row in REPORTS]
+)
+def test_wildcard_edge_cases(topology: Topology, pattern: str, key: str, should_match: bool) -> None:
+    exchange = topology.declare("x", "topic")
+    topology.bind(exchange, "q0", pattern)
+    assert names(exchange, key) == ["q0"] * should_match
 
 
-def test_overlapping_patterns_deliver_one_copy(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "topic")
+def test_overlapping_patterns_deliver_one_copy(topology: Topology) -> None:
+    exchange = topology.declare("x", "topic")
     for pattern in ("a.*", "*.b", "#.b.#", "a.#.b"):
-        wiring.bind(exchange, "q0", pattern)
-    assert put(exchange, "m1", "a.b") == ["q0"] and wiring.queues["q0"].depth == 1
-    assert put(exchange, "m2", "b.b") == ["q0"] and wiring.queues["q0"].depth == 2
+        topology.bind(exchange, "q0", pattern)
+    assert put(exchange, "m1", "a.b") == ["q0"] and topology.queues["q0"].depth == 1
+    assert put(exchange, "m2", "b.b") == ["q0"] and topology.queues["q0"].depth == 2
     assert [exchange.require_binding("queue:q0", pattern).matched for pattern in ("a.*", "*.b", "#.b.#", "a.#.b")] == [
         1,
         2,
@@ -656,9 +668,9 @@ def test_overlapping_patterns_deliver_one_copy(wiring: Wiring) -> None:
     ]
 
 
-def test_inner_trie_node_is_not_a_binding(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "topic")
-    wiring.bind(exchange, "q0", "a.b.#.*")
+def test_inner_trie_node_is_not_a_binding(topology: Topology) -> None:
+    exchange = topology.declare("x", "topic")
+    topology.bind(exchange, "q0", "a.b.#.*")
     for key in ("a", "a.b", "a.b.*", "a.b.#"):
         assert exchange.table.find("queue:q0", key) is None
         with pytest.raises(InvalidDestinationError):
@@ -666,10 +678,10 @@ def test_inner_trie_node_is_not_a_binding(wiring: Wiring) -> None:
     assert exchange.require_binding("queue:q0", "a.b.#.*").binding.key == "a.b.*.#"
 
 
-def test_pathological_patterns_route_correctly(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "topic")
+def test_pathological_patterns_route_correctly(topology: Topology) -> None:
+    exchange = topology.declare("x", "topic")
     worst = ".".join(["#", "a"] * 127 + ["b"])
-    wiring.bind(exchange, "q0", worst)
-    wiring.bind(exchange, "q1", ".".join(["#"] * 256))
+    topology.bind(exchange, "q0", worst)
+    topology.bind(exchange, "q1", ".".join(["#"] * 256))
     assert names(exchange, ".".join("a" * 2000)) == ["q1"]
     assert names(exchange, ".".join("a" * 2000) + ".b") == ["q0", "q1"]

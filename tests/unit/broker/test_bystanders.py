@@ -9,24 +9,24 @@ from typing import Any
 import pytest
 
 from jmsish.codec.transactions import Source, Target
+from tests.support.broker.management import request
 from tests.support.broker.pubsub import (
-    Named,
+    NamedReceiver,
     attach,
     condition,
     durable,
     look_up,
-    only,
+    only_subscription,
     publisher,
     shared,
     shared_durable,
 )
 from tests.support.broker.world import Peer, World
-from tests.unit.broker.test_management import request
 
 
 def temporary(peer: Peer, name: str = "mine", *capabilities: str) -> Any:
     """Attach a receiver to a new temporary node."""
-    receiver = Named(peer, peer.session, name, {"source": Source(dynamic=True, capabilities=capabilities)})
+    receiver = NamedReceiver(peer, peer.session, name, {"source": Source(dynamic=True, capabilities=capabilities)})
     peer.world.run()
     receiver.flow(10)
     return receiver
@@ -37,9 +37,9 @@ def test_volatile_subscription_ends_with_direct_reader(world: World, closed: boo
     """A consumer attached by queue name delays the deletion only until it detaches."""
     peer, other = world.connect(), world.connect()
     subscriber = shared(peer)
-    reader = other.receiver(only(world).queue, credit=1)
+    reader = other.receiver(only_subscription(world).queue, credit=1)
     subscriber.detach(closed=closed)
-    assert only(world).consumers == 1
+    assert only_subscription(world).consumers == 1
     reader.detach()
     assert world.broker.subscriptions() == [] and world.broker.queues() == []
 
@@ -59,7 +59,7 @@ def test_direct_reader_does_not_extend_expiry_timeout(world: World, copy: bool) 
     options: dict[str, Any] = {"capabilities": ("topic",), "expiry_policy": "link-detach", "timeout": 10}
     attach(peer, "sub", address="news", **options).detach(closed=False)
     world.advance(6)
-    peer.receiver(only(world).queue, distribution_mode="copy" if copy else None, credit=1).detach()
+    peer.receiver(only_subscription(world).queue, distribution_mode="copy" if copy else None, credit=1).detach()
     world.advance(5)
     assert world.broker.subscriptions() == []
 

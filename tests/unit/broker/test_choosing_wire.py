@@ -130,7 +130,7 @@ def test_blocked_high_priority_consumer_is_skipped(world: World) -> None:
     slow, quick = world.connect(), world.connect()
     high = slow.receiver(credit=100, properties={Symbol("priority"): 5})
     low = quick.receiver(credit=100)
-    slow.hear = lambda: False  # type: ignore[method-assign]
+    slow.hear = lambda: False
     quick.sender().send(*(f"{number:02}" + "x" * 200 for number in range(3)))
     before = slow.connection.output_space
     slow.connection.output_space = 0

@@ -62,15 +62,15 @@ WRONG: list[tuple[Any, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("config", "words"), WRONG)
-def test_invalid_value_error_names_location(config: Any, words: str) -> None:
+@pytest.mark.parametrize(("config", "fragment"), WRONG)
+def test_invalid_value_error_names_location(config: Any, fragment: str) -> None:
     with pytest.raises(ValueError) as raised:
         BrokerConfig.from_mapping(config)
-    assert words in str(raised.value)
+    assert fragment in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    ("config", "words"),
+    ("config", "fragment"),
     [
         ([], "the configuration must be a table, not list"),
         ({1: {}}, "the configuration: a name must be a string, not 1"),
@@ -83,10 +83,10 @@ def test_invalid_value_error_names_location(config: Any, words: str) -> None:
         ({"listeners": [{"host": 5}]}, "[[listeners]] 1 host must be a string, not 5"),
     ],
 )
-def test_wrong_type_raises_configuration_error(config: Any, words: str) -> None:
+def test_wrong_type_raises_configuration_error(config: Any, fragment: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping(config)
-    assert words in str(raised.value)
+    assert fragment in str(raised.value)
 
 
 def test_all_errors_are_reported_together() -> None:

@@ -101,7 +101,7 @@ class QueueMachine(RuleBasedStateMachine):
         peer = self.world.connect()
         self.clients.append(Client(peer, peer.sender(), peer.controller()))
 
-    # --- the model
+    # --- The model
 
     def _enqueue(self, message: ModelMessage) -> None:
         message.where = QUEUE
@@ -169,7 +169,7 @@ class QueueMachine(RuleBasedStateMachine):
             self.links.remove(link)
         assert not dead
 
-    # --- the rules
+    # --- The rules
 
     client_indexes = st.integers(0, 1)
     picks = st.integers(0, 1000)
@@ -396,8 +396,8 @@ class LifeWithAStore(QueueMachine):
     def disk_fails(self, index):
         client = self.clients[index]
         self.world.write_error = lambda changes: "disk failed"
-        ((answer,),) = client.sender.send("refused", durable=True)
-        assert isinstance(answer, Rejected)
+        ((result,),) = client.sender.send("refused", durable=True)
+        assert isinstance(result, Rejected)
         if client.posts:
             assert client.controller.commit(client.txn) == "amqp:transaction:rollback"
             self._roll_back(client)

@@ -58,8 +58,8 @@ def test_posting_is_invisible_until_commit(world: World) -> None:
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
     watcher = world.connect().receiver(credit=10)
-    answers = sender.send("m1", "m2", state=in_transaction(txn))
-    assert answers == [[in_transaction(txn, ACCEPTED)]] * 2
+    states = sender.send("m1", "m2", state=in_transaction(txn))
+    assert states == [[in_transaction(txn, ACCEPTED)]] * 2
     assert world.queue().depth == 0 and watcher.receive() == []
     (view,) = world.broker.transactions()
     assert (view.id, view.posts, view.retirements, view.connection) == (txn, 2, 0, "peer-0")
@@ -82,11 +82,11 @@ def test_post_with_receiver_settling_second(world: World) -> None:
     peer = world.connect()
     controller, sender = peer.controller(), peer.sender(rcv_settle_mode=1)
     txn = controller.declare()
-    (answers,) = sender.send("m1", state=in_transaction(txn))
-    assert answers == [in_transaction(txn, ACCEPTED)]
+    (states,) = sender.send("m1", state=in_transaction(txn))
+    assert states == [in_transaction(txn, ACCEPTED)]
     assert len(peer.session.outgoing) == 1
     assert controller.commit(txn) is None
-    assert answers == [in_transaction(txn, ACCEPTED), ACCEPTED]
+    assert states == [in_transaction(txn, ACCEPTED), ACCEPTED]
     assert world.bodies() == ["m1"]
 
 
@@ -142,7 +142,7 @@ def test_any_outcome_can_be_transactional(world: World, outcome: object, back: l
     controller = peer.controller()
     txn = controller.declare()
     receiver = peer.receiver(credit=1)
-    receiver.dispose(receiver.take(), TransactionalState(txn, outcome))  # type: ignore[arg-type]
+    receiver.dispose(receiver.take(), TransactionalState(txn, outcome))
     assert world.depth() == (0, 1)
     assert controller.commit(txn) is None
     assert peer.receiver().drain() == back
@@ -303,9 +303,9 @@ def test_rejected_unsettled_post_allows_commit(world: World) -> None:
     controller, sender = peer.controller(), peer.sender("full")
     txn = controller.declare()
     sender.send("m0")
-    (answers,) = sender.send("m1", state=in_transaction(txn))
-    assert isinstance(answers[0], TransactionalState)
-    outcome = answers[0].outcome
+    (states,) = sender.send("m1", state=in_transaction(txn))
+    assert isinstance(states[0], TransactionalState)
+    outcome = states[0].outcome
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:resource-limit-exceeded"
     assert controller.commit(txn) is None
@@ -428,9 +428,9 @@ def test_invalid_control_message_detaches_link(world: World) -> None:
 
 def test_global_id_is_rejected(world: World) -> None:
     controller = world.connect().controller()
-    (answer,) = controller.command(Declare(global_id=b"xid"))
-    assert isinstance(answer, Rejected) and isinstance(answer.error, AmqpError)
-    assert answer.error.condition.startswith("amqp:transaction:")
+    (result,) = controller.command(Declare(global_id=b"xid"))
+    assert isinstance(result, Rejected) and isinstance(result.error, AmqpError)
+    assert result.error.condition.startswith("amqp:transaction:")
 
 
 def test_timeout_starts_at_first_work(world: World) -> None:
@@ -487,7 +487,7 @@ class TestAcquisition:
         peer.sender().send("m1", "m2")
         controller = peer.controller()
         txn = controller.declare()
-        receiver = peer.receiver(**options)  # type: ignore[arg-type]
+        receiver = peer.receiver(**options)
         receiver.flow(2, properties={Symbol("txn-id"): txn})
         held = receiver.take()
         assert [delivery.remote_state for delivery in held] == [in_transaction(txn)] * 2
@@ -495,32 +495,32 @@ class TestAcquisition:
 
     def test_commit_leaves_unsettled_messages_acquired(self, world: World) -> None:
         controller, receiver, txn, held = self._acquire(world)
-        receiver.dispose(held[:1], in_transaction(txn, ACCEPTED))  # type: ignore[attr-defined]
-        assert controller.commit(txn) is None  # type: ignore[attr-defined]
+        receiver.dispose(held[:1], in_transaction(txn, ACCEPTED))
+        assert controller.commit(txn) is None
         assert world.depth() == (0, 1)
-        receiver.dispose(held[1:], ACCEPTED)  # type: ignore[attr-defined]
+        receiver.dispose(held[1:], ACCEPTED)
         assert world.queue().depth == 0
 
     def test_rollback_releases_acquired_messages(self, world: World) -> None:
         controller, receiver, txn, held = self._acquire(world)
-        assert controller.roll_back(txn) is None  # type: ignore[attr-defined]
+        assert controller.roll_back(txn) is None
         assert world.depth() == (2, 0)
-        assert all(delivery.remote_settled for delivery in held)  # type: ignore[attr-defined]
-        assert receiver.drain() == ["m1", "m2"]  # type: ignore[attr-defined]
+        assert all(delivery.remote_settled for delivery in held)
+        assert receiver.drain() == ["m1", "m2"]
 
     def test_presettled(self, world: World) -> None:
         controller, receiver, txn, _ = self._acquire(world, snd_settle_mode=SETTLED)
         assert world.depth() == (0, 2)
-        assert controller.commit(txn) is None  # type: ignore[attr-defined]
+        assert controller.commit(txn) is None
         assert world.queue().depth == 0
 
     def test_discharge_clears_link_transaction(self, world: World) -> None:
         controller, receiver, txn, held = self._acquire(world)
-        receiver.dispose(held, in_transaction(txn, ACCEPTED))  # type: ignore[attr-defined]
-        controller.commit(txn)  # type: ignore[attr-defined]
+        receiver.dispose(held, in_transaction(txn, ACCEPTED))
+        controller.commit(txn)
         world.connect().sender().send("m3")
-        receiver.flow(1)  # type: ignore[attr-defined]
-        (delivery,) = receiver.take()  # type: ignore[attr-defined]
+        receiver.flow(1)
+        (delivery,) = receiver.take()
         assert delivery.remote_state is None
 
     def test_unknown_transaction_detaches_link(self, world: World) -> None:

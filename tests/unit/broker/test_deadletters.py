@@ -181,7 +181,7 @@ def test_message_with_corrupt_properties_expires(world: World) -> None:
     assert world.queue().expired == 1 and world.broker.queue("late").depth == 1
 
 
-# --- redelivery with back-off
+# --- Redelivery with back-off
 
 
 def test_redelivery_delay_grows_to_maximum(world: World) -> None:
@@ -275,7 +275,7 @@ def test_redelivery_delay_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "words"),
+    ("name", "value", "fragment"),
     [
         ("redelivery_multiplier", 0.5, "1 or more"),
         ("redelivery_multiplier", float("nan"), "1 or more"),
@@ -289,10 +289,10 @@ def test_redelivery_delay_is_bounded() -> None:
         ("group_key", None, "application property"),
     ],
 )
-def test_invalid_settings_are_rejected(name: str, value: object, words: str) -> None:
+def test_invalid_settings_are_rejected(name: str, value: object, fragment: str) -> None:
     with pytest.raises((ValueError, TypeError)) as raised:
         QueueSettings.from_mapping({name: value}, "the queue 'q'")
-    assert name in str(raised.value) and words in str(raised.value)
+    assert name in str(raised.value) and fragment in str(raised.value)
 
 
 def test_accepted_message_is_not_dead_lettered(world: World) -> None:

@@ -27,8 +27,8 @@ def create_node(
     peer: Peer, role: str = "target", *, kind: str = "topic", **properties: Any
 ) -> tuple[Any, str, dict[Any, Any]]:
     """Attach to a dynamic node. Return the link, the address and the granted node properties."""
-    asked = {Symbol(name.replace("_", "-")): value for name, value in properties.items()}
-    options: dict[str, Any] = {"dynamic": True, "capabilities": (kind,), "dynamic_node_properties": asked or None}
+    requested = {Symbol(name.replace("_", "-")): value for name, value in properties.items()}
+    options: dict[str, Any] = {"dynamic": True, "capabilities": (kind,), "dynamic_node_properties": requested or None}
     if role == "target":
         end: Any = peer.sender(target=Target(**options))
         terminus = end.link.remote_target
@@ -104,7 +104,7 @@ def test_exclusive_node_rejects_other_consumers(world: World, peer: Peer) -> Non
 def test_invalid_property_creates_nothing(world: World, peer: Peer, name: str, value: Any, refused: str) -> None:
     target = Target(dynamic=True, capabilities=("topic",), dynamic_node_properties={Symbol(name): value})
     sender = peer.sender(target=target)
-    assert condition(sender) == refused and name in str(sender.error.description)  # type: ignore[union-attr]
+    assert condition(sender) == refused and name in str(sender.error.description)
     assert len(world.broker.exchanges()) == 8 and world.broker.queues() == []
 
 
@@ -242,10 +242,10 @@ def test_reattach_reports_original_properties(peer: Peer, kind: str) -> None:
         receiver = attach(peer, "link", capabilities=(kind,), **source)
         return receiver, receiver.link.remote_source.address, receiver.link.remote_source.dynamic_node_properties
 
-    asked = {Symbol("exclusive"): True, **ON_CLOSE}
-    first, address, granted = attach_link(dynamic=True, dynamic_node_properties=asked)
+    requested = {Symbol("exclusive"): True, **ON_CLOSE}
+    first, address, granted = attach_link(dynamic=True, dynamic_node_properties=requested)
     first.detach(closed=False)
     second, *reply = attach_link(dynamic=True, dynamic_node_properties={Symbol("durable"): True})
-    assert granted == asked and reply == [address, asked]
+    assert granted == requested and reply == [address, requested]
     second.detach(closed=False)
-    assert attach_link(address=address)[1:] == (address, asked)
+    assert attach_link(address=address)[1:] == (address, requested)

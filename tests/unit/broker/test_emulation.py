@@ -61,7 +61,7 @@ def filled(profile: str, *bodies: str) -> tuple[World, Peer]:
     return world, peer
 
 
-# -- the open
+# --- The open
 
 
 @pytest.mark.parametrize("name", EMULATIONS)
@@ -107,7 +107,7 @@ def test_the_same_container_id_twice(name: str, refused: bool) -> None:
     assert conditions == (["amqp:invalid-field"] if refused else [])
 
 
-# -- transactions
+# --- Transactions
 
 
 def test_rabbitmq_3_ends_the_session_of_a_coordinator_link() -> None:
@@ -215,7 +215,7 @@ def test_outcomes_in_a_transaction_at_broker_j(outcome: Any, end: str, again: li
     assert reader(world.connect(), "broker-j").receive() == again
 
 
-# -- outcomes
+# --- Outcomes
 
 
 @pytest.mark.parametrize(
@@ -318,7 +318,7 @@ def test_delivery_limit(name: str, limit: int) -> None:
     assert count == (limit or 14)
 
 
-# -- nodes
+# --- Nodes
 
 
 @pytest.mark.parametrize("end", ["source", "target"])
@@ -364,8 +364,8 @@ def test_rabbitmq_refuses_only_the_link_to_a_missing_queue() -> None:
 @pytest.mark.parametrize("address", ["/exchanges/amq.direct/nobody", "/exchanges/amq.topic/nobody"])
 def test_rabbitmq_releases_unroutable(address: str) -> None:
     peer = world_of("rabbitmq").connect()
-    ((answer,),) = peer.sender(address).send("m1")
-    assert isinstance(answer, Released)
+    ((result,),) = peer.sender(address).send("m1")
+    assert isinstance(result, Released)
 
 
 def test_rabbitmq_routes_by_exchange_and_key() -> None:
@@ -421,7 +421,7 @@ def test_no_auto_creation(name: str) -> None:
     assert sender.error is not None and sender.error.condition == "amqp:not-found"
 
 
-# -- links
+# --- Links
 
 
 def test_drain_ends_the_session_at_rabbitmq_3() -> None:
@@ -474,7 +474,7 @@ def test_classic_does_not_share_subscriptions() -> None:
     assert [each.receive() for each in receivers] == [["m1"], ["m1"]]
 
 
-# -- time
+# --- Time
 
 
 def delayed(annotation: str, value: bytes) -> bytes:
@@ -505,10 +505,10 @@ def test_a_delay_is_ignored(name: str) -> None:
 def test_broker_j_refuses_a_delay() -> None:
     world = world_of("broker-j")
     sender = writer(world.connect(), "broker-j")
-    answers = sender.transfer(delayed("x-opt-delivery-delay", encode(Long(5000))))
+    states = sender.transfer(delayed("x-opt-delivery-delay", encode(Long(5000))))
     world.run()
     assert world.bodies() == []
-    condition = sender.error.condition if sender.error else answers[0].error.condition
+    condition = sender.error.condition if sender.error else states[0].error.condition
     assert condition == "amqp:precondition-failed"
 
 
@@ -547,7 +547,7 @@ def test_time_to_live(name: str) -> None:
     assert reader(peer, name).receive() == []
 
 
-# -- tokens of Azure Service Bus
+# --- Tokens of Azure Service Bus
 
 
 @pytest.mark.parametrize(
@@ -565,16 +565,16 @@ def test_time_to_live(name: str) -> None:
 def test_the_token_node(overrides: dict[str, Any], token: Any, status: int) -> None:
     peer = World(profile="servicebus").connect()
     sender = peer.sender("$cbs")
-    answers = peer.receiver("$cbs", credit=10, target=Target(address="here"))
+    states = peer.receiver("$cbs", credit=10, target=Target(address="here"))
     request = encode_message(
         properties=["request-1", None, None, None, "here"],
         application_properties={"operation": "put-token", "type": "jwt", "name": "amqp://h/q", **overrides},
         body=(AMQP_VALUE, token),
     )
     assert sender.send_octets(request) == [ACCEPTED]
-    (delivery,) = answers.take()
-    answer = ReceivedMessage(bytes(delivery.payload))
-    assert answer.property(5) == "request-1" and answer.application_properties()["status-code"] == status
+    (delivery,) = states.take()
+    result = ReceivedMessage(bytes(delivery.payload))
+    assert result.property(5) == "request-1" and result.application_properties()["status-code"] == status
 
 
 def test_others_have_no_token_node() -> None:
@@ -582,7 +582,7 @@ def test_others_have_no_token_node() -> None:
     assert sender.detached and sender.error is not None
 
 
-# -- idle links of Azure Service Bus
+# --- Idle links of Azure Service Bus
 
 
 def test_an_idle_link_is_detached_after_ten_minutes() -> None:
@@ -629,7 +629,7 @@ def test_other_brokers_keep_idle_links(name: str) -> None:
     assert not receiver.detached
 
 
-# -- no emulation
+# --- No emulation
 
 
 def test_no_profile_gives_a_plain_broker() -> None:

@@ -11,17 +11,18 @@ from jmsish.codec.transactions import ACCEPTED, RELEASED, Modified, Rejected, So
 from jmsish.types import Byte, Described, Symbol, UInt, ULong
 from tests.support.broker.frozen import Play
 from tests.support.broker.pubsub import (
+    applied_filters,
     attach,
     condition,
     durable,
     look_up,
-    only,
+    only_subscription,
     publisher,
     selector,
     shared,
     subscriber,
 )
-from tests.support.broker.world import Peer, Receiver, World, in_transaction, message, properties
+from tests.support.broker.world import Peer, World, in_transaction, message, properties
 
 DIRECT, TOPIC, FANOUT, HEADERS = "direct", "topic", "fanout", "headers"
 TYPES = (DIRECT, TOPIC, FANOUT, HEADERS)
@@ -58,9 +59,9 @@ def keyed(body: str, key: str | None = None, **headers: Any) -> bytes:
 def post(peer: Peer, address: str, *keys: str | None, **headers: Any) -> list[list[Any]]:
     """Send one message per key, with the key as its body ("-" for None), and return the outcomes."""
     sender = peer.sender(address)
-    answers = [sender.transfer(keyed("-" if key is None else key, key, **headers)) for key in keys]
+    states = [sender.transfer(keyed("-" if key is None else key, key, **headers)) for key in keys]
     peer.world.run()
-    return answers
+    return states
 
 
 def bound(world: World, exchange: str) -> list[str]:
@@ -79,15 +80,11 @@ def by_topic(pattern: str) -> Described:
     return Described(CODES[TOPIC], pattern)
 
 
-def applied_filters(receiver: Receiver) -> dict[Any, Any]:
-    return dict(receiver.link.remote_source.filter or {})
-
-
 def descriptors(granted: dict[Any, Any]) -> list[type]:
     return [type(value.descriptor) for value in granted.values()]
 
 
-# --- addresses
+# --- Addresses
 
 
 @pytest.mark.parametrize("capabilities", [(), ("queue",), ("topic",)])
@@ -96,7 +93,7 @@ def test_source_address_with_key_binds(world: World, peer: Peer, type: str, capa
     receiver = attach(peer, address=f"{type}/a.b", capabilities=capabilities)
     post(peer, type, "a.b", "a.c", None)
     assert receiver.receive() == ["a.b"] and bound(world, type) == ["a.b"] and applied_filters(receiver) == {}
-    assert [view.name for view in world.broker.queues()] == [only(world).queue]
+    assert [view.name for view in world.broker.queues()] == [only_subscription(world).queue]
 
 
 @pytest.mark.parametrize("type", [FANOUT, HEADERS])
@@ -163,19 +160,19 @@ def test_unknown_node_is_not_found(address: str) -> None:
         assert condition(end) == "amqp:not-found"
 
 
-# --- the default binding of each type
+# --- The default binding of each type
 
 
-@pytest.mark.parametrize(("type", "key", "wanted"), [
+@pytest.mark.parametrize(("type", "key", "expected"), [
     (TOPIC, "#", ["a", "b.c", "-"]), (FANOUT, "", ["a", "b.c", "-"]), (DIRECT, "", ["-"]),
     (HEADERS, "", ["a", "b.c", "-"]),
 ])  # fmt: skip
 def test_default_binding_is_applied_and_reported(
-    world: World, peer: Peer, type: str, key: str, wanted: list[str]
+    world: World, peer: Peer, type: str, key: str, expected: list[str]
 ) -> None:
     receiver = attach(peer, address=type)
     post(peer, type, "a", "b.c", None)
-    assert receiver.receive() == wanted and bound(world, type) == [key] and only(world).topic == type
+    assert receiver.receive() == expected and bound(world, type) == [key] and only_subscription(world).topic == type
     assert applied_filters(receiver) == DEFAULTS[type]
 
 
@@ -187,23 +184,23 @@ def test_attach_to_predeclared_exchange(world: World, type: str) -> None:
     assert receiver.receive() == ["-"] and applied_filters(receiver) == DEFAULTS[type]
 
 
-# --- filters that bind
+# --- Filters that bind
 
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
-@pytest.mark.parametrize(("type", "value", "wanted"), [(DIRECT, "a.*", ["a.*"]), (TOPIC, "a.*", ["a.b", "a.*"])])
+@pytest.mark.parametrize(("type", "value", "expected"), [(DIRECT, "a.*", ["a.*"]), (TOPIC, "a.*", ["a.b", "a.*"])])
 def test_subject_filter_binds_and_is_echoed(
-    world: World, peer: Peer, form: dict[str, Any], type: str, value: str, wanted: list[str]
+    world: World, peer: Peer, form: dict[str, Any], type: str, value: str, expected: list[str]
 ) -> None:
     spec = filters(Described(form[type], value))
     receiver = attach(peer, address=type, filter=spec)
     post(peer, type, "a.b", "a.*", "b", None)
-    assert receiver.receive() == wanted and bound(world, type) == [value]
+    assert receiver.receive() == expected and bound(world, type) == [value]
     assert applied_filters(receiver) == spec and descriptors(applied_filters(receiver)) == [form[type].__class__]
 
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
-@pytest.mark.parametrize(("arguments", "wanted"), [
+@pytest.mark.parametrize(("arguments", "expected"), [
     ({"x-match": "all", "colour": "red", "size": 9}, True), ({"x-match": "any", "colour": "blue", "size": 9}, True),
     ({"x-match": "all", "colour": "blue", "size": 9}, False), ({"x-match": "all", "colour": None}, True),
     ({"x-match": "all", "colour": ""}, False), ({"x-match": "any"}, False), ({"x-match": "ALL"}, True),
@@ -211,21 +208,21 @@ def test_subject_filter_binds_and_is_echoed(
     ({"x-match": "all", "size": True}, False), ({"x-match": "all", "x-filter-jms-selector": "= 1"}, True),
 ])  # fmt: skip
 def test_headers_filter_binds_and_is_echoed(
-    peer: Peer, form: dict[str, Any], arguments: dict[str, Any], wanted: bool
+    peer: Peer, form: dict[str, Any], arguments: dict[str, Any], expected: bool
 ) -> None:
     spec = filters(Described(form[HEADERS], arguments))
     receiver = attach(peer, address=HEADERS, filter=spec)
     post(peer, HEADERS, "m1", colour="red", size=9)
-    assert receiver.receive() == ["m1"] * wanted
+    assert receiver.receive() == ["m1"] * expected
     assert applied_filters(receiver) == spec and descriptors(applied_filters(receiver)) == [form[HEADERS].__class__]
 
 
-@pytest.mark.parametrize(("type", "wanted"), [(DIRECT, ["a.*"]), (TOPIC, ["a.b", "a.*"])])
-def test_plain_string_is_subject_filter(peer: Peer, type: str, wanted: list[str]) -> None:
+@pytest.mark.parametrize(("type", "expected"), [(DIRECT, ["a.*"]), (TOPIC, ["a.b", "a.*"])])
+def test_plain_string_is_subject_filter(peer: Peer, type: str, expected: list[str]) -> None:
     spec = filters("a.*")
     receiver = attach(peer, address=type, filter=spec)
     post(peer, type, "a.b", "a.*", None)
-    assert receiver.receive() == wanted and applied_filters(receiver) == spec
+    assert receiver.receive() == expected and applied_filters(receiver) == spec
     assert not isinstance(applied_filters(receiver)["f0"], Symbol)
 
 
@@ -283,7 +280,7 @@ def test_subject_filter_with_selector_and_no_local(world: World, peer: Peer) -> 
     post(peer, TOPIC, "a.mine", colour="red")
     assert receiver.receive() == ["a.b"] and applied_filters(receiver) == spec
     view = world.broker.exchange(TOPIC)
-    assert (view.routed, view.dropped, world.broker.queue(only(world).queue).enqueued) == (1, 4, 1)
+    assert (view.routed, view.dropped, world.broker.queue(only_subscription(world).queue).enqueued) == (1, 4, 1)
 
 
 @pytest.mark.parametrize(("type", "spec", "word"), [
@@ -327,7 +324,7 @@ def test_jms_topic_accepts_subject_filter(world: World) -> None:
 # --- Bugs reported against other brokers
 
 
-@pytest.mark.parametrize(("report", "pattern", "key", "wanted"), [
+@pytest.mark.parametrize(("report", "pattern", "key", "expected"), [
     ("lavinmq 1607", "a.*.c.#", "a.b.c", True), ("lavinmq 1299", "a.*", "a.b.c", False),
     ("kombu 2568", "*.b", "x.y.b", False), ("kombu 2568", "a*", "ab", False),
     ("rabbitmq-mock 137", "something.#", "something", True), ("rabbitmq-server 1383", "a.#.b", "a.b", True),
@@ -337,14 +334,14 @@ def test_jms_topic_accepts_subject_filter(world: World) -> None:
 ])  # fmt: skip
 @pytest.mark.parametrize("form", ["filter", "address", "queue", "browsed"])
 def test_wildcards_match_alike_on_exchanges_and_queues(
-    world: World, peer: Peer, report: str, pattern: str, key: str, wanted: bool, form: str
+    world: World, peer: Peer, report: str, pattern: str, key: str, expected: bool, form: str
 ) -> None:
     address, spec = {
         "filter": (TOPIC, filters(by_topic(pattern))), "address": (f"topic/{pattern}", None),
     }.get(form, ("q", filters(by_topic(pattern))))  # fmt: skip
     receiver = attach(peer, address=address, filter=spec, distribution_mode="copy" if form == "browsed" else None)
     post(peer, address.partition("/")[0], key)
-    assert receiver.receive() == [key] * wanted, report
+    assert receiver.receive() == [key] * expected, report
 
 
 def test_empty_key_stays_in_its_exchange(world: World, peer: Peer) -> None:
@@ -381,28 +378,28 @@ def test_detach_frees_wildcard_subscription(world: World, peer: Peer, closed: bo
 
 @pytest.mark.parametrize("form", FORMS, ids=["code", "symbol"])
 @pytest.mark.parametrize("mode", ["move", "copy"])
-@pytest.mark.parametrize(("kind", "wanted"), [(TOPIC, ["a.b", "a.*"]), (DIRECT, ["a.*"])])
+@pytest.mark.parametrize(("kind", "expected"), [(TOPIC, ["a.b", "a.*"]), (DIRECT, ["a.*"])])
 def test_subject_filter_selects_from_queue(
-    world: World, form: dict[str, Any], mode: str, kind: str, wanted: list[str]
+    world: World, form: dict[str, Any], mode: str, kind: str, expected: list[str]
 ) -> None:
     peer = world.connect()
     post(peer, "q", "a.b", "b", "a.*", None)
     spec = filters(Described(form[kind], "a.*"))
     receiver = attach(peer, address="q", distribution_mode=mode, filter=spec)
-    assert receiver.receive() == wanted and applied_filters(receiver) == spec
-    assert world.depth("q") == ((4, 0) if mode == "copy" else (4 - len(wanted), len(wanted)))
-    rest = [body for body in ("a.b", "b", "a.*", "-") if mode == "copy" or body not in wanted]
+    assert receiver.receive() == expected and applied_filters(receiver) == spec
+    assert world.depth("q") == ((4, 0) if mode == "copy" else (4 - len(expected), len(expected)))
+    rest = [body for body in ("a.b", "b", "a.*", "-") if mode == "copy" or body not in expected]
     assert attach(peer, address="q").receive() == rest
 
 
 @pytest.mark.parametrize(
-    ("pattern", "wanted"), [("a.*", ["a.b"]), ("#", ["a.b", "b", "-"]), ("", ["-"]), ("*", ["b", "-"])]
+    ("pattern", "expected"), [("a.*", ["a.b"]), ("#", ["a.b", "b", "-"]), ("", ["-"]), ("*", ["b", "-"])]
 )
-def test_plain_string_on_queue_is_topic_pattern(world: World, pattern: str, wanted: list[str]) -> None:
+def test_plain_string_on_queue_is_topic_pattern(world: World, pattern: str, expected: list[str]) -> None:
     peer = world.connect()
     post(peer, "q", "a.b", "b", None)
     receiver = attach(peer, address="q", filter=filters(pattern))
-    assert receiver.receive() == wanted and applied_filters(receiver) == filters(pattern)
+    assert receiver.receive() == expected and applied_filters(receiver) == filters(pattern)
 
 
 def test_queue_applies_subject_filter_and_selector(world: World) -> None:
@@ -441,17 +438,17 @@ def test_private_subscription_is_per_container(world: World, peer: Peer) -> None
     assert names == {"jmsish.subscription.durable/client/name", "jmsish.subscription.durable/other/name"}
 
 
-@pytest.mark.parametrize("to_all", [True, False])
+@pytest.mark.parametrize("is_global", [True, False])
 @pytest.mark.parametrize("type", [FANOUT, TOPIC])
-def test_shared_subscription_is_per_container_or_global(world: World, peer: Peer, type: str, to_all: bool) -> None:
+def test_shared_subscription_is_per_container_or_global(world: World, peer: Peer, type: str, is_global: bool) -> None:
     other = world.connect("other")
-    readers = [shared(each, "name|1", type, to_all=to_all) for each in (peer, other)]
+    readers = [shared(each, "name|1", type, is_global=is_global) for each in (peer, other)]
     post(peer, type, "m1", "m2")
     taken = [reader.receive() for reader in readers]
-    assert sorted(taken[0] + taken[1]) == sorted(["m1", "m2"] * (1 if to_all else 2))
-    assert len(world.broker.subscriptions()) == (1 if to_all else 2)
+    assert sorted(taken[0] + taken[1]) == sorted(["m1", "m2"] * (1 if is_global else 2))
+    assert len(world.broker.subscriptions()) == (1 if is_global else 2)
     for reader in readers:
-        assert ("global" in reader.link.remote_source.capabilities) == to_all
+        assert ("global" in reader.link.remote_source.capabilities) == is_global
         assert "shared" in reader.link.remote_source.capabilities
 
 
@@ -497,11 +494,14 @@ def test_reattach_with_different_filters(world: World, peer: Peer, type: str, fi
     other, specs = world.connect("client"), [None if spec is None else filters(spec) for spec in (first, second)]
     reader = durable(peer, "name", type, capabilities=(), filter=specs[0], credit=0)
     post(peer, type, "a", n=1)
-    assert only(world).depth == 1
+    assert only_subscription(world).depth == 1
     again = durable(other, "name", type, capabilities=(), filter=specs[1])
-    assert condition(again) == "amqp:resource-locked" and only(world).depth == 1
+    assert condition(again) == "amqp:resource-locked" and only_subscription(world).depth == 1
     reader.detach(closed=False)
-    assert durable(other, "name", type, capabilities=(), filter=specs[1]).receive() == [] and only(world).depth == 0
+    assert (
+        durable(other, "name", type, capabilities=(), filter=specs[1]).receive() == []
+        and only_subscription(world).depth == 0
+    )
     assert len(bound(world, type)) == 1
 
 
@@ -546,7 +546,7 @@ def test_requested_settle_mode_is_used(peer: Peer, settled: bool) -> None:
     assert delivery.remote_settled == settled
 
 
-# --- capabilities
+# --- Capabilities
 
 
 @pytest.mark.parametrize(("address", "granted"), [
@@ -558,10 +558,10 @@ def test_requested_settle_mode_is_used(peer: Peer, settled: bool) -> None:
 ])  # fmt: skip
 def test_only_applicable_capabilities_are_echoed(world: World, peer: Peer, address: str, granted: set[str]) -> None:
     world.broker.declare_queue("kept", durable=True)
-    asked = ("create-on-demand", "durable", "legacy-amqp-direct-binding", "legacy-amqp-topic-binding",
+    requested = ("create-on-demand", "durable", "legacy-amqp-direct-binding", "legacy-amqp-topic-binding",
              "legacy-amqp-headers-binding", "unheard-of", "queue" if "queue" in granted else "topic")  # fmt: skip
-    receiver = attach(peer, address=address, capabilities=asked)
-    sender = peer.sender(target=Target(address=address, capabilities=asked))
+    receiver = attach(peer, address=address, capabilities=requested)
+    sender = peer.sender(target=Target(address=address, capabilities=requested))
     assert set(receiver.link.remote_source.capabilities) == granted == set(sender.link.remote_target.capabilities)
 
 
@@ -585,7 +585,7 @@ def test_exchange_deletion_detaches_its_links(world: World, peer: Peer, type: st
 
 def test_deleting_secondary_exchange_keeps_subscription(world: World, peer: Peer) -> None:
     receiver = attach(peer, address=FANOUT)
-    world.broker.exchange(DIRECT).bind(only(world).queue, "k")
+    world.broker.exchange(DIRECT).bind(only_subscription(world).queue, "k")
     world.broker.delete_exchange(DIRECT)
     world.broker.step()
     world.run()
@@ -606,7 +606,7 @@ def unroutable_sender(peer: Peer, exchange: str, *capabilities: str, **options: 
     return peer.sender(target=Target(address=exchange, capabilities=capabilities), **options)
 
 
-@pytest.mark.parametrize(("exchange", "asked", "outcome"), [
+@pytest.mark.parametrize(("exchange", "requested", "outcome"), [
     ("discard", (), "accepted"), ("discard", ("REJECT_UNROUTABLE",), "rejected"),
     ("reject", (), "rejected"), ("reject", ("DISCARD_UNROUTABLE",), "accepted"),
     ("release", (), "released"), ("release", ("DISCARD_UNROUTABLE",), "accepted"),
@@ -615,12 +615,12 @@ def unroutable_sender(peer: Peer, exchange: str, *capabilities: str, **options: 
     ("discard", ("DISCARD_UNROUTABLE", "REJECT_UNROUTABLE"), "accepted"),
 ])  # fmt: skip
 def test_link_capability_overrides_unroutable_policy(
-    world: World, strict: Peer, exchange: str, asked: tuple[str, ...], outcome: str
+    world: World, strict: Peer, exchange: str, requested: tuple[str, ...], outcome: str
 ) -> None:
-    sender = unroutable_sender(strict, exchange, *asked)
-    answer = sender.transfer(keyed("m1", "the.key"))
+    sender = unroutable_sender(strict, exchange, *requested)
+    result = sender.transfer(keyed("m1", "the.key"))
     world.run()
-    (state,) = answer
+    (state,) = result
     assert type(state).__name__.lower() == outcome
     if isinstance(state, Rejected):
         assert state.error is not None and state.error.condition == "amqp:not-found"
@@ -629,7 +629,7 @@ def test_link_capability_overrides_unroutable_policy(
     assert (view.dropped, view.rejected, view.released) == tuple(
         int(outcome == each) for each in ("accepted", "rejected", "released")
     )
-    assert list(sender.link.remote_target.capabilities) == (list(asked) if len(asked) == 1 else [])
+    assert list(sender.link.remote_target.capabilities) == (list(requested) if len(requested) == 1 else [])
 
 
 def test_queue_ignores_unroutable_capabilities(strict: Peer) -> None:
@@ -647,9 +647,9 @@ def test_jms_topic_honours_reject_unroutable(world: World, strict: Peer) -> None
 def test_anonymous_relay_honours_reject_unroutable(world: World, strict: Peer) -> None:
     relay = strict.sender(target=Target(capabilities=("REJECT_UNROUTABLE",)))
     assert list(relay.link.remote_target.capabilities) == ["REJECT_UNROUTABLE"]
-    answers = [relay.transfer(properties(NULL, NULL, encode_string(to)) + message("m")) for to in ("discard", "q")]
+    states = [relay.transfer(properties(NULL, NULL, encode_string(to)) + message("m")) for to in ("discard", "q")]
     world.run()
-    assert isinstance(answers[0][0], Rejected) and answers[1] == [ACCEPTED]
+    assert isinstance(states[0][0], Rejected) and states[1] == [ACCEPTED]
 
 
 def test_alternate_precedes_reject_unroutable(world: World, strict: Peer) -> None:
@@ -683,11 +683,11 @@ def test_presettled_unroutable_fails_commit(world: World, strict: Peer) -> None:
     assert world.bodies("q") == []
 
 
-@pytest.mark.parametrize(("asked", "outcome"), [("DISCARD_UNROUTABLE", ACCEPTED), ("REJECT_UNROUTABLE", Rejected)])
-def test_unroutable_post_gets_transactional_outcome(strict: Peer, asked: str, outcome: Any) -> None:
+@pytest.mark.parametrize(("requested", "outcome"), [("DISCARD_UNROUTABLE", ACCEPTED), ("REJECT_UNROUTABLE", Rejected)])
+def test_unroutable_post_gets_transactional_outcome(strict: Peer, requested: str, outcome: Any) -> None:
     controller = strict.controller()
     txn = controller.declare()
-    ((state, *_),) = unroutable_sender(strict, "release", asked).send("m1", state=in_transaction(txn))
+    ((state, *_),) = unroutable_sender(strict, "release", requested).send("m1", state=in_transaction(txn))
     assert isinstance(state, TransactionalState)
     assert state.outcome == outcome if outcome is ACCEPTED else isinstance(state.outcome, outcome)
     assert controller.commit(txn) is None
@@ -720,17 +720,17 @@ def test_bindings_are_evaluated_at_transfer(world: World, peer: Peer) -> None:
 
 @pytest.mark.parametrize("type", TYPES)
 def test_attach_to_frozen_exchange_waits_for_thaw(type: str) -> None:
-    play = Play()
-    play.exchange("x", type)
+    world = Play()
+    world.exchange("x", type)
     spec = {
         DIRECT: filters("a"), TOPIC: filters("a.#"), HEADERS: filters(by_headers("all")),
     }.get(type)  # fmt: skip
-    freeze, peer = play.held("x"), play.connect()
+    freeze, peer = world.held("x"), world.connect()
     receiver = attach(peer, address="x/b", filter=spec)
     sender = peer.sender("x")
-    assert receiver.link.remote_source is None and play.bound() == [] and not sender.detached
-    play.thaw(freeze)
-    answers = [sender.transfer(keyed(key, key)) for key in ("a", "b")]
-    play.run()
-    assert answers == [[ACCEPTED]] * 2
+    assert receiver.link.remote_source is None and world.bound() == [] and not sender.detached
+    world.thaw(freeze)
+    states = [sender.transfer(keyed(key, key)) for key in ("a", "b")]
+    world.run()
+    assert states == [[ACCEPTED]] * 2
     assert receiver.receive() == ["a", "b"] and applied_filters(receiver) == (spec or {})

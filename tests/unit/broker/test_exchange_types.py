@@ -14,26 +14,17 @@ from jmsish.codec import encode, encode_described, encode_map, encode_string
 from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.transactions import ACCEPTED, RELEASED, Rejected, Released, Source, Target, TransactionalState
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
-from tests.support.broker.pubsub import condition
-from tests.support.broker.wiring import Wiring, bearing, names, octets, put
+from tests.support.broker.pubsub import condition, send_one, subject
+from tests.support.broker.topology import TYPES, Topology, app_properties, arguments_for, encode_text, names, put
 from tests.support.broker.world import Clock, World, body_of, in_transaction
-from tests.unit.broker.test_topics import sent, subject
-
-TYPES = ["direct", "topic", "fanout", "headers"]
-ALL = {"x-match": "all"}
 
 
 @pytest.fixture
-def wiring() -> Wiring:
-    return Wiring()
+def topology() -> Topology:
+    return Topology()
 
 
-def arguments_for(type: str) -> dict[str, Any] | None:
-    """Return match-all arguments for a headers exchange. The other types need none."""
-    return dict(ALL) if type == "headers" else None
-
-
-# --- names and types
+# --- Names and types
 
 
 def test_predeclared_exchanges(world: World) -> None:
@@ -59,30 +50,30 @@ def test_reserved_names(world: World, name: str, type: str) -> None:
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_redeclare_keeps_bindings(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type, unroutable="reject")
-    wiring.bind(exchange, "q0", "k", arguments_for(type))
-    assert wiring.declare("x", type) is exchange
+def test_redeclare_keeps_bindings(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type, unroutable="reject")
+    topology.bind(exchange, "q0", "k", arguments_for(type))
+    assert topology.declare("x", type) is exchange
     assert exchange.table.size == 1 and exchange.settings.unroutable == "reject"
 
 
 @pytest.mark.parametrize("other", TYPES)
 @pytest.mark.parametrize("type", TYPES)
-def test_redeclare_with_other_type_fails(wiring: Wiring, type: str, other: str) -> None:
-    wiring.declare("x", type)
+def test_redeclare_with_other_type_fails(topology: Topology, type: str, other: str) -> None:
+    topology.declare("x", type)
     if other != type:
         with pytest.raises(ValueError, match=f"its type is '{type}', not '{other}'"):
-            wiring.declare("x", other)
-    assert wiring.exchanges.require("x").type == type
+            topology.declare("x", other)
+    assert topology.exchanges.require("x").type == type
 
 
-def test_redeclare_updates_settings(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "fanout", sequence=True)
-    wiring.declare("x", "fanout", unroutable="release")
+def test_redeclare_updates_settings(topology: Topology) -> None:
+    exchange = topology.declare("x", "fanout", sequence=True)
+    topology.declare("x", "fanout", unroutable="release")
     assert exchange.settings.sequence and exchange.unroutable == "release"
 
 
-@pytest.mark.parametrize(("settings", "error", "words"), [
+@pytest.mark.parametrize(("settings", "error", "fragment"), [
     ({"durabel": True}, ValueError, "unknown setting 'durabel' of the exchange 'x': did you mean 'durable'"),
     ({"durable": 1}, TypeError, "durable must be true or false"),
     ({"sequence": "yes"}, TypeError, "sequence must be true or false"),
@@ -91,32 +82,34 @@ def test_redeclare_updates_settings(wiring: Wiring) -> None:
     ({"alternate": 5}, TypeError, "the name of an exchange"),
     ({"alternate": "nowhere"}, InvalidDestinationError, "no exchange 'nowhere'"),
 ])  # fmt: skip
-def test_invalid_settings_change_nothing(wiring: Wiring, settings: dict[str, Any], error: Any, words: str) -> None:
-    with pytest.raises(error, match=words):
-        wiring.declare("x", "direct", **settings)
-    assert wiring.exchanges.get("x") is None
-    exchange = wiring.declare("x", "direct")
+def test_invalid_settings_change_nothing(
+    topology: Topology, settings: dict[str, Any], error: Any, fragment: str
+) -> None:
+    with pytest.raises(error, match=fragment):
+        topology.declare("x", "direct", **settings)
+    assert topology.exchanges.get("x") is None
+    exchange = topology.declare("x", "direct")
     before = exchange.settings
-    with pytest.raises(error, match=words):
-        wiring.declare("x", "direct", **settings)
+    with pytest.raises(error, match=fragment):
+        topology.declare("x", "direct", **settings)
     assert exchange.settings == before
 
 
-def test_predeclared_exchange_must_stay_durable(wiring: Wiring) -> None:
-    wiring.declare("amq.fanout", "fanout", unroutable="reject")
-    assert wiring.exchanges.require("amq.fanout").unroutable == "reject"
+def test_predeclared_exchange_must_stay_durable(topology: Topology) -> None:
+    topology.declare("amq.fanout", "fanout", unroutable="reject")
+    assert topology.exchanges.require("amq.fanout").unroutable == "reject"
     for wrong in ({"auto_delete": True}, {"durable": False}):
         with pytest.raises(ValueError, match="must be durable"):
-            wiring.declare("amq.fanout", "fanout", **wrong)
+            topology.declare("amq.fanout", "fanout", **wrong)
 
 
-def test_binding_is_durable_if_both_ends_are(wiring: Wiring) -> None:
-    wiring.queue("lasting", durable=True)
+def test_binding_is_durable_if_both_ends_are(topology: Topology) -> None:
+    topology.queue("lasting", durable=True)
     for durable in (True, False):
-        exchange = wiring.declare(f"x{durable}", "direct", durable=durable)
-        wiring.bind(exchange, "lasting", "k")
-        wiring.bind(exchange, "q0", "k")
-        exchange.bind(wiring.exchanges.require("amq.fanout"), "k")
+        exchange = topology.declare(f"x{durable}", "direct", durable=durable)
+        topology.bind(exchange, "lasting", "k")
+        topology.bind(exchange, "q0", "k")
+        exchange.bind(topology.exchanges.require("amq.fanout"), "k")
         assert {bound.binding.queue: exchange.is_durable(bound) for bound in exchange.table} == {
             "lasting": durable, "q0": False, "amq.fanout": durable,
         }  # fmt: skip
@@ -125,24 +118,24 @@ def test_binding_is_durable_if_both_ends_are(wiring: Wiring) -> None:
 # --- Direct
 
 
-@pytest.mark.parametrize(("bound", "key", "wanted"), [
+@pytest.mark.parametrize(("bound", "key", "matching"), [
     ("a", "a", True), ("a", "A", False), ("A", "a", False), ("", "", True), ("", "a", False), ("a", "", False),
     ("*", "a", False), ("#", "a", False), ("*", "*", True), ("#", "#", True), ("a.*", "a.b", False),
     ("a.b", "a.b", True), ("a.", "a", False), (" a", "a", False), ("ä", "ä", True), ("ä", "a\u0308", False),
     ("x" * 5000, "x" * 5000, True),
 ])  # fmt: skip
-def test_direct_keys_match_exactly(wiring: Wiring, bound: str, key: str, wanted: bool) -> None:
-    exchange = wiring.exchanges.require("amq.direct")
-    wiring.bind(exchange, "q0", bound)
-    assert names(exchange, key) == ["q0"] * wanted
+def test_direct_keys_match_exactly(topology: Topology, bound: str, key: str, matching: bool) -> None:
+    exchange = topology.exchanges.require("amq.direct")
+    topology.bind(exchange, "q0", bound)
+    assert names(exchange, key) == ["q0"] * matching
 
 
-def test_direct_bindings_are_many_to_many(wiring: Wiring) -> None:
-    exchange = wiring.declare("d", "direct")
+def test_direct_bindings_are_many_to_many(topology: Topology) -> None:
+    exchange = topology.declare("d", "direct")
     for queue, key in (("q0", "a"), ("q1", "a"), ("q0", "b"), ("q2", "c")):
-        wiring.bind(exchange, queue, key)
+        topology.bind(exchange, queue, key)
     assert names(exchange, "a") == ["q0", "q1"] and names(exchange, "b") == ["q0"] and names(exchange, "c") == ["q2"]
-    assert wiring.unbind(exchange, "q0", "a")
+    assert topology.unbind(exchange, "q0", "a")
     assert names(exchange, "a") == ["q1"] and names(exchange, "b") == ["q0"]
 
 
@@ -150,135 +143,139 @@ def test_empty_key_matches_missing_subject(world: World) -> None:
     world.broker.declare_queue("q")
     world.broker.exchange("amq.direct").bind("q")
     sender = world.connect().sender("amq.direct")
-    assert sent(sender, "m1") == [ACCEPTED]
-    assert isinstance(sent(sender, "m2", properties=subject("a"))[0], Rejected)
+    assert send_one(sender, "m1") == [ACCEPTED]
+    assert isinstance(send_one(sender, "m2", properties=subject("a"))[0], Rejected)
     assert world.bodies() == ["m1"]
 
 
-def test_empty_key_stays_in_its_exchange(wiring: Wiring) -> None:
-    one, other = wiring.declare("one", "topic"), wiring.declare("other", "topic")
-    wiring.bind(one, "q0", "#")
-    wiring.bind(other, "q1", "")
+def test_empty_key_stays_in_its_exchange(topology: Topology) -> None:
+    one, other = topology.declare("one", "topic"), topology.declare("other", "topic")
+    topology.bind(one, "q0", "#")
+    topology.bind(other, "q1", "")
     assert names(one, "") == ["q0"] and names(other, "") == ["q1"]
 
 
-# --- exclusive bindings
+# --- Exclusive bindings
 
 
-def test_exclusive_binding_replaces_others_with_its_key(wiring: Wiring) -> None:
-    exchange = wiring.declare("d", "direct")
+def test_exclusive_binding_replaces_others_with_its_key(topology: Topology) -> None:
+    exchange = topology.declare("d", "direct")
     for queue in ("q0", "q1", "q2"):
-        wiring.bind(exchange, queue, "k")
-        wiring.bind(exchange, queue, "other")
+        topology.bind(exchange, queue, "k")
+        topology.bind(exchange, queue, "other")
     before = exchange.table
-    assert wiring.bind(exchange, "q3", "k", {"qpid.exclusive-binding": True})
+    assert topology.bind(exchange, "q3", "k", {"qpid.exclusive-binding": True})
     assert names(exchange, "k") == ["q3"] and names(exchange, "other") == ["q0", "q1", "q2"]
     # The change is atomic: the previous table still has all the old bindings.
     assert sorted(bound.binding.queue for bound in before.for_key("k")) == ["q0", "q1", "q2"]
 
 
-def test_later_binding_coexists_with_exclusive_one(wiring: Wiring) -> None:
-    exchange = wiring.declare("d", "direct")
-    wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": 1})
-    wiring.bind(exchange, "q1", "k")
+def test_later_binding_coexists_with_exclusive_one(topology: Topology) -> None:
+    exchange = topology.declare("d", "direct")
+    topology.bind(exchange, "q0", "k", {"qpid.exclusive-binding": 1})
+    topology.bind(exchange, "q1", "k")
     assert names(exchange, "k") == ["q0", "q1"]
-    assert wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
+    assert topology.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
     assert names(exchange, "k") == ["q0"]
-    assert not wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
+    assert not topology.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
 
 
-def test_rejected_exclusive_binding_keeps_others(wiring: Wiring) -> None:
-    exchange = wiring.declare("d", "direct")
-    wiring.bind(exchange, "q0", "k")
-    wiring.bind(exchange, "q1", "k")
+def test_rejected_exclusive_binding_keeps_others(topology: Topology) -> None:
+    exchange = topology.declare("d", "direct")
+    topology.bind(exchange, "q0", "k")
+    topology.bind(exchange, "q1", "k")
     with pytest.raises(ValueError, match="and different arguments"):
-        wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
+        topology.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True})
     assert names(exchange, "k") == ["q0", "q1"]
-    assert wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True}, replace=True)
+    assert topology.bind(exchange, "q0", "k", {"qpid.exclusive-binding": True}, replace=True)
     assert names(exchange, "k") == ["q0"]
 
 
 @pytest.mark.parametrize("type", ["topic", "fanout"])
-def test_exclusive_binding_requires_direct_exchange(wiring: Wiring, type: str) -> None:
+def test_exclusive_binding_requires_direct_exchange(topology: Topology, type: str) -> None:
     with pytest.raises(ValueError, match=f"'qpid.exclusive-binding' for a {type} exchange"):
-        wiring.bind(wiring.declare("x", type), "q0", "k", {"qpid.exclusive-binding": True})
+        topology.bind(topology.declare("x", type), "q0", "k", {"qpid.exclusive-binding": True})
 
 
 @pytest.mark.parametrize("value", ["yes", 2, None, 1.0])
-def test_exclusive_argument_must_be_boolean(wiring: Wiring, value: Any) -> None:
-    exchange = wiring.declare("d", "direct")
+def test_exclusive_argument_must_be_boolean(topology: Topology, value: Any) -> None:
+    exchange = topology.declare("d", "direct")
     with pytest.raises(ValueError, match="must be true or false"):
-        wiring.bind(exchange, "q0", "k", {"qpid.exclusive-binding": value})
+        topology.bind(exchange, "q0", "k", {"qpid.exclusive-binding": value})
 
 
 # --- Fanout
 
 
-def test_fanout_delivers_once_to_every_queue(wiring: Wiring) -> None:
-    exchange = wiring.declare("f", "fanout")
-    assert wiring.bind(exchange, "q0") and wiring.bind(exchange, "q1", "key") and wiring.bind(exchange, "q1", "other")
-    assert not wiring.bind(exchange, "q1", "key")
+def test_fanout_delivers_once_to_every_queue(topology: Topology) -> None:
+    exchange = topology.declare("f", "fanout")
+    assert (
+        topology.bind(exchange, "q0")
+        and topology.bind(exchange, "q1", "key")
+        and topology.bind(exchange, "q1", "other")
+    )
+    assert not topology.bind(exchange, "q1", "key")
     for key in ("", "key", "anything", "#"):
         assert names(exchange, key) == ["q0", "q1"]
     assert exchange.table.size == 3
-    assert wiring.unbind(exchange, "q1", "key") and names(exchange) == ["q0", "q1"]
-    assert wiring.unbind(exchange, "q1", "other") and names(exchange) == ["q0"]
+    assert topology.unbind(exchange, "q1", "key") and names(exchange) == ["q0", "q1"]
+    assert topology.unbind(exchange, "q1", "other") and names(exchange) == ["q0"]
 
 
-def test_queue_with_filtered_and_unfiltered_bindings(wiring: Wiring) -> None:
-    exchange = wiring.declare("f", "fanout")
-    wiring.bind(exchange, "q0", "some", {"x-filter-jms-selector": "n > 5"})
-    assert names(exchange, "", bearing(n=5)) == [] and names(exchange, "", bearing(n=6)) == ["q0"]
-    wiring.bind(exchange, "q0", "all")
-    assert names(exchange, "", bearing(n=5)) == ["q0"] == names(exchange, "", bearing(n=6))
+def test_queue_with_filtered_and_unfiltered_bindings(topology: Topology) -> None:
+    exchange = topology.declare("f", "fanout")
+    topology.bind(exchange, "q0", "some", {"x-filter-jms-selector": "n > 5"})
+    assert names(exchange, "", app_properties(n=5)) == [] and names(exchange, "", app_properties(n=6)) == ["q0"]
+    topology.bind(exchange, "q0", "all")
+    assert names(exchange, "", app_properties(n=5)) == ["q0"] == names(exchange, "", app_properties(n=6))
 
 
-# --- selectors
+# --- Selectors
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_binding_selector_filters_messages(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
-    wiring.bind(exchange, "q0", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "colour = 'red'"})
-    wiring.bind(exchange, "q1", "k", arguments_for(type))
-    assert names(exchange, "k", bearing(colour="red")) == ["q0", "q1"]
-    assert names(exchange, "k", bearing(colour="blue")) == ["q1"]
+def test_binding_selector_filters_messages(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
+    topology.bind(exchange, "q0", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "colour = 'red'"})
+    topology.bind(exchange, "q1", "k", arguments_for(type))
+    assert names(exchange, "k", app_properties(colour="red")) == ["q0", "q1"]
+    assert names(exchange, "k", app_properties(colour="blue")) == ["q1"]
     assert names(exchange, "k") == ["q1"]
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_invalid_selector_binds_nothing(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
+def test_invalid_selector_binds_nothing(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
     arguments = {**(arguments_for(type) or {}), "x-filter-jms-selector": "= 1"}
     with pytest.raises(InvalidSelectorError, match="x-filter-jms-selector"):
-        wiring.bind(exchange, "q0", "k", arguments)
+        topology.bind(exchange, "q0", "k", arguments)
     with pytest.raises(TypeError, match="must be a str, not int"):
-        wiring.bind(exchange, "q0", "k", {**arguments, "x-filter-jms-selector": 1})
+        topology.bind(exchange, "q0", "k", {**arguments, "x-filter-jms-selector": 1})
     assert exchange.table.size == 0
 
 
-def test_blank_selector_is_ignored(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "direct")
-    wiring.bind(exchange, "q0", "k", {"x-filter-jms-selector": "  "})
+def test_blank_selector_is_ignored(topology: Topology) -> None:
+    exchange = topology.declare("x", "direct")
+    topology.bind(exchange, "q0", "k", {"x-filter-jms-selector": "  "})
     assert names(exchange, "k") == ["q0"]
-    assert not wiring.bind(exchange, "q0", "k")
+    assert not topology.bind(exchange, "q0", "k")
 
 
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout"])
 @pytest.mark.parametrize("arguments", [{"x-match": "all"}, {"colour": "red"}, {"x-filter-jms-selektor": "a = 1"}])
-def test_unknown_arguments_are_rejected(wiring: Wiring, type: str, arguments: dict[str, Any]) -> None:
-    exchange = wiring.declare("x", type)
+def test_unknown_arguments_are_rejected(topology: Topology, type: str, arguments: dict[str, Any]) -> None:
+    exchange = topology.declare("x", type)
     with pytest.raises(ValueError, match=f"unknown argument .* for a {type} exchange"):
-        wiring.bind(exchange, "q0", "k", arguments)
+        topology.bind(exchange, "q0", "k", arguments)
     assert exchange.table.size == 0
 
 
 @pytest.mark.parametrize("type", TYPES)
 @pytest.mark.parametrize("arguments", [[("x-match", "all")], "all", {1: 2}, 5])
-def test_arguments_must_be_mapping_with_string_keys(wiring: Wiring, type: str, arguments: Any) -> None:
-    exchange = wiring.declare("x", type)
+def test_arguments_must_be_mapping_with_string_keys(topology: Topology, type: str, arguments: Any) -> None:
+    exchange = topology.declare("x", type)
     with pytest.raises(TypeError, match="a mapping|must be a str"):
-        wiring.bind(exchange, "q0", "k", arguments)
+        topology.bind(exchange, "q0", "k", arguments)
     assert exchange.table.size == 0
 
 
@@ -306,31 +303,31 @@ def test_default_exchange_bindings_are_read_only(world: World) -> None:
     assert [(each.queue, each.key) for each in nameless.bindings()] == [("a", "a")]
 
 
-def test_default_exchange_routes_by_queue_name(wiring: Wiring) -> None:
-    nameless = wiring.exchanges.nameless
+def test_default_exchange_routes_by_queue_name(topology: Topology) -> None:
+    nameless = topology.exchanges.nameless
     assert names(nameless, "q3") == ["q3"] and names(nameless, "none") == []
-    wiring.delete_queue("q3")
+    topology.delete_queue("q3")
     assert names(nameless, "q3") == []
     assert (nameless.received, nameless.routed, nameless.rejected) == (3, 1, 2)
 
 
-def test_default_exchange_cannot_be_binding_target(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "fanout")
+def test_default_exchange_cannot_be_binding_target(topology: Topology) -> None:
+    exchange = topology.declare("x", "fanout")
     with pytest.raises(InvalidDestinationError, match="no exchange ''"):
-        exchange.bind(wiring.exchanges.require(""))
+        exchange.bind(topology.exchanges.require(""))
 
 
-# --- counters
+# --- Counters
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_received_equals_sum_of_outcome_counters(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
+def test_received_equals_sum_of_outcome_counters(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
     names(exchange, "k", b"12345")
-    wiring.bind(exchange, "q0", "k", arguments_for(type))
+    topology.bind(exchange, "q0", "k", arguments_for(type))
     for outcome in (None, "discard", "reject", "release"):
         exchange.route("k", b"123", 0, None, outcome)
-    wiring.unbind(exchange, "q0", "k")
+    topology.unbind(exchange, "q0", "k")
     for outcome in ("discard", "reject", "release", "release"):
         exchange.route("k", b"12", 0, None, outcome)
     by_type = (1, 2) if type == "direct" else (2, 1)
@@ -339,43 +336,43 @@ def test_received_equals_sum_of_outcome_counters(wiring: Wiring, type: str) -> N
 
 
 @pytest.mark.parametrize("type", TYPES)
-def test_matches_are_counted_per_binding(wiring: Wiring, type: str) -> None:
-    exchange = wiring.declare("x", type)
-    wiring.bind(exchange, "q0", "k", arguments_for(type))
-    wiring.bind(exchange, "q1", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "n = 1"})
+def test_matches_are_counted_per_binding(topology: Topology, type: str) -> None:
+    exchange = topology.declare("x", type)
+    topology.bind(exchange, "q0", "k", arguments_for(type))
+    topology.bind(exchange, "q1", "k", {**(arguments_for(type) or {}), "x-filter-jms-selector": "n = 1"})
     for n in (1, 2, 1):
-        names(exchange, "k", bearing(n=n))
+        names(exchange, "k", app_properties(n=n))
     matched = {name: exchange.require_binding(f"queue:{name}", "k").matched for name in ("q0", "q1")}
     assert matched == {"q0": 3, "q1": 2}
     # The counts survive table replacement and cache eviction.
-    wiring.bind(exchange, "q2", "other", arguments_for(type))
+    topology.bind(exchange, "q2", "other", arguments_for(type))
     for number in range(5000):
         names(exchange, f"{number}" if number else "k" * 300)
-    names(exchange, "k", bearing(n=1))
+    names(exchange, "k", app_properties(n=1))
     assert exchange.require_binding("queue:q1", "k").matched == 3
     assert exchange.require_binding("queue:q0", "k").matched == (4 if type in ("direct", "topic") else 5004)
     with pytest.raises(InvalidDestinationError, match="no binding of the queue 'q9'"):
         exchange.require_binding("queue:q9", "k")
 
 
-def test_evicted_match_counts_are_flushed_incrementally(wiring: Wiring) -> None:
-    exchange = wiring.declare("t", "topic")
-    wiring.bind(exchange, "q0", "#")
+def test_evicted_match_counts_are_flushed_incrementally(topology: Topology) -> None:
+    exchange = topology.declare("t", "topic")
+    topology.bind(exchange, "q0", "#")
     for round_ in range(20):
         for number in range(1000):
             names(exchange, f"{round_}.{number}")
-        wiring.bind(exchange, "q1", f"k.{round_}")
+        topology.bind(exchange, "q1", f"k.{round_}")
         assert len(exchange.table._unflushed) <= 3000
     assert exchange.require_binding("queue:q0", "#").matched == 20_000
 
 
-def test_replaced_table_drops_cached_queues(wiring: Wiring) -> None:
-    exchange = wiring.declare("t", "topic")
-    wiring.bind(exchange, "q0", "a.#")
-    wiring.bind(exchange, "q1", "#")
+def test_replaced_table_drops_cached_queues(topology: Topology) -> None:
+    exchange = topology.declare("t", "topic")
+    topology.bind(exchange, "q0", "a.#")
+    topology.bind(exchange, "q1", "#")
     for number in range(500):
         names(exchange, f"a.{number}")
-    wiring.delete_queue("q0")
+    topology.delete_queue("q0")
     assert exchange.table._unflushed == [] and not exchange.table.cache
     assert exchange.require_binding("queue:q1", "#").matched == 500
 
@@ -402,7 +399,7 @@ def test_unroutable_policy(world: World, type: str, unroutable: str | None) -> N
     world.broker.declare_exchange("x", type, **settings)
     expected = {None: DEFAULTS[type], "discard": "accepted", "reject": "rejected", "release": "released"}[unroutable]
     sender = world.connect().sender("x")
-    (outcome,) = sent(sender, "m1", properties=subject("key"))
+    (outcome,) = send_one(sender, "m1", properties=subject("key"))
     assert outcome_name(outcome) == expected
     if expected == "rejected":
         assert "'key'" in str(outcome.error) and "'x'" in str(outcome.error)
@@ -412,7 +409,7 @@ def test_unroutable_policy(world: World, type: str, unroutable: str | None) -> N
     # The link remains usable.
     world.broker.declare_queue("q")
     view.bind("q", "key", arguments_for(type))
-    assert sent(sender, "m2", properties=subject("key")) == [ACCEPTED] and world.bodies() == ["m2"]
+    assert send_one(sender, "m2", properties=subject("key")) == [ACCEPTED] and world.bodies() == ["m2"]
 
 
 @pytest.mark.parametrize("unroutable", [None, "discard", "reject", "release"])
@@ -421,7 +418,7 @@ def test_topic_capability_discards_unroutable_by_default(world: World, unroutabl
     world.broker.declare_exchange("x", "direct", **settings)
     expected = {None: "accepted", "discard": "accepted", "reject": "rejected", "release": "released"}[unroutable]
     for address in ("x", "x/key"):
-        (outcome,) = sent(
+        (outcome,) = send_one(
             world.connect().sender(target=Target(address=address, capabilities=("topic",))),
             "m1",
             properties=subject("key"),
@@ -430,7 +427,7 @@ def test_topic_capability_discards_unroutable_by_default(world: World, unroutabl
     view = world.broker.exchange("x")
     counted = {"accepted": view.dropped, "rejected": view.rejected, "released": view.released}
     assert view.received == 2 and counted == {name: 2 * int(name == expected) for name in counted}
-    (outcome,) = sent(world.connect().sender("x/key"), "m1")
+    (outcome,) = send_one(world.connect().sender("x/key"), "m1")
     assert outcome_name(outcome) == (expected if unroutable else "rejected")
 
 
@@ -448,10 +445,10 @@ def test_presettled_unroutable_detaches_link(world: World, unroutable: str) -> N
 def test_release_requires_source_support(world: World, outcomes: tuple[str, ...], ended: bool) -> None:
     world.broker.declare_exchange("x", "fanout", unroutable="release")
     sender = world.connect().sender("x", source=Source(address="here", outcomes=outcomes))
-    (answers,) = sender.send("m1")
+    (states,) = sender.send("m1")
     assert sender.detached is ended
     if not ended:
-        assert isinstance(answers[0], Released if "amqp:released:list" in outcomes else Rejected)
+        assert isinstance(states[0], Released if "amqp:released:list" in outcomes else Rejected)
 
 
 @pytest.mark.parametrize(
@@ -465,7 +462,7 @@ def test_unroutable_post_does_not_prevent_commit(world: World, unroutable: str, 
     controller = peer.controller()
     txn = controller.declare()
     sender = peer.sender("x")
-    sent_ok = sender.transfer(octets("m1"), state=in_transaction(txn))
+    sent_ok = sender.transfer(encode_text("m1"), state=in_transaction(txn))
     world.run()
     assert outcome_name(sent_ok[0]) == word
     keyed = peer.sender("x/k")
@@ -511,62 +508,62 @@ def test_one_full_queue_rejects_for_all(world: World) -> None:
     assert (view.received, view.routed, view.rejected, view.dropped) == (2, 1, 1, 0)
 
 
-# --- alternates
+# --- Alternates
 
 
-def test_alternate_receives_unroutable_messages(wiring: Wiring) -> None:
-    other = wiring.declare("other", "fanout")
-    exchange = wiring.declare("x", "direct", alternate="other")
-    wiring.bind(other, "q1")
-    wiring.bind(exchange, "q0", "k")
+def test_alternate_receives_unroutable_messages(topology: Topology) -> None:
+    other = topology.declare("other", "fanout")
+    exchange = topology.declare("x", "direct", alternate="other")
+    topology.bind(other, "q1")
+    topology.bind(exchange, "q0", "k")
     assert names(exchange, "k") == ["q0"] and names(exchange, "none") == ["q1"]
     assert (exchange.received, exchange.routed, exchange.rejected) == (2, 2, 0)
     assert (other.received, other.routed) == (1, 1)
 
 
-def test_alternate_uses_original_key(wiring: Wiring) -> None:
-    other = wiring.declare("other", "topic")
-    wiring.bind(other, "q1", "a.*")
-    exchange = wiring.declare("x", "fanout", alternate="other")
+def test_alternate_uses_original_key(topology: Topology) -> None:
+    other = topology.declare("other", "topic")
+    topology.bind(other, "q1", "a.*")
+    exchange = topology.declare("x", "fanout", alternate="other")
     assert names(exchange, "a.b") == ["q1"] and names(exchange, "b.b") == []
     assert (exchange.routed, exchange.dropped, other.routed, other.dropped) == (1, 1, 1, 1)
 
 
-def test_selector_mismatch_falls_back_to_alternate(wiring: Wiring) -> None:
-    wiring.bind(wiring.declare("other", "fanout"), "q1")
-    exchange = wiring.declare("x", "fanout", alternate="other")
-    wiring.bind(exchange, "q0", "", {"x-filter-jms-selector": "n = 1"})
-    assert names(exchange, "", bearing(n=1)) == ["q0"] and names(exchange, "", bearing(n=2)) == ["q1"]
+def test_selector_mismatch_falls_back_to_alternate(topology: Topology) -> None:
+    topology.bind(topology.declare("other", "fanout"), "q1")
+    exchange = topology.declare("x", "fanout", alternate="other")
+    topology.bind(exchange, "q0", "", {"x-filter-jms-selector": "n = 1"})
+    assert names(exchange, "", app_properties(n=1)) == ["q0"] and names(exchange, "", app_properties(n=2)) == ["q1"]
 
 
-def test_alternate_chain_is_followed(wiring: Wiring) -> None:
-    wiring.declare("c", "fanout")
-    wiring.declare("b", "direct", alternate="c")
-    first = wiring.declare("a", "direct", alternate="b")
+def test_alternate_chain_is_followed(topology: Topology) -> None:
+    topology.declare("c", "fanout")
+    topology.declare("b", "direct", alternate="c")
+    first = topology.declare("a", "direct", alternate="b")
     assert names(first, "k") == []
-    wiring.bind(wiring.exchanges.require("c"), "q0")
+    topology.bind(topology.exchanges.require("c"), "q0")
     assert names(first, "k") == ["q0"]
 
 
-def test_alternate_cycle_terminates(wiring: Wiring) -> None:
-    first = wiring.declare("a", "direct")
-    second = wiring.declare("b", "direct", alternate="a")
-    wiring.declare("a", "direct", alternate="b")
+def test_alternate_cycle_terminates(topology: Topology) -> None:
+    first = topology.declare("a", "direct")
+    second = topology.declare("b", "direct", alternate="a")
+    topology.declare("a", "direct", alternate="b")
     assert names(first, "k") == names(second, "k") == []
     assert (first.received, first.rejected, first.dropped) == (2, 1, 1)
-    wiring.bind(second, "q0", "k")
+    topology.bind(second, "q0", "k")
     assert names(first, "k") == ["q0"]
     # The cycle must be broken before either exchange can be deleted.
     with pytest.raises(ValueError, match="is the alternate of 'b'"):
-        wiring.exchanges.check_deletable(first)
-    wiring.declare("b", "direct", alternate=None)
-    wiring.exchanges.check_deletable(first)
+        topology.exchanges.check_deletable(first)
+    topology.declare("b", "direct", alternate=None)
+    topology.exchanges.check_deletable(first)
 
 
-def test_exchange_cannot_be_its_own_alternate(wiring: Wiring) -> None:
-    exchange = wiring.declare("a", "direct")
+def test_exchange_cannot_be_its_own_alternate(topology: Topology) -> None:
+    exchange = topology.declare("a", "direct")
     with pytest.raises(ValueError, match="'a' cannot be its own alternate"):
-        wiring.declare("a", "direct", alternate="a")
+        topology.declare("a", "direct", alternate="a")
     assert exchange.settings.alternate is None and exchange.alternate is None
 
 
@@ -592,7 +589,7 @@ def test_temporary_alternate_is_deleted_despite_use(world: World) -> None:
     assert world.broker.exchange("x").settings.alternate is None
 
 
-# --- auto-delete
+# --- Auto-delete
 
 
 def exists(world: World, name: str = "x") -> bool:
@@ -730,7 +727,7 @@ def test_sequencing_preserves_message(world: World) -> None:
     world.broker.declare_queue("q")
     view.bind("q")
     note = encode_described(0x72, encode_map([b"\xa3\x07x-opt-a", encode(5)]))
-    sent(world.connect().sender("x"), "m1", annotations=note, properties=subject("s"), durable=True)
+    send_one(world.connect().sender("x"), "m1", annotations=note, properties=subject("s"), durable=True)
     (payload,) = world.queue().payloads()
     annotations, _ = message_annotations_at(payload, split_header(payload)[1])
     assert annotations == {"x-opt-a": 5, "qpid.msg_sequence": 1}
@@ -739,18 +736,22 @@ def test_sequencing_preserves_message(world: World) -> None:
     assert header is not None and header.durable
 
 
-def test_nearest_sequencing_exchange_assigns_number(wiring: Wiring) -> None:
-    outer, inner = wiring.declare("outer", "fanout", sequence=True), wiring.declare("inner", "fanout", sequence=True)
-    plain = wiring.declare("plain", "fanout")
+def test_nearest_sequencing_exchange_assigns_number(topology: Topology) -> None:
+    outer, inner = (
+        topology.declare("outer", "fanout", sequence=True),
+        topology.declare("inner", "fanout", sequence=True),
+    )
+    plain = topology.declare("plain", "fanout")
     outer.bind(inner)
     outer.bind(plain)
     for exchange, queue in ((outer, "q0"), (inner, "q1"), (plain, "q2")):
-        wiring.bind(exchange, queue)
+        topology.bind(exchange, queue)
     put(inner, "m0")
     put(outer, "m1")
     put(outer, "m2")
     found = {
-        name: [number_of(payload) for payload, _ in wiring.queues[name].messages(False)] for name in ("q0", "q1", "q2")
+        name: [number_of(payload) for payload, _ in topology.queues[name].messages(False)]
+        for name in ("q0", "q1", "q2")
     }
     assert found == {"q0": [1, 2], "q1": [1, 2, 3], "q2": [1, 2]}
 
@@ -764,30 +765,33 @@ def test_nearest_sequencing_exchange_assigns_number(wiring: Wiring) -> None:
 ), max_size=40))  # fmt: skip
 def test_sequence_increases_under_any_interleaving(steps: list[tuple[Any, ...]]) -> None:
     """Mixes immediate and transactional sends through two chained sequencing exchanges."""
-    wiring = Wiring(3)
-    outer, inner = wiring.declare("outer", "fanout", sequence=True), wiring.declare("inner", "fanout", sequence=True)
+    topology = Topology(3)
+    outer, inner = (
+        topology.declare("outer", "fanout", sequence=True),
+        topology.declare("inner", "fanout", sequence=True),
+    )
     outer.bind(inner)
     waiting: list[Any] = []
     bound_to: dict[str, str] = {}
     for step, *args in steps:
         if step == "put":
-            put(wiring.exchanges.require(args[0]), "m")
+            put(topology.exchanges.require(args[0]), "m")
         elif step == "later":
-            waiting.append(wiring.exchanges.require(args[0]).route("", octets("m"), 0, None))
+            waiting.append(topology.exchanges.require(args[0]).route("", encode_text("m"), 0, None))
         elif step == "commit" and args[0] < len(waiting):
-            waiting.pop(args[0]).append(octets("m"), 4)
+            waiting.pop(args[0]).append(encode_text("m"), 4)
         elif step == "bind" and bound_to.setdefault(f"q{args[1]}", args[0]) == args[0]:
             # Each queue only ever binds to one exchange, so its numbers come from one counter.
-            wiring.bind(wiring.exchanges.require(args[0]), f"q{args[1]}")
+            topology.bind(topology.exchanges.require(args[0]), f"q{args[1]}")
         elif step == "unbind":
-            wiring.unbind(wiring.exchanges.require(args[0]), f"q{args[1]}")
-    for name, queue in wiring.queues.items():
+            topology.unbind(topology.exchanges.require(args[0]), f"q{args[1]}")
+    for name, queue in topology.queues.items():
         found = [number_of(payload) for payload, _ in queue.messages(False)]
         assert found == sorted(set(found)) and 0 not in found
-        assert not found or found[-1] <= wiring.exchanges.require(bound_to[name]).sequence
+        assert not found or found[-1] <= topology.exchanges.require(bound_to[name]).sequence
 
 
-# --- the initial value
+# --- The initial value
 
 
 @pytest.mark.parametrize("type", TYPES)
@@ -845,20 +849,20 @@ def test_rebind_delivers_initial_value(world: World) -> None:
     assert numbers(world, "b") == [("m1", 1)] == numbers(world, "a")
 
 
-def test_initial_value_passes_through_exchange_binding(wiring: Wiring) -> None:
-    outer, inner = wiring.declare("outer", "fanout", initial_value=True), wiring.declare("inner", "fanout")
-    wiring.bind(inner, "q0")
+def test_initial_value_passes_through_exchange_binding(topology: Topology) -> None:
+    outer, inner = topology.declare("outer", "fanout", initial_value=True), topology.declare("inner", "fanout")
+    topology.bind(inner, "q0")
     put(outer, "m1")
     outer.bind(inner)
-    assert wiring.queues["q0"].depth == 1
+    assert topology.queues["q0"].depth == 1
 
 
-def test_disabling_initial_value_clears_it(wiring: Wiring) -> None:
-    exchange = wiring.declare("x", "fanout", initial_value=True)
+def test_disabling_initial_value_clears_it(topology: Topology) -> None:
+    exchange = topology.declare("x", "fanout", initial_value=True)
     put(exchange, "m1")
-    wiring.declare("x", "fanout", initial_value=False)
-    wiring.bind(exchange, "q0")
-    assert wiring.queues["q0"].depth == 0 and exchange.last is None
+    topology.declare("x", "fanout", initial_value=False)
+    topology.bind(exchange, "q0")
+    assert topology.queues["q0"].depth == 0 and exchange.last is None
 
 
 # --- Over links
@@ -870,8 +874,8 @@ def test_key_comes_from_subject_or_address(world: World, type: str) -> None:
     world.broker.declare_queue("q")
     view.bind("q", "k", arguments_for(type))
     peer = world.connect()
-    assert sent(peer.sender("x"), "by subject", properties=subject("k")) == [ACCEPTED]
-    assert sent(peer.sender("x/k"), "by address", properties=subject("not looked at")) == [ACCEPTED]
+    assert send_one(peer.sender("x"), "by subject", properties=subject("k")) == [ACCEPTED]
+    assert send_one(peer.sender("x/k"), "by address", properties=subject("not looked at")) == [ACCEPTED]
     assert world.bodies() == ["by subject", "by address"]
 
 
@@ -882,28 +886,28 @@ def test_credit_follows_headers_routing(world: World) -> None:
     view.bind("narrow", "", {"x-match": "all", "to": "narrow"})
     view.bind("wide", "", {"x-match": "all", "to": "wide"})
     sender = world.connect().sender("amq.match/key")
-    sent(sender, "m1", properties=bearing(to="wide"))
+    send_one(sender, "m1", properties=app_properties(to="wide"))
     assert sender.link.credit > 0
-    sent(sender, "m2", properties=bearing(to="narrow"))
+    send_one(sender, "m2", properties=app_properties(to="narrow"))
     assert sender.link.credit == 0
     world.queue("narrow").purge()
     world.run()
     assert sender.link.credit > 0
 
 
-def test_queue_and_exchange_can_share_name(wiring: Wiring) -> None:
-    wiring.queue("same")
-    inner = wiring.declare("same", "fanout")
-    wiring.bind(inner, "q0")
-    exchange = wiring.declare("x", "fanout")
+def test_queue_and_exchange_can_share_name(topology: Topology) -> None:
+    topology.queue("same")
+    inner = topology.declare("same", "fanout")
+    topology.bind(inner, "q0")
+    exchange = topology.declare("x", "fanout")
     exchange.bind(inner)
-    wiring.bind(exchange, "same")
+    topology.bind(exchange, "same")
     assert names(exchange) == ["q0", "same"]
-    wiring.delete_queue("same")
+    topology.delete_queue("same")
     assert names(exchange) == ["q0"]
-    wiring.queue("same")
-    wiring.bind(exchange, "same")
-    wiring.exchanges.remove(inner)
+    topology.queue("same")
+    topology.bind(exchange, "same")
+    topology.exchanges.remove(inner)
     assert names(exchange) == ["same"]
     assert [(bound.binding.kind, bound.binding.queue) for bound in exchange.table] == [("queue", "same")]
 

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.broker.common.scheduler import Job
 from jmsish.broker.common.topic_trie import (
     Node,
     PersistentMap,
@@ -27,6 +26,7 @@ from jmsish.broker.exchanges.registry import ExchangeRegistry
 from jmsish.broker.queues.entries import History
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.errors import InvalidDestinationError
+from tests.support.broker.topology import OVERLAPPING_PATTERNS, StubHost
 from tests.support.broker.world import World
 
 # --- Patterns
@@ -152,23 +152,16 @@ def test_bulk_removal_matches_single_removals(patterns: list[str], key: str, dat
     assert rest.is_empty == (set(removed) == set(patterns))
 
 
-# Patterns that share trie nodes in many combinations.
-FORKS = [
-    "a.b.c.d", "a.b.*.d", "a.#.d", "#.d", "*.b.c.*", "a.*.*.#", "#", "a.b.#", "*", "a", "a.#.c.#", "#.c.#.d", "*.*.*.*",
-    "a.b.c.*.#", "#.b.*.#", "d.#.a", "*.#.d",
-]  # fmt: skip
-
-
 def test_overlapping_patterns() -> None:
     root: Node[str] = Node()
-    for pattern in FORKS:
+    for pattern in OVERLAPPING_PATTERNS:
         root = with_item(root, pattern, pattern)
-    assert len(FORKS) == 17
-    assert set(find_matches(root, "a.b.c.d")) == set(FORKS) - {"*", "a", "d.#.a"}
+    assert len(OVERLAPPING_PATTERNS) == 17
+    assert set(find_matches(root, "a.b.c.d")) == set(OVERLAPPING_PATTERNS) - {"*", "a", "d.#.a"}
     assert set(find_matches(root, "a")) == {"#", "*", "a"}
     assert set(find_matches(root, "d")) == {"#.d", "#", "*"}
     assert set(find_matches(root, "d.a")) == {"#", "d.#.a"}
-    shuffled = FORKS[:]
+    shuffled = OVERLAPPING_PATTERNS[:]
     random.Random(17).shuffle(shuffled)
     for pattern in shuffled:
         assert pattern in find_matches(root, pattern.replace("*", "x").replace("#", "y"))
@@ -185,7 +178,7 @@ def test_pathological_pattern_has_bounded_cost() -> None:
             super().__init__(inner.buckets, inner.size)
 
         @property
-        def mask(self) -> int:  # type: ignore[override]
+        def mask(self) -> int:
             nonlocal entered
             entered += 1
             return 0
@@ -210,7 +203,7 @@ def test_pathological_pattern_has_bounded_cost() -> None:
     assert 0 < entered <= 2 * (depth + 1) * 200
 
 
-# --- the persistent map
+# --- The persistent map
 
 
 @given(st.lists(st.tuples(st.integers(0, 300), st.booleans())))
@@ -258,25 +251,8 @@ def test_update_copies_about_square_root_of_entries() -> None:
 # --- Topic exchanges
 
 
-class Home:
-    """A broker that only has a clock."""
-
-    def now(self) -> float:
-        return 1000.0
-
-    def wake(self, queue: Queue) -> None: ...
-
-    def start_job(self, job: Job) -> None: ...
-
-    def schedule(self, due: float, queue: Queue) -> None: ...
-
-    def resume(self, queue: Queue) -> None: ...
-
-    def expired(self, queue: Queue, entry: object) -> None: ...
-
-
 def queue(name: str, **settings: object) -> Queue:
-    return Queue(name, QueueSettings.from_mapping(settings, name) if settings else DEFAULT_SETTINGS, Home())
+    return Queue(name, QueueSettings.from_mapping(settings, name) if settings else DEFAULT_SETTINGS, StubHost())
 
 
 @pytest.fixture

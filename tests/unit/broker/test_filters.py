@@ -12,18 +12,19 @@ from jmsish.types import Described, Symbol, ULong
 from tests.support.broker.pubsub import (
     NO_LOCAL_CODE,
     SELECTOR_CODE,
+    applied_filters,
     attach,
     condition,
     durable,
     no_local,
-    only,
+    only_subscription,
     publisher,
     selector,
     shared,
     shared_durable,
     subscriber,
 )
-from tests.support.broker.world import Receiver, World, message
+from tests.support.broker.world import World, message
 
 SELECTOR_FORMS = [
     SELECTOR_CODE, Symbol("apache.org:selector-filter:string"), Symbol("apache.org:jms-selector-filter:string"),
@@ -46,11 +47,7 @@ def send_colours(sender: Any, *colours: str) -> None:
     sender.world.run()
 
 
-def applied_filters(receiver: Receiver) -> dict[Any, Any]:
-    return dict(receiver.link.remote_source.filter or {})
-
-
-# --- selectors
+# --- Selectors
 
 
 @pytest.mark.parametrize("descriptor", SELECTOR_FORMS)
@@ -71,8 +68,8 @@ def test_subscription_selector_filters_before_enqueue(world: World) -> None:
     peer = world.connect()
     receiver = durable(peer, filter=selector("colour = 'red'"), credit=0)
     send_colours(publisher(peer), "red", "green")
-    assert world.broker.queue(only(world).queue).enqueued == 1
-    assert only(world).selector == "colour = 'red'"
+    assert world.broker.queue(only_subscription(world).queue).enqueued == 1
+    assert only_subscription(world).selector == "colour = 'red'"
     assert receiver.receive(10) == ["red"]
     exchange = world.broker.exchange("amq.topic")
     assert (exchange.received, exchange.routed, exchange.dropped) == (2, 1, 1)
@@ -97,17 +94,17 @@ def test_selector_can_use_delivery_count(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "fragment"),
     [("colour = ", "colour = "), ("(" * 10_000, None), ("a = 'x" + "y" * 100_000, None),
      (7, "must be a string"), (None, "must be a string"), ([], "must be a string")],
 )  # fmt: skip
 @pytest.mark.parametrize("kind", ["queue", "topic"])
-def test_invalid_selector_is_rejected(world: World, text: Any, words: str | None, kind: str) -> None:
+def test_invalid_selector_is_rejected(world: World, text: Any, fragment: str | None, kind: str) -> None:
     world.broker.declare_queue("d")
     refused = attach(world.connect(), address="d", capabilities=(kind,), filter=selector(text))
     assert condition(refused) == "amqp:invalid-field"
     assert refused.error is not None and refused.error.info == {"field": "filter"}
-    assert words is None or words in str(refused.error.description)
+    assert fragment is None or fragment in str(refused.error.description)
     assert world.broker.subscriptions() == [] and world.broker.queue("d").consumer_count == 0
 
 
@@ -123,7 +120,7 @@ def test_blank_selector_matches_everything(world: World, text: str) -> None:
     peer = world.connect()
     receiver = subscriber(peer, filter=selector(text))
     publisher(peer).send("m1")
-    assert receiver.receive() == ["m1"] and only(world).selector is None
+    assert receiver.receive() == ["m1"] and only_subscription(world).selector is None
 
 
 def test_first_selector_wins(world: World) -> None:
@@ -158,7 +155,7 @@ def test_no_local_accepts_any_value(world: World, descriptor: Any, value: Any) -
     publisher(peer).send("mine")
     publisher(other).send("theirs")
     assert receiver.receive() == ["theirs"]
-    assert applied_filters(receiver) == no_local(value, descriptor) and only(world).no_local
+    assert applied_filters(receiver) == no_local(value, descriptor) and only_subscription(world).no_local
 
 
 def test_queue_ignores_no_local(world: World) -> None:
@@ -197,7 +194,7 @@ def test_durable_no_local_is_per_client_id(world: World) -> None:
     publisher(other).send("m4")
     again = world.connect("client")
     assert durable(again, filter=no_local(), credit=0).receive(10)[-1] == "m4"
-    assert world.broker.queue(only(world).queue).enqueued == 2
+    assert world.broker.queue(only_subscription(world).queue).enqueued == 2
 
 
 def test_no_local_with_selector(world: World) -> None:

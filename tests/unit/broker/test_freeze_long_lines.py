@@ -9,119 +9,115 @@ import pytest
 from jmsish import InvalidDestinationError
 from jmsish.broker.exchanges import freeze as freezes
 from jmsish.broker.links import attach
-from jmsish.codec import encode_string
-from tests.support.broker.frozen import ACCEPTED, Play
-from tests.support.broker.pubsub import subscriber
-from tests.support.broker.world import message, properties
-
-
-def subject(subject: str) -> bytes:
-    return properties(b"\x40", b"\x40", b"\x40", encode_string(subject))
+from jmsish.codec.transactions import ACCEPTED
+from tests.support.broker.frozen import Play
+from tests.support.broker.pubsub import subject, subscriber
+from tests.support.broker.world import message
 
 
 def test_backlogs_on_chained_exchanges_drain() -> None:
-    play = Play()
+    world = Play()
     for name in ("a", "b"):
-        play.exchange(name, "fanout")
-    play.queues("q")
-    play.bind("b", "q", "")
-    play.broker.exchange("a").bind_exchange("b", "")
-    senders = [play.publisher("a") for _ in range(5)]
-    freeze = play.held("a", "b")
+        world.exchange(name, "fanout")
+    world.queues("q")
+    world.bind("b", "q", "")
+    world.broker.exchange("a").bind_exchange("b", "")
+    senders = [world.publisher("a") for _ in range(5)]
+    freeze = world.held("a", "b")
     for number in range(1000):
         for sender in senders:
             sender.transfer(message(f"m{number}"))
-    play.run()
-    play.freezes.release(freeze)
+    world.run()
+    world.freezes.release(freeze)
     for _ in range(10):
-        play.broker.step()
-    assert play.all_open() and play.depth("q") == (5000, 0)
+        world.broker.step()
+    assert world.all_open() and world.depth("q") == (5000, 0)
 
 
 @pytest.mark.parametrize("batch_size", [1, 2, 3])
 @pytest.mark.parametrize("seed", range(10))
 def test_batched_drain_keeps_order_and_count(seed: int, batch_size: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(freezes, "DRAIN_BATCH", batch_size)
-    play, chance = Play(), random.Random(seed)
+    world, rng = Play(), random.Random(seed)
     chain = ("a", "b", "c")
     for name in chain:
-        play.exchange(name, "fanout")
-        play.queues(f"q{name}")
-        play.bind(name, f"q{name}", "")
+        world.exchange(name, "fanout")
+        world.queues(f"q{name}")
+        world.bind(name, f"q{name}", "")
     for name, following in zip(chain, "bca", strict=True):  # a cycle, so every message reaches every queue
-        play.broker.exchange(name).bind_exchange(following, "")
-    senders = {name: play.publisher(name) for name in chain}
-    sent, answers = dict.fromkeys(chain, 0), []
+        world.broker.exchange(name).bind_exchange(following, "")
+    senders = {name: world.publisher(name) for name in chain}
+    sent, outcomes = dict.fromkeys(chain, 0), []
     for round in range(10):
-        held = play.freeze(*chance.sample(chain, 3), owner=round, timeout=0)
+        held = world.freeze(*rng.sample(chain, 3), owner=round, timeout=0)
         for _ in range(12):
-            name = chance.choice(chain)
-            answers += senders[name].send(f"{name}:{sent[name]}", settled=chance.random() < 0.2)
+            name = rng.choice(chain)
+            outcomes += senders[name].send(f"{name}:{sent[name]}", settled=rng.random() < 0.2)
             sent[name] += 1
         if held.is_held:
-            play.freezes.release(held)
-        for _ in range(chance.randrange(20)):
-            play.broker.step()
+            world.freezes.release(held)
+        for _ in range(rng.randrange(20)):
+            world.broker.step()
     for _ in range(1000):
-        play.broker.step()
-    play.run()
-    assert play.all_open() and play.bodies("qa") == play.bodies("qb") == play.bodies("qc")
+        world.broker.step()
+    world.run()
+    assert world.all_open() and world.bodies("qa") == world.bodies("qb") == world.bodies("qc")
     for name, count in sent.items():
-        numbers = [int(body.partition(":")[2]) for body in play.bodies("qa") if body.startswith(name)]
+        numbers = [int(body.partition(":")[2]) for body in world.bodies("qa") if body.startswith(name)]
         assert numbers == list(range(count))
 
 
 def test_parked_messages_reduce_new_credit() -> None:
-    play = Play()
+    world = Play()
     for name, type in (("x", "direct"), ("y", "fanout")):
-        play.exchange(name, type)
-    play.queues("q")
-    play.bind("x", "q", "free")
-    play.broker.exchange("x").bind_exchange("y", "held")
-    play.bind("y", "q", "")
-    sender = play.publisher("x")
-    freeze = play.held("y")
+        world.exchange(name, type)
+    world.queues("q")
+    world.bind("x", "q", "free")
+    world.broker.exchange("x").bind_exchange("y", "held")
+    world.bind("y", "q", "")
+    sender = world.publisher("x")
+    freeze = world.held("y")
     for number in range(1000):  # one write; routing the first 600 triggers a credit top-up
         sender.transfer(message("m", properties=subject("free" if number < 600 else "held")))
-    play.run()
-    assert play.depth("q") == (600, 0) and play.gate("y").waiting == 400
+    world.run()
+    assert world.depth("q") == (600, 0) and world.gate("y").waiting == 400
     while sender.link.credit:
         sender.transfer(message("m", properties=subject("held")))
-    play.run()
-    assert play.gate("y").waiting == 1000
-    play.thaw(freeze)
-    assert sender.link.credit > 500 and play.all_open()
+    world.run()
+    assert world.gate("y").waiting == 1000
+    world.thaw(freeze)
+    assert sender.link.credit > 500 and world.all_open()
 
 
 def test_attach_failure_at_thaw_is_isolated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    play = Play()
-    play.exchange("news", "topic")
-    play.queues("q")
-    play.bind("news", "q", "#")
-    freeze = play.held("news")
-    receiver = subscriber(play.connect("c"))
-    (answers,) = play.publisher("news").send("m")
+    world = Play()
+    world.exchange("news", "topic")
+    world.queues("q")
+    world.bind("news", "q", "#")
+    freeze = world.held("news")
+    receiver = subscriber(world.connect("c"))
+    (outcomes,) = world.publisher("news").send("m")
 
     def fail(*_: object, **__: object) -> None:
         raise RuntimeError("injected failure")
 
     with monkeypatch.context() as patch:
         patch.setattr(attach, "_subscribe", fail)
-        play.thaw(freeze)
-    assert receiver.detached and play.bodies("q") == ["m"] and answers == [ACCEPTED] and play.all_open()
+        world.thaw(freeze)
+    assert receiver.detached and world.bodies("q") == ["m"] and outcomes == [ACCEPTED] and world.all_open()
 
 
 def test_hold_of_deleted_exchange_raises() -> None:
-    play = Play()
-    play.exchange("x")
-    play.exchange("y")
-    freeze = play.held("x", "y")
-    play.broker.delete_exchange("x")
+    world = Play()
+    world.exchange("x")
+    world.exchange("y")
+    freeze = world.held("x", "y")
+    world.broker.delete_exchange("x")
     with pytest.raises(InvalidDestinationError, match="'x' was deleted"):
         freeze.hold_of("x")
     with pytest.raises(ValueError, match="'z' is not among"):
         freeze.hold_of("z")
-    play.thaw(freeze)
-    assert play.all_open()
+    world.thaw(freeze)
+    assert world.all_open()

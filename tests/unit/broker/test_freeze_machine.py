@@ -30,16 +30,16 @@ OWNERS = ("one", "two")
 class FreezeMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.play = Play()
-        self.play.queues(*SETS["old"], *SETS["new"])
+        self.world = Play()
+        self.world.queues(*SETS["old"], *SETS["new"])
         self.bound = dict.fromkeys(EXCHANGES, "old")
         for name in EXCHANGES:
-            self.play.exchange(name, "fanout")
+            self.world.exchange(name, "fanout")
             for queue in SETS["old"]:
-                self.play.bind(name, queue, "")
-        self.peers = [self.play.connect() for _ in range(2)]
+                self.world.bind(name, queue, "")
+        self.peers = [self.world.connect() for _ in range(2)]
         self.senders = {
-            (index, name): self.play.publisher(name, peer)
+            (index, name): self.world.publisher(name, peer)
             for index, peer in enumerate(self.peers)
             for name in EXCHANGES
         }
@@ -48,7 +48,7 @@ class FreezeMachine(RuleBasedStateMachine):
         self.begun = [0, 0]
         self.sent: dict[str, int] = {}
         self.settled: set[str] = set()
-        self.answers: dict[str, list[Any]] = {}
+        self.outcomes: dict[str, list[Any]] = {}
         self.commits: list[tuple[list[Any], list[str]]] = []
         self.posted: list[list[str]] = [[], []]
         self.rolled_back: set[str] = set()
@@ -57,7 +57,7 @@ class FreezeMachine(RuleBasedStateMachine):
         self.extra = 0
         self.subscribers: list[Any] = []
 
-    # --- publishers
+    # --- Publishers
 
     @rule(index=st.integers(0, 1), name=st.sampled_from(EXCHANGES), settled=st.booleans(), txn=st.booleans())
     def publish(self, index: int, name: str, settled: bool, txn: bool) -> None:
@@ -73,7 +73,7 @@ class FreezeMachine(RuleBasedStateMachine):
                 current = self.txns[index] = self.controllers[index].declare()
             state = in_transaction(current)
             self.posted[index].append(body)
-        (self.answers[body],) = self.senders[index, name].send(body, state=state, settled=settled)
+        (self.outcomes[body],) = self.senders[index, name].send(body, state=state, settled=settled)
         if settled:
             self.settled.add(body)
 
@@ -85,14 +85,14 @@ class FreezeMachine(RuleBasedStateMachine):
         bodies, self.posted[index] = self.posted[index], []
         self.txns[index] = None
         self.begun[index] += 1
-        answers = self.controllers[index].command(Discharge(txn, fail))
+        outcomes = self.controllers[index].command(Discharge(txn, fail))
         if fail:
             self.rolled_back.update(bodies)
-            assert answers == [ACCEPTED]
+            assert outcomes == [ACCEPTED]
         else:
-            self.commits.append((answers, bodies))
+            self.commits.append((outcomes, bodies))
 
-    # --- holders
+    # --- Holders
 
     @rule(
         owner=st.sampled_from(OWNERS),
@@ -108,7 +108,7 @@ class FreezeMachine(RuleBasedStateMachine):
         outer = next((freeze for freeze in own if freeze.is_held), None)
         if outer is not None and not set(names) <= set(outer.names):
             return  # inner freezes that add exchanges have their own test
-        freeze = self.play.freeze(*names, owner=owner, timeout=timeout, max_hold=limit)
+        freeze = self.world.freeze(*names, owner=owner, timeout=timeout, max_hold=limit)
         own.append(freeze)
         self.staged[freeze] = None
 
@@ -124,9 +124,9 @@ class FreezeMachine(RuleBasedStateMachine):
             now = "old" if set(SETS["old"]) <= at else "new"
             other = "new" if now == "old" else "old"
             for queue in SETS[now]:
-                self.play.stage(freeze, queue, "", exchange=name, remove=True)
+                self.world.stage(freeze, queue, "", exchange=name, remove=True)
             for queue in SETS[other]:
-                self.play.stage(freeze, queue, "", exchange=name)
+                self.world.stage(freeze, queue, "", exchange=name)
 
     @rule(owner=st.sampled_from(OWNERS), commit=st.booleans())
     def end(self, owner: str, commit: bool) -> None:
@@ -135,47 +135,47 @@ class FreezeMachine(RuleBasedStateMachine):
             return
         freeze = own.pop()
         if freeze.is_held:
-            self.play.thaw(freeze, commit=commit)
+            self.world.thaw(freeze, commit=commit)
         else:
-            self.play.freezes.cancel(freeze)
-            self.play.run()
+            self.world.freezes.cancel(freeze)
+            self.world.run()
 
     @rule(owner=st.sampled_from(OWNERS))
     def disconnect(self, owner: str) -> None:
         self.holds[owner] = []
-        self.play.freezes.release_owner(owner)
-        self.play.run()
+        self.world.freezes.release_owner(owner)
+        self.world.run()
 
     @rule(seconds=st.sampled_from([1, 4, 60]))
     def wait(self, seconds: float) -> None:
-        self.play.let_time_pass(seconds)
+        self.world.advance_broker_clock(seconds)
 
     # --- Other clients
 
     @rule(name=st.sampled_from(EXCHANGES), timeout=st.sampled_from([None, 2]))
     def rebind(self, name: str, timeout: float | None) -> None:
         def swap() -> None:
-            bound = {queue for queue, _ in self.play.bound(name)}
+            bound = {queue for queue, _ in self.world.bound(name)}
             now, other = ("old", "new") if set(SETS["old"]) <= bound else ("new", "old")
             add, remove = [(queue, "") for queue in SETS[other]], [(queue, "") for queue in SETS[now]]
-            self.play.broker.exchange(name).rebind(add=add, remove=remove)
+            self.world.broker.exchange(name).rebind(add=add, remove=remove)
 
-        self.play.write(swap, exchange=name, timeout=timeout)
-        self.play.run()
+        self.world.write(swap, exchange=name, timeout=timeout)
+        self.world.run()
 
     @rule(name=st.sampled_from(EXCHANGES))
     def bind_and_delete_queue(self, name: str) -> None:
         self.extra += 1
         queue = f"extra{self.extra}"
-        self.play.queues(queue)
-        self.play.binds(queue, "", exchange=name)
-        self.play.run()
-        self.play.broker.delete_queue(queue)
-        self.play.run()
+        self.world.queues(queue)
+        self.world.submit_bind(queue, "", exchange=name)
+        self.world.run()
+        self.world.broker.delete_queue(queue)
+        self.world.run()
 
     @rule(name=st.sampled_from(EXCHANGES), stays=st.booleans())
     def subscribe(self, name: str, stays: bool) -> None:
-        receiver = subscriber(self.play.connect(), topic=name, credit=0)
+        receiver = subscriber(self.world.connect(), topic=name, credit=0)
         if stays:
             self.subscribers.append(receiver)
         else:
@@ -194,7 +194,7 @@ class FreezeMachine(RuleBasedStateMachine):
     @invariant()
     def paired_queues_match(self) -> None:
         for queues in SETS.values():
-            first, second = (self.play.bodies(queue) for queue in queues)
+            first, second = (self.world.bodies(queue) for queue in queues)
             assert first == second
 
     @invariant()
@@ -205,7 +205,7 @@ class FreezeMachine(RuleBasedStateMachine):
     @invariant()
     def streams_are_ordered(self) -> None:
         for queues in SETS.values():
-            bodies = self.play.bodies(queues[0])
+            bodies = self.world.bodies(queues[0])
             for stream in self.sent:
                 own = [int(body.partition(":")[2]) for body in bodies if body.startswith(f"{stream}:")]
                 assert own == sorted(own)
@@ -213,30 +213,30 @@ class FreezeMachine(RuleBasedStateMachine):
     @invariant()
     def unfrozen_gate_has_no_waiters(self) -> None:
         for name in EXCHANGES:
-            gate = self.play.gate(name)
+            gate = self.world.gate(name)
             held = any(freeze.is_held and name in freeze.names for own in self.holds.values() for freeze in own)
             waits = any(not freeze.granted.done() for own in self.holds.values() for freeze in own)
             if not (held or waits):
                 assert not gate.closed and gate.waiting == 0
 
     def arrived(self) -> list[str]:
-        return [body for queues in SETS.values() for body in self.play.bodies(queues[0])]
+        return [body for queues in SETS.values() for body in self.world.bodies(queues[0])]
 
     def teardown(self) -> None:
         for owner in OWNERS:
-            self.play.freezes.release_owner(owner)
-        self.play.run()
-        assert self.play.all_open()
+            self.world.freezes.release_owner(owner)
+        self.world.run()
+        assert self.world.all_open()
         for index in range(2):
             if self.txns[index] is not None:
                 self.discharge(index, False)
-        for answers, _ in self.commits:
-            assert answers == [ACCEPTED]
+        for outcomes, _ in self.commits:
+            assert outcomes == [ACCEPTED]
         everything = {f"{stream}:{number}" for stream, count in self.sent.items() for number in range(count)}
         assert set(self.arrived()) == everything - self.rolled_back
         for body in everything:
             if body not in self.settled:
-                assert self.answers[body], body
+                assert self.outcomes[body], body
         self.paired_queues_match()
         self.no_duplicates()
         self.streams_are_ordered()
@@ -248,17 +248,17 @@ TestFreezeMachine.settings = settings(max_examples=examples(60), stateful_step_c
 
 def test_expired_freeze_does_not_enclose_next_one() -> None:
     """After (x, y) expires, taking y and then x deadlocks with another owner that requests (x, y)."""
-    play = Play()
+    world = Play()
     for name in EXCHANGES:
-        play.exchange(name, "fanout")
-    lapsed = play.held("x", "y", owner="one", max_hold=4)
-    play.let_time_pass(4)
+        world.exchange(name, "fanout")
+    lapsed = world.held("x", "y", owner="one", max_hold=4)
+    world.advance_broker_clock(4)
     assert not lapsed.is_held
-    play.held("y", owner="one", max_hold=5)
-    other = play.freeze("x", "y", owner="two", max_hold=5)
+    world.held("y", owner="one", max_hold=5)
+    other = world.freeze("x", "y", owner="two", max_hold=5)
     assert not other.granted.done()
     with pytest.raises(FreezeReentryError, match="would deadlock"):
-        play.freeze("x", owner="one", max_hold=5)
-    play.freezes.release_owner("one")
-    play.run()
+        world.freeze("x", owner="one", max_hold=5)
+    world.freezes.release_owner("one")
+    world.run()
     assert other.is_held

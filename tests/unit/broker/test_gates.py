@@ -198,24 +198,24 @@ def test_clear_opens_gate_and_returns_waiters() -> None:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_random_operations_stay_fifo(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     rig = Rig()
     waiting: list[Reader] = []
     expected: list[str] = []
     for number in range(200):
-        step = chance.random()
+        step = rng.random()
         if step < 0.7:
-            kind = chance.choice([Reader, Reader, Writer, Freezer])
+            kind = rng.choice([Reader, Reader, Writer, Freezer])
             waiter = rig.enter(kind, str(number))
-            (waiting if waiter.gate else expected).append(waiter if waiter.gate else waiter.name)  # type: ignore[arg-type]
+            (waiting if waiter.gate else expected).append(waiter if waiter.gate else waiter.name)
         elif step < 0.8 and waiting:
-            waiting.pop(chance.randrange(len(waiting))).leave_queue()
+            waiting.pop(rng.randrange(len(waiting))).leave_queue()
         elif rig.gate.state == HELD:
-            called = rig.thaw(chance.choice([1, 3, 100]))
+            called = rig.thaw(rng.choice([1, 3, 100]))
             expected += [waiter.name for waiter in waiting[:called]]
             del waiting[:called]
         elif rig.gate.state == DRAINING:
-            called = rig.gate.drain(chance.choice([1, 3, 100]))
+            called = rig.gate.drain(rng.choice([1, 3, 100]))
             expected += [waiter.name for waiter in waiting[:called]]
             del waiting[:called]
         assert rig.log == expected

@@ -12,235 +12,235 @@ from tests.support.broker.taking import OneQueue, Taker
 
 
 @pytest.fixture
-def place() -> OneQueue:
+def rig() -> OneQueue:
     return OneQueue()
 
 
-def two_consumers(place: OneQueue, credit: int = 10, **options: object) -> tuple[Taker, Taker]:
-    first = place.taker(credit, **options)
-    second = place.taker(credit, **options)
+def two_consumers(rig: OneQueue, credit: int = 10, **options: object) -> tuple[Taker, Taker]:
+    first = rig.taker(credit, **options)
+    second = rig.taker(credit, **options)
     return first, second
 
 
-def test_one_consumer_owns_group(place: OneQueue) -> None:
-    first, second = two_consumers(place)
-    place.send("a1", "a2", "a3", group="a")
-    place.send("b1", "b2", group="b")
-    place.send("m1", "m2")
-    place.run()
+def test_one_consumer_owns_group(rig: OneQueue) -> None:
+    first, second = two_consumers(rig)
+    rig.send("a1", "a2", "a3", group="a")
+    rig.send("b1", "b2", group="b")
+    rig.send("m1", "m2")
+    rig.run()
     assert (first.bodies(), second.bodies()) == ("a1 a2 a3 m2", "b1 b2 m1")
     first.accept("a1", "a2", "a3")
-    place.send("b3", group="b")
-    place.send("a4", group="a")
-    place.run()
+    rig.send("b3", group="b")
+    rig.send("a4", group="a")
+    rig.run()
     assert first.bodies() == "m2 a4" and second.bodies() == "b1 b2 m1 b3", "an empty group keeps its owner"
 
 
-def test_group_waits_for_busy_owner(place: OneQueue) -> None:
-    first, second = two_consumers(place, 1)
-    place.send("a1", group="a")
-    place.send("b1", group="b")
-    place.run()
-    place.send("a2", "a3", group="a")
+def test_group_waits_for_busy_owner(rig: OneQueue) -> None:
+    first, second = two_consumers(rig, 1)
+    rig.send("a1", group="a")
+    rig.send("b1", group="b")
+    rig.run()
+    rig.send("a2", "a3", group="a")
     second.flow(10)
-    place.run()
+    rig.run()
     assert second.bodies() == "b1", "group a belongs to the first consumer"
     first.flow(10)
-    place.run()
+    rig.run()
     assert first.bodies() == "a1 a2 a3"
 
 
-def test_ungrouped_messages_overtake_waiting_group(place: OneQueue) -> None:
-    first = place.taker(1)
-    place.send("a1", "a2", group="a")
-    place.send("m1")
-    place.run()
-    assert first.bodies() == "a1" and place.taker(5).bodies() == "m1"
+def test_ungrouped_messages_overtake_waiting_group(rig: OneQueue) -> None:
+    first = rig.taker(1)
+    rig.send("a1", "a2", group="a")
+    rig.send("m1")
+    rig.run()
+    assert first.bodies() == "a1" and rig.taker(5).bodies() == "m1"
 
 
-def test_next_owner_gets_redeliveries_first(place: OneQueue) -> None:
-    first = place.taker(1)
-    place.send("1", "2", group="ONE")
-    place.send("3", group="TWO")
-    place.send("4", group="ONE")
-    place.run()
-    second = place.taker(1)
+def test_next_owner_gets_redeliveries_first(rig: OneQueue) -> None:
+    first = rig.taker(1)
+    rig.send("1", "2", group="ONE")
+    rig.send("3", group="TWO")
+    rig.send("4", group="ONE")
+    rig.run()
+    second = rig.taker(1)
     assert (first.bodies(), second.bodies()) == ("1", "3")
     first.leave()
     second.flow(10)
-    place.run()
+    rig.run()
     assert second.bodies() == "3", "2 and 4 wait until 1 is settled"
     first.fail("1")
-    place.run()
+    rig.run()
     assert second.bodies() == "3 1 2 4"
     assert [entry.ensure_history().count for entry in second.held] == [0, 1, 0, 0]
 
 
-def test_rolled_back_messages_precede_later_ones(place: OneQueue) -> None:
-    first = place.taker(3)
-    second = place.taker()
-    place.send(*"12345", group="a")
-    place.run()
+def test_rolled_back_messages_precede_later_ones(rig: OneQueue) -> None:
+    first = rig.taker(3)
+    second = rig.taker()
+    rig.send(*"12345", group="a")
+    rig.run()
     second.flow(10)
     first.fail("3", "1", "2")
-    place.run()
+    rig.run()
     assert second.bodies() == ""
     first.flow(10)
-    place.run()
+    rig.run()
     assert first.bodies() == "1 2 3 4 5"
 
 
-def test_reassignment_waits_for_settlement(place: OneQueue) -> None:
-    first = place.taker(3)
-    place.send(*"12345", group="a")
-    place.run()
-    second = place.taker(10)
+def test_reassignment_waits_for_settlement(rig: OneQueue) -> None:
+    first = rig.taker(3)
+    rig.send(*"12345", group="a")
+    rig.run()
+    second = rig.taker(10)
     first.leave()
     first.release("2")
     first.accept("3")
-    place.run()
+    rig.run()
     assert second.bodies() == ""
     first.accept("1")
-    place.run()
+    rig.run()
     assert second.bodies() == "2 4 5"
 
 
-def test_reassignment_within_session_is_immediate(place: OneQueue) -> None:
+def test_reassignment_within_session_is_immediate(rig: OneQueue) -> None:
     """A session may close a consumer with unacknowledged messages and continue with a new one."""
     session = object()
-    first = place.taker(1, session=session)
-    place.send(*"123", group="a")
-    place.run()
+    first = rig.taker(1, session=session)
+    rig.send(*"123", group="a")
+    rig.run()
     first.leave()
-    other = place.taker(10)
-    second = place.taker(1, session=session)
+    other = rig.taker(10)
+    second = rig.taker(1, session=session)
     assert (second.bodies(), other.bodies()) == ("2", "")
     second.leave()
     second.accept("2")
-    place.run()
+    rig.run()
     assert other.bodies() == ""
     first.fail("1")
-    place.run()
+    rig.run()
     assert other.bodies() == "1 3"
 
 
-def test_negative_sequence_closes_group(place: OneQueue) -> None:
-    first = place.taker(3)
-    place.send("1", "2", group="a")
-    place.send("3", group="a", last=True)
-    place.send("4", group="a")
-    place.run()
-    second = place.taker(10)
+def test_negative_sequence_closes_group(rig: OneQueue) -> None:
+    first = rig.taker(3)
+    rig.send("1", "2", group="a")
+    rig.send("3", group="a", last=True)
+    rig.send("4", group="a")
+    rig.run()
+    second = rig.taker(10)
     assert first.bodies() == "1 2 3" and second.bodies() == ""
     first.accept("1", "2")
-    place.run()
+    rig.run()
     assert second.bodies() == ""
     first.accept("3")
-    place.run()
+    rig.run()
     assert second.bodies() == "4"
-    place.send("5", group="a")
+    rig.send("5", group="a")
     first.flow(10)
-    place.run()
+    rig.run()
     assert second.bodies() == "4 5", "the group has a new owner"
 
 
-def test_priority_applies_within_group(place: OneQueue) -> None:
-    place.send("low", group="a")
-    place.send("high", priority=9, group="a")
-    place.send("none", priority=5)
-    assert place.taker(5).bodies() == "high none low"
+def test_priority_applies_within_group(rig: OneQueue) -> None:
+    rig.send("low", group="a")
+    rig.send("high", priority=9, group="a")
+    rig.send("none", priority=5)
+    assert rig.taker(5).bodies() == "high none low"
 
 
 def test_window_of_one_serialises_group() -> None:
-    place = OneQueue(group_window=1)
-    taker = place.taker(10)
-    place.send("m1", "m2", group="a")
-    place.send("other")
-    place.run()
+    rig = OneQueue(group_window=1)
+    taker = rig.taker(10)
+    rig.send("m1", "m2", group="a")
+    rig.send("other")
+    rig.run()
     assert taker.bodies() == "m1 other"
     taker.fail("m1")
-    place.run()
+    rig.run()
     assert taker.bodies() == "other m1"
     taker.accept("m1")
-    place.run()
+    rig.run()
     assert taker.bodies() == "other m2"
 
 
 def test_redelivery_delay_blocks_only_its_group() -> None:
-    place = OneQueue(redelivery_delay=5.0)
-    taker = place.taker(1)
-    place.send("a1", "a2", group="a")
-    place.send("m1", "m2")
-    place.run()
+    rig = OneQueue(redelivery_delay=5.0)
+    taker = rig.taker(1)
+    rig.send("a1", "a2", group="a")
+    rig.send("m1", "m2")
+    rig.run()
     taker.fail("a1")
     taker.flow(10)
-    place.run()
+    rig.run()
     assert taker.bodies() == "m1 m2"
     taker.fail("m1")
-    place.home.advance(4)
+    rig.home.advance(4)
     assert taker.bodies() == "m2"
-    place.home.advance(1)
+    rig.home.advance(1)
     assert taker.bodies() == "m2 a1 a2 m1"
 
 
 def test_group_resumes_when_delayed_message_expires() -> None:
-    place = OneQueue(redelivery_delay=10.0)
-    taker = place.taker(1)
-    place.queue.add(Arrival(b"a1", 4, History(0, place.home.now() + 5), group=("a", False)))
-    place.send("a2", group="a")
-    place.run()
+    rig = OneQueue(redelivery_delay=10.0)
+    taker = rig.taker(1)
+    rig.queue.add(Arrival(b"a1", 4, History(0, rig.home.now() + 5), group=("a", False)))
+    rig.send("a2", group="a")
+    rig.run()
     taker.fail("a1")
     taker.flow(5)
-    place.home.advance(4)
+    rig.home.advance(4)
     assert taker.bodies() == ""
-    place.home.advance(1)
-    assert taker.bodies() == "a2" and place.home.gone == [b"a1"] and place.queue.expired_count == 1
+    rig.home.advance(1)
+    assert taker.bodies() == "a2" and rig.home.gone == [b"a1"] and rig.queue.expired_count == 1
 
 
-def test_expired_message_does_not_block_group(place: OneQueue) -> None:
-    place.queue.add(Arrival(b"a1", 4, History(0, place.home.now() + 5), group=("a", False)))
-    place.send("a2", group="a")
-    place.home.advance(6)
-    assert place.taker(5).bodies() == "a2"
+def test_expired_message_does_not_block_group(rig: OneQueue) -> None:
+    rig.queue.add(Arrival(b"a1", 4, History(0, rig.home.now() + 5), group=("a", False)))
+    rig.send("a2", group="a")
+    rig.home.advance(6)
+    assert rig.taker(5).bodies() == "a2"
 
 
-def test_undeliverable_here_removes_message_from_group(place: OneQueue) -> None:
+def test_undeliverable_here_removes_message_from_group(rig: OneQueue) -> None:
     """Another consumer may take the message while the owner continues with the group."""
-    first, second = place.taker(1), place.taker()
-    place.send("a1", "a2", group="a")
-    place.run()
+    first, second = rig.taker(1), rig.taker()
+    rig.send("a1", "a2", group="a")
+    rig.run()
     first.fail("a1", undeliverable=True)
     first.flow(5)
     second.flow(5)
-    place.run()
+    rig.run()
     assert (first.bodies(), second.bodies()) == ("a2", "a1")
 
 
 def test_groups_can_be_disabled() -> None:
-    place = OneQueue(message_groups=False)
-    first, second = two_consumers(place)
-    place.send("a1", "a2", "a3", group="a")
-    place.run()
-    assert (first.bodies(), second.bodies()) == ("a1 a3", "a2") and place.queue.groups is None
+    rig = OneQueue(message_groups=False)
+    first, second = two_consumers(rig)
+    rig.send("a1", "a2", "a3", group="a")
+    rig.run()
+    assert (first.bodies(), second.bodies()) == ("a1 a3", "a2") and rig.queue.groups is None
 
 
 def test_group_key_uses_application_property() -> None:
     """With ``group_key``, group-id is ignored and messages without the property are ungrouped."""
-    place = OneQueue(group_key="account")
-    first, second = two_consumers(place)
+    rig = OneQueue(group_key="account")
+    first, second = two_consumers(rig)
     for body, properties in [
         ("a1", {"account": "a"}), ("b1", {"account": "b"}), ("a2", {"account": "a"}), ("m1", {"account": 7}), ("m2", {})
     ]:  # fmt: skip
         payload = encode_message(application_properties=properties, body=(AMQP_VALUE, body))
-        place.queue.append(payload, 4)
-    place.queue.add(Arrival(encode_message(body=(AMQP_VALUE, "m3")), 4, group=("a", False)))
-    place.queue.append(b"no message at all", 4)
-    place.run()
+        rig.queue.append(payload, 4)
+    rig.queue.add(Arrival(encode_message(body=(AMQP_VALUE, "m3")), 4, group=("a", False)))
+    rig.queue.append(b"no message at all", 4)
+    rig.run()
     assert [sorted(map(text_of, taker.held)) for taker in (first, second)] == [
         ["?", "a1", "a2", "m2"],
         ["b1", "m1", "m3"],
     ]
-    assert place.queue.groups is not None and set(place.queue.groups.by_id) == {"a", "b"}
+    assert rig.queue.groups is not None and set(rig.queue.groups.by_id) == {"a", "b"}
 
 
 def text_of(entry: Entry) -> str:
@@ -248,226 +248,226 @@ def text_of(entry: Entry) -> str:
 
 
 def test_non_sticky_group_is_freed_when_settled() -> None:
-    place = OneQueue(sticky_groups=False)
-    first, second = place.taker(1), place.taker(0)
-    place.send("a1", "a2", group="a")
-    place.run()
+    rig = OneQueue(sticky_groups=False)
+    first, second = rig.taker(1), rig.taker(0)
+    rig.send("a1", "a2", group="a")
+    rig.run()
     second.flow(10)
-    place.run()
+    rig.run()
     assert (first.bodies(), second.bodies()) == ("a1", "")
     first.accept("a1")
-    place.run()
+    rig.run()
     assert (first.bodies(), second.bodies()) == ("", "a2")
     first.flow(10)
-    place.send("a3", group="a")
-    place.run()
+    rig.send("a3", group="a")
+    rig.run()
     assert second.bodies() == "a2 a3", "the second consumer owns the group while a2 is unsettled"
 
 
-def test_browser_sees_grouped_messages(place: OneQueue) -> None:
-    place.send("m1")
-    place.send("a1", "a2", group="a")
-    place.send("m2")
-    place.taker(2)
-    assert place.taker(10, copies=True).shown == ["a2", "m2"]
+def test_browser_sees_grouped_messages(rig: OneQueue) -> None:
+    rig.send("m1")
+    rig.send("a1", "a2", group="a")
+    rig.send("m2")
+    rig.taker(2)
+    assert rig.taker(10, copies=True).shown == ["a2", "m2"]
 
 
 def test_purge_and_drop_head_include_groups() -> None:
-    place = OneQueue(overflow="drop-head", max_messages=2)
-    place.send("a1", group="a")
-    place.send("m1")
-    place.send("a2", "a3", group="a")
-    assert place.taker(10, copies=True).shown == ["a2", "a3"] and place.queue.dropped == 2
-    assert place.queue.purge() == 2
-    assert (place.queue.depth, place.queue.restrictions) == (0, 0)
-    place.send("a4", group="a")
-    assert place.taker(5).bodies() == "a4"
+    rig = OneQueue(overflow="drop-head", max_messages=2)
+    rig.send("a1", group="a")
+    rig.send("m1")
+    rig.send("a2", "a3", group="a")
+    assert rig.taker(10, copies=True).shown == ["a2", "a3"] and rig.queue.dropped == 2
+    assert rig.queue.purge() == 2
+    assert (rig.queue.depth, rig.queue.restrictions) == (0, 0)
+    rig.send("a4", group="a")
+    assert rig.taker(5).bodies() == "a4"
 
 
-def test_blocked_group_backlog_is_not_scanned(place: OneQueue) -> None:
-    busy = place.taker(1)
-    place.send(*(f"a{number}" for number in range(5000)), group="a")
-    place.run()
+def test_blocked_group_backlog_is_not_scanned(rig: OneQueue) -> None:
+    busy = rig.taker(1)
+    rig.send(*(f"a{number}" for number in range(5000)), group="a")
+    rig.run()
     lookups = 0
     original = module.grouped_at
 
     def counting(*arguments: object) -> object:
         nonlocal lookups
         lookups += 1
-        return original(*arguments)  # type: ignore[arg-type]
+        return original(*arguments)
 
-    module.grouped_at = counting  # type: ignore[assignment]
+    module.grouped_at = counting
     try:
-        other = place.taker()
+        other = rig.taker()
         for number in range(100):
-            place.send(f"b{number}", group=f"b{number % 10}")
+            rig.send(f"b{number}", group=f"b{number % 10}")
             other.flow(1)
-            place.run()
+            rig.run()
             other.accept(f"b{number}")
     finally:
         module.grouped_at = original
     assert lookups < 1000 and busy.bodies() == "a0"
 
 
-def test_idle_groups_are_bounded(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_groups_are_bounded(rig: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 100)
-    taker = place.taker()
+    taker = rig.taker()
     for number in range(500):
-        place.send(f"m{number}", group=f"g{number}")
+        rig.send(f"m{number}", group=f"g{number}")
         taker.flow(1)
-        place.run()
+        rig.run()
         taker.accept(f"m{number}")
-    assert place.queue.groups is not None
-    assert len(place.queue.groups.by_id) == 100 and "g499" in place.queue.groups.by_id
+    assert rig.queue.groups is not None
+    assert len(rig.queue.groups.by_id) == 100 and "g499" in rig.queue.groups.by_id
     taker.leave()
-    assert not place.queue.groups.by_id and not place.queue.groups.owned
+    assert not rig.queue.groups.by_id and not rig.queue.groups.owned
 
 
-def test_group_index_is_bounded_by_queue_depth(place: OneQueue) -> None:
-    red = place.taker(1000, selects=lambda payload, count: payload.startswith(b"red"))
-    plain = place.taker()
-    place.send("blue", group="a")
+def test_group_index_is_bounded_by_queue_depth(rig: OneQueue) -> None:
+    red = rig.taker(1000, selects=lambda payload, count: payload.startswith(b"red"))
+    plain = rig.taker()
+    rig.send("blue", group="a")
     for number in range(1000):
-        place.send(f"red{number}", group="a")
-        place.run()
+        rig.send(f"red{number}", group="a")
+        rig.run()
         red.accept(f"red{number}")
-    assert place.queue.groups is not None
-    assert len(place.queue.groups.by_id["a"].pending) < 200
-    assert sum(map(len, place.queue.groups._heads.values())) < 10
+    assert rig.queue.groups is not None
+    assert len(rig.queue.groups.by_id["a"].pending) < 200
+    assert sum(map(len, rig.queue.groups._heads.values())) < 10
     assert plain.bodies() == ""
 
 
-def test_selector_consumer_owns_group_it_matches(place: OneQueue) -> None:
+def test_selector_consumer_owns_group_it_matches(rig: OneQueue) -> None:
     """Messages that the owner's selector skips do not block those it matches."""
-    red = place.taker(1, selects=lambda payload, count: payload.startswith(b"red"))
-    place.send("blue1", "red1", "blue2", "red2", group="a")
-    place.run()
-    plain = place.taker(10)
+    red = rig.taker(1, selects=lambda payload, count: payload.startswith(b"red"))
+    rig.send("blue1", "red1", "blue2", "red2", group="a")
+    rig.run()
+    plain = rig.taker(10)
     assert (red.bodies(), plain.bodies()) == ("red1", "")
     red.flow(10)
-    place.run()
+    rig.run()
     assert red.bodies() == "red1 red2"
     red.leave()
     red.accept("red1", "red2")
-    place.run()
+    rig.run()
     assert plain.bodies() == "blue1 blue2"
 
 
-def test_selector_consumer_takes_over_group(place: OneQueue) -> None:
-    first = place.taker(1)
-    place.send("red1", "red2", "blue1", "red3", group="a")
-    place.run()
-    red = place.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
+def test_selector_consumer_takes_over_group(rig: OneQueue) -> None:
+    first = rig.taker(1)
+    rig.send("red1", "red2", "blue1", "red3", group="a")
+    rig.run()
+    red = rig.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
     assert (first.bodies(), red.bodies()) == ("red1", "")
     first.leave()
-    place.run()
+    rig.run()
     assert red.bodies() == ""
     first.release("red1")
-    place.run()
+    rig.run()
     assert red.bodies() == "red1 red2 red3"
 
 
 def test_selector_consumer_with_group_window() -> None:
-    place = OneQueue(group_window=1)
-    red = place.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
-    place.send("red1", "blue", "red2", "red3", group="a")
-    place.run()
+    rig = OneQueue(group_window=1)
+    red = rig.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
+    rig.send("red1", "blue", "red2", "red3", group="a")
+    rig.run()
     for number in (1, 2, 3):
         assert red.bodies() == f"red{number}"
         red.accept(f"red{number}")
-        place.run()
-    assert place.queue.available == 1
+        rig.run()
+    assert rig.queue.available == 1
 
 
-def test_drain_ignores_groups_of_other_consumers(place: OneQueue) -> None:
-    place.taker(1)
-    place.send("a1", "a2", group="a")
-    place.run()
-    other = place.taker()
+def test_drain_ignores_groups_of_other_consumers(rig: OneQueue) -> None:
+    rig.taker(1)
+    rig.send("a1", "a2", group="a")
+    rig.run()
+    other = rig.taker()
     other.flow(5, drain=True)
-    place.run()
+    rig.run()
     assert (other.bodies(), other.answers) == ("", 1)
 
 
-def test_selector_finds_next_match_after_expiry(place: OneQueue) -> None:
+def test_selector_finds_next_match_after_expiry(rig: OneQueue) -> None:
     """The first match expires after the group is freed but before the consumer has credit."""
-    first = place.taker(1)
-    place.send("m1", group="a")
-    place.run()
-    place.queue.add(Arrival(b"red1", 4, History(0, place.home.now() + 5), group=("a", False)))
-    place.send("red2", group="a")
-    red = place.taker(selects=lambda payload, count: payload.startswith(b"red"))
+    first = rig.taker(1)
+    rig.send("m1", group="a")
+    rig.run()
+    rig.queue.add(Arrival(b"red1", 4, History(0, rig.home.now() + 5), group=("a", False)))
+    rig.send("red2", group="a")
+    red = rig.taker(selects=lambda payload, count: payload.startswith(b"red"))
     red.flow(5, drain=True)
-    place.run()
+    rig.run()
     first.leave()
     first.accept("m1")
-    place.home.advance(6)
+    rig.home.advance(6)
     red.flow(5)
-    place.run()
+    rig.run()
     assert red.bodies() == "red2"
 
 
-def test_closed_consumers_leave_no_state(place: OneQueue) -> None:
+def test_closed_consumers_leave_no_state(rig: OneQueue) -> None:
     sessions = [object() for _ in range(5)]
-    place.send("stays", group="a")
-    owner = place.taker(1)
-    place.send(*(f"red{number}" for number in range(5)), group="a")
+    rig.send("stays", group="a")
+    owner = rig.taker(1)
+    rig.send(*(f"red{number}" for number in range(5)), group="a")
     for number, session in enumerate(sessions):
-        red = place.taker(5, session=session, selects=lambda payload, count: payload.startswith(b"red"))
-        plain = place.taker(1, session=session)
-        place.send(f"m{number}", f"n{number}", group=f"g{number}")
-        place.run()
+        red = rig.taker(5, session=session, selects=lambda payload, count: payload.startswith(b"red"))
+        plain = rig.taker(1, session=session)
+        rig.send(f"m{number}", f"n{number}", group=f"g{number}")
+        rig.run()
         plain.leave()
         red.leave()
         plain.accept(f"m{number}")
-        rest = place.taker(5)
+        rest = rig.taker(5)
         rest.accept(*rest.bodies().split())
         rest.leave()
-    groups = place.queue.groups
+    groups = rig.queue.groups
     assert groups is not None and list(groups.owned) == [owner] and list(groups.by_id) == ["a"]
     assert groups.by_id["a"].skipped_by == [] and set(groups._heads) <= {owner, None}
 
 
-def test_abandoned_idle_group_is_evicted_once(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abandoned_idle_group_is_evicted_once(rig: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
     for name in "abcdef":
-        taker = place.taker(1)
-        place.send(name, group=name)
-        place.run()
+        taker = rig.taker(1)
+        rig.send(name, group=name)
+        rig.run()
         taker.accept(name)
         taker.leave()
-    assert place.queue.groups is not None and not place.queue.groups.by_id
+    assert rig.queue.groups is not None and not rig.queue.groups.by_id
 
 
-def test_reactivated_group_is_not_evicted(place: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reactivated_group_is_not_evicted(rig: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
-    taker = place.taker(5)
-    place.send("a1", group="a")
-    place.run()
+    taker = rig.taker(5)
+    rig.send("a1", group="a")
+    rig.run()
     taker.accept("a1")
-    place.send("a2", group="a")
+    rig.send("a2", group="a")
     for name in "bcd":
-        place.send(name, group=name)
-        place.run()
+        rig.send(name, group=name)
+        rig.run()
         taker.accept(name)
-    other = place.taker(10)
-    place.send("a3", group="a")
-    place.run()
+    other = rig.taker(10)
+    rig.send("a3", group="a")
+    rig.run()
     assert (taker.bodies(), other.bodies()) == ("a2", "")
 
 
-def test_skipped_entries_do_not_accumulate(place: OneQueue) -> None:
+def test_skipped_entries_do_not_accumulate(rig: OneQueue) -> None:
     """The selector matches hundreds of messages that go to the group's owner."""
-    owner = place.taker(1)
-    red = place.taker(5, selects=lambda payload, count: payload.startswith(b"red"))
-    place.send("a", group="a")
-    place.run()
+    owner = rig.taker(1)
+    red = rig.taker(5, selects=lambda payload, count: payload.startswith(b"red"))
+    rig.send("a", group="a")
+    rig.run()
     assert owner.bodies() == "a"
     for number in range(500):
-        place.send(f"red{number}", group="a")
-        place.run()
+        rig.send(f"red{number}", group="a")
+        rig.run()
         owner.flow(1)
-        place.run()
+        rig.run()
         owner.accept(f"red{number}")
     assert red.search is not None and red.bodies() == ""
     assert sum(map(len, red.search._skipped.values())) < 200

@@ -32,23 +32,23 @@ from jmsish.types import (
     ULong,
     UShort,
 )
-from tests.support.broker.wiring import Raw, Wiring, bearing, names
+from tests.support.broker.topology import Raw, Topology, app_properties, headers_match, names
 
 
 @pytest.fixture
-def wiring() -> Wiring:
-    return Wiring()
+def topology() -> Topology:
+    return Topology()
 
 
 @pytest.fixture
-def exchange(wiring: Wiring) -> Exchange:
-    return wiring.declare("h", "headers")
+def exchange(topology: Topology) -> Exchange:
+    return topology.declare("h", "headers")
 
 
 def matches(arguments: dict[str, Any], payload: bytes) -> bool:
-    wiring = Wiring(1)
-    exchange = wiring.declare("h", "headers")
-    wiring.bind(exchange, "q0", "", arguments)
+    topology = Topology(1)
+    exchange = topology.declare("h", "headers")
+    topology.bind(exchange, "q0", "", arguments)
     return names(exchange, "whatever", payload) == ["q0"]
 
 
@@ -97,7 +97,7 @@ CASES: list[tuple[dict[str, Any], dict[str, Any], bool, bool]] = [
 def test_entries_against_properties(
     entries: dict[str, Any], properties: dict[str, Any], every: bool, any_: bool
 ) -> None:
-    payload = bearing(properties)
+    payload = app_properties(properties)
     assert matches({"x-match": "all", **entries}, payload) is every
     assert matches({"x-match": "any", **entries}, payload) is any_
 
@@ -115,46 +115,46 @@ TYPES = [UByte, UShort, UInt, ULong, Byte, Short, Int, Long]
 @pytest.mark.parametrize("kind", [*TYPES, int, Float, Double, float])
 @pytest.mark.parametrize("width", WIDTHS)
 def test_numbers_match_across_encodings(kind: Any, width: str) -> None:
-    payload = bearing({"a": Raw(WIDTHS[width])})
+    payload = app_properties({"a": Raw(WIDTHS[width])})
     assert matches({"x-match": "all", "a": kind(7)}, payload)
     assert matches({"x-match": "any", "a": kind(7)}, payload)
     assert not matches({"x-match": "all", "a": kind(8)}, payload)
 
 
 def test_signed_and_unsigned_values_stay_distinct() -> None:
-    largest = bearing({"a": ULong(2**64 - 1)})
+    largest = app_properties({"a": ULong(2**64 - 1)})
     assert matches({"x-match": "all", "a": 2**64 - 1}, largest)
     assert not matches({"x-match": "all", "a": -1}, largest)
-    assert matches({"x-match": "all", "a": -1}, bearing({"a": Byte(-1)}))
-    assert not matches({"x-match": "all", "a": 255}, bearing({"a": Byte(-1)}))
+    assert matches({"x-match": "all", "a": -1}, app_properties({"a": Byte(-1)}))
+    assert not matches({"x-match": "all", "a": 255}, app_properties({"a": Byte(-1)}))
 
 
 def test_float_is_compared_as_widened_double() -> None:
-    narrow = bearing({"a": Float(0.1)})
+    narrow = app_properties({"a": Float(0.1)})
     assert matches({"x-match": "all", "a": Float(0.1)}, narrow)
     assert matches({"x-match": "all", "a": float(Float(0.1))}, narrow)
     assert not matches({"x-match": "all", "a": 0.1}, narrow)
-    assert matches({"x-match": "all", "a": 0.5}, bearing({"a": Float(0.5)}))
+    assert matches({"x-match": "all", "a": 0.5}, app_properties({"a": Float(0.5)}))
 
 
 def test_nan_equals_nothing() -> None:
     nan = float("nan")
-    assert not matches({"x-match": "all", "a": nan}, bearing({"a": nan}))
-    assert matches({"x-match": "all", "a": None}, bearing({"a": nan}))
+    assert not matches({"x-match": "all", "a": nan}, app_properties({"a": nan}))
+    assert matches({"x-match": "all", "a": None}, app_properties({"a": nan}))
 
 
 @pytest.mark.parametrize("value", [True, False])
 @pytest.mark.parametrize("form", [b"\x41", b"\x42", b"\x56\x01", b"\x56\x00", b"\x54\x01", b"\x54\x00", b"\x43"])
 def test_booleans_equal_booleans_only(value: bool, form: bytes) -> None:
     equal = (b"\x41", b"\x56\x01") if value else (b"\x42", b"\x56\x00")
-    assert matches({"x-match": "all", "a": value}, bearing({"a": Raw(form)})) is (form in equal)
-    assert matches({"x-match": "any", "a": value}, bearing({"a": Raw(form)})) is (form in equal)
+    assert matches({"x-match": "all", "a": value}, app_properties({"a": Raw(form)})) is (form in equal)
+    assert matches({"x-match": "any", "a": value}, app_properties({"a": Raw(form)})) is (form in equal)
 
 
 @pytest.mark.parametrize("number", [1, 0, 1.0, 0.0])
 def test_number_never_equals_boolean(number: float) -> None:
-    assert not matches({"x-match": "all", "a": number}, bearing({"a": True}))
-    assert not matches({"x-match": "all", "a": number}, bearing({"a": False}))
+    assert not matches({"x-match": "all", "a": number}, app_properties({"a": True}))
+    assert not matches({"x-match": "all", "a": number}, app_properties({"a": False}))
 
 
 # --- x-match
@@ -164,11 +164,11 @@ def test_number_never_equals_boolean(number: float) -> None:
 @pytest.mark.parametrize(("mode", "every"), [("all", True), ("ALL", True), ("Any", False), ("any", False)])
 def test_x_match_is_case_insensitive(key: str, mode: str, every: bool) -> None:
     arguments = {key: mode, "a": 1, "b": 2}
-    assert matches(arguments, bearing(a=1)) is not every
-    assert matches(arguments, bearing(a=1, b=2))
+    assert matches(arguments, app_properties(a=1)) is not every
+    assert matches(arguments, app_properties(a=1, b=2))
 
 
-@pytest.mark.parametrize(("arguments", "words"), [
+@pytest.mark.parametrize(("arguments", "fragment"), [
     (None, "one 'x-match'"),
     ({}, "one 'x-match'"),
     ({"a": 1}, "one 'x-match'"),
@@ -181,46 +181,46 @@ def test_x_match_is_case_insensitive(key: str, mode: str, every: bool) -> None:
     ({"x-match": ["all"]}, "must be 'all' or 'any', not"),
     ({"x-match": "all-with-x"}, "must be 'all' or 'any', not"),
 ])  # fmt: skip
-def test_invalid_x_match_binds_nothing(wiring: Wiring, exchange: Exchange, arguments: Any, words: str) -> None:
-    with pytest.raises(ValueError, match=words):
-        wiring.bind(exchange, "q0", "k", arguments)
-    assert list(exchange.table) == [] and names(exchange, "k", bearing(a=1)) == []
+def test_invalid_x_match_binds_nothing(topology: Topology, exchange: Exchange, arguments: Any, fragment: str) -> None:
+    with pytest.raises(ValueError, match=fragment):
+        topology.bind(exchange, "q0", "k", arguments)
+    assert list(exchange.table) == [] and names(exchange, "k", app_properties(a=1)) == []
 
 
 NESTED = [{"b": 1}, {}, [1], (1,), {1}, Array([1], 0x71), Described(Symbol("x"), 1), object()]
 
 
 @pytest.mark.parametrize("value", NESTED, ids=lambda value: type(value).__name__)
-def test_nested_argument_is_rejected(wiring: Wiring, exchange: Exchange, value: Any) -> None:
+def test_nested_argument_is_rejected(topology: Topology, exchange: Exchange, value: Any) -> None:
     """Rejecting is safer than never matching (compare lavinmq 575)."""
     with pytest.raises(ValueError, match="'a' has the unsupported type"):
-        wiring.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
+        topology.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
     assert list(exchange.table) == []
 
 
 @pytest.mark.parametrize("value", [1 << 64, -(1 << 63) - 1])
-def test_integer_over_64_bits_is_rejected(wiring: Wiring, exchange: Exchange, value: int) -> None:
+def test_integer_over_64_bits_is_rejected(topology: Topology, exchange: Exchange, value: int) -> None:
     with pytest.raises(ValueError, match="too large for 64 bits"):
-        wiring.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
+        topology.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
 
 
 def test_nested_property_matches_presence_only() -> None:
-    payload = bearing({"a": [1, 2], "b": {"c": 1}})
+    payload = app_properties({"a": [1, 2], "b": {"c": 1}})
     assert matches({"x-match": "all", "a": None, "b": None}, payload)
     assert not matches({"x-match": "any", "a": 1, "b": "c"}, payload)
 
 
 def test_x_prefixed_keys_are_ignored() -> None:
     """This holds for both modes (compare rabbitmq-server 4143)."""
-    assert matches({"x-match": "all", "x-other": 1, "X-Third": {"any": "thing"}, "a": 1}, bearing(a=1))
-    assert not matches({"x-match": "any", "x-other": 1}, bearing({"x-other": 1}))
-    assert matches({"x-match": "all", "xa": 1}, bearing(xa=1))
+    assert matches({"x-match": "all", "x-other": 1, "X-Third": {"any": "thing"}, "a": 1}, app_properties(a=1))
+    assert not matches({"x-match": "any", "x-other": 1}, app_properties({"x-other": 1}))
+    assert matches({"x-match": "all", "xa": 1}, app_properties(xa=1))
 
 
 def test_other_sections_are_ignored() -> None:
     properties = encode_described(0x73, encode_list([NULL, NULL, NULL, encode_string("red")]))
     assert not matches({"x-match": "any", "subject": "red", "to": None}, properties)
-    assert matches({"x-match": "any", "subject": "red"}, properties + bearing(subject="red"))
+    assert matches({"x-match": "any", "subject": "red"}, properties + app_properties(subject="red"))
 
 
 @pytest.mark.parametrize("payload", [
@@ -232,16 +232,16 @@ def test_malformed_properties_count_as_absent(payload: bytes) -> None:
     assert matches({"x-match": "all"}, payload)
 
 
-def test_corrupt_properties_never_break_routing(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "", {"x-match": "any", "a": None, "b": 1})
-    wiring.bind(exchange, "q1", "", {"x-match": "all", "a": 1, "c": "x"})
-    wiring.bind(exchange, "q2", "", {"x-match": "all"})
-    valid = bearing(a=1, b=2.5, c="x", d=b"zz", e=None, f=True, g=[1, 2], h={"k": 1})
-    chance = random.Random(1888)
+def test_corrupt_properties_never_break_routing(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "", {"x-match": "any", "a": None, "b": 1})
+    topology.bind(exchange, "q1", "", {"x-match": "all", "a": 1, "c": "x"})
+    topology.bind(exchange, "q2", "", {"x-match": "all"})
+    valid = app_properties(a=1, b=2.5, c="x", d=b"zz", e=None, f=True, g=[1, 2], h={"k": 1})
+    rng = random.Random(1888)
     for _ in range(3000):
         payload = bytearray(valid)
-        for _ in range(chance.randint(1, 4)):
-            at, byte, roll = chance.randrange(len(payload)), chance.randrange(256), chance.random()
+        for _ in range(rng.randint(1, 4)):
+            at, byte, roll = rng.randrange(len(payload)), rng.randrange(256), rng.random()
             if roll < 0.6:
                 payload[at] = byte
             elif roll < 0.8 and at:
@@ -251,76 +251,76 @@ def test_corrupt_properties_never_break_routing(wiring: Wiring, exchange: Exchan
         assert "q2" in names(exchange, "k", bytes(payload))
 
 
-# --- bindings of one queue
+# --- Bindings of one queue
 
 
-def test_multiple_matches_deliver_one_copy(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "one", {"x-match": "any", "a": 1, "b": 1})
-    wiring.bind(exchange, "q0", "two", {"x-match": "all", "a": 1})
-    wiring.bind(exchange, "q0", "three", {"x-match": "all"})
-    assert names(exchange, "", bearing(a=1, b=1)) == ["q0"]
+def test_multiple_matches_deliver_one_copy(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "one", {"x-match": "any", "a": 1, "b": 1})
+    topology.bind(exchange, "q0", "two", {"x-match": "all", "a": 1})
+    topology.bind(exchange, "q0", "three", {"x-match": "all"})
+    assert names(exchange, "", app_properties(a=1, b=1)) == ["q0"]
 
 
-def test_same_key_with_different_arguments_fails(wiring: Wiring, exchange: Exchange) -> None:
-    assert wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
-    assert not wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
-    assert not wiring.bind(exchange, "q0", "k", {"X-Match": "ALL", "a": Long(1), "x-note": "passed over"})
+def test_same_key_with_different_arguments_fails(topology: Topology, exchange: Exchange) -> None:
+    assert topology.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
+    assert not topology.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
+    assert not topology.bind(exchange, "q0", "k", {"X-Match": "ALL", "a": Long(1), "x-note": "passed over"})
     for other in ({"x-match": "any", "a": 1}, {"x-match": "all", "a": 2}, {"x-match": "all", "a": True}):
         with pytest.raises(ValueError, match="'h'.*'q0'.*'k'.*different arguments"):
-            wiring.bind(exchange, "q0", "k", other)
-    assert names(exchange, "", bearing(a=1)) == ["q0"] and exchange.table.size == 1
+            topology.bind(exchange, "q0", "k", other)
+    assert names(exchange, "", app_properties(a=1)) == ["q0"] and exchange.table.size == 1
 
 
-def test_replace_discards_old_criteria(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
-    assert wiring.bind(exchange, "q0", "k", {"x-match": "all", "b": 2}, replace=True)
-    assert names(exchange, "", bearing(a=1)) == [] and names(exchange, "", bearing(b=2)) == ["q0"]
+def test_replace_discards_old_criteria(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "k", {"x-match": "all", "a": 1})
+    assert topology.bind(exchange, "q0", "k", {"x-match": "all", "b": 2}, replace=True)
+    assert names(exchange, "", app_properties(a=1)) == [] and names(exchange, "", app_properties(b=2)) == ["q0"]
     (bound,) = exchange.table
     assert bound.binding.arguments == {"x-match": "all", "b": 2}
 
 
-def test_unbinding_one_of_two_keeps_the_other(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "one", {"x-match": "all", "a": 1})
-    wiring.bind(exchange, "q0", "two", {"x-match": "all", "a": 1})
-    assert wiring.unbind(exchange, "q0", "one")
-    assert names(exchange, "", bearing(a=1)) == ["q0"]
-    assert wiring.unbind(exchange, "q0", "two") and not wiring.unbind(exchange, "q0", "two")
-    assert names(exchange, "", bearing(a=1)) == [] and exchange.table.is_empty  # type: ignore[attr-defined]
+def test_unbinding_one_of_two_keeps_the_other(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "one", {"x-match": "all", "a": 1})
+    topology.bind(exchange, "q0", "two", {"x-match": "all", "a": 1})
+    assert topology.unbind(exchange, "q0", "one")
+    assert names(exchange, "", app_properties(a=1)) == ["q0"]
+    assert topology.unbind(exchange, "q0", "two") and not topology.unbind(exchange, "q0", "two")
+    assert names(exchange, "", app_properties(a=1)) == [] and exchange.table.is_empty
 
 
-def test_criteria_are_per_binding(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "", {"x-match": "all", "type": "a", "size": 1})
-    wiring.bind(exchange, "q1", "", {"x-match": "all", "type": "b", "size": 1})
-    assert names(exchange, "", bearing(type="a", size=1)) == ["q0"]
-    assert names(exchange, "", bearing(type="b", size=1)) == ["q1"]
-    assert names(exchange, "", bearing(type="c", size=1)) == []
+def test_criteria_are_per_binding(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "", {"x-match": "all", "type": "a", "size": 1})
+    topology.bind(exchange, "q1", "", {"x-match": "all", "type": "b", "size": 1})
+    assert names(exchange, "", app_properties(type="a", size=1)) == ["q0"]
+    assert names(exchange, "", app_properties(type="b", size=1)) == ["q1"]
+    assert names(exchange, "", app_properties(type="c", size=1)) == []
 
 
-def test_selector_combines_with_criteria(wiring: Wiring, exchange: Exchange) -> None:
+def test_selector_combines_with_criteria(topology: Topology, exchange: Exchange) -> None:
     arguments = {"x-match": "all", "a": 1, "x-filter-jms-selector": "size > 5"}
-    wiring.bind(exchange, "q0", "", arguments)
-    assert names(exchange, "", bearing(a=1, size=6)) == ["q0"]
-    assert names(exchange, "", bearing(a=1, size=5)) == []
-    assert names(exchange, "", bearing(a=2, size=6)) == []
+    topology.bind(exchange, "q0", "", arguments)
+    assert names(exchange, "", app_properties(a=1, size=6)) == ["q0"]
+    assert names(exchange, "", app_properties(a=1, size=5)) == []
+    assert names(exchange, "", app_properties(a=2, size=6)) == []
 
 
-def test_routing_key_is_ignored(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "key", {"x-match": "all", "a": 1})
-    assert names(exchange, "other", bearing(a=1)) == ["q0"]
-    assert names(exchange, "key", bearing(a=2)) == []
+def test_routing_key_is_ignored(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "key", {"x-match": "all", "a": 1})
+    assert names(exchange, "other", app_properties(a=1)) == ["q0"]
+    assert names(exchange, "key", app_properties(a=2)) == []
 
 
-def test_unbound_property_is_no_longer_decoded(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "", {"x-match": "all", "a": 1})
-    wiring.bind(exchange, "q1", "", {"x-match": "any", "b": 1})
-    wiring.unbind(exchange, "q0")
-    assert exchange.table._values_of(bearing(a=1, b=1)) == {"b": 1}  # type: ignore[attr-defined]
+def test_unbound_property_is_no_longer_decoded(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "", {"x-match": "all", "a": 1})
+    topology.bind(exchange, "q1", "", {"x-match": "any", "b": 1})
+    topology.unbind(exchange, "q0")
+    assert exchange.table._values_of(app_properties(a=1, b=1)) == {"b": 1}
 
 
-def test_long_values_match_but_are_not_cached(wiring: Wiring, exchange: Exchange) -> None:
-    wiring.bind(exchange, "q0", "", {"x-match": "all", "a": "x" * 1000})
+def test_long_values_match_but_are_not_cached(topology: Topology, exchange: Exchange) -> None:
+    topology.bind(exchange, "q0", "", {"x-match": "all", "a": "x" * 1000})
     for _ in range(2):
-        assert names(exchange, "", bearing(a="x" * 1000)) == ["q0"]
+        assert names(exchange, "", app_properties(a="x" * 1000)) == ["q0"]
     assert not exchange.table.cache
     (bound,) = exchange.table
     assert exchange.require_binding(bound.target, "").matched == 2
@@ -338,37 +338,25 @@ values = st.one_of(
 entries = st.dictionaries(st.sampled_from("abc"), values, max_size=3)
 
 
-def plainly(mode: str, criteria: dict[str, Any], properties: dict[str, Any]) -> bool:
-    """Match a headers binding naively, as a reference for the index."""
-
-    def equal(one: Any, other: Any) -> bool:
-        if one is None:
-            return True
-        if other is None or isinstance(one, bool) is not isinstance(other, bool):
-            return False
-        return bool(one == other)
-
-    results = [name in properties and equal(value, properties[name]) for name, value in criteria.items()]
-    return all(results) if mode == "all" else any(results)
-
-
 @given(st.lists(st.tuples(st.sampled_from(["all", "any"]), entries), max_size=8), entries)
 def test_index_matches_reference(bound: list[tuple[str, dict[str, Any]]], properties: dict[str, Any]) -> None:
-    wiring = Wiring(8)
-    exchange = wiring.declare("h", "headers")
+    topology = Topology(8)
+    exchange = topology.declare("h", "headers")
     for number, (mode, criteria) in enumerate(bound):
-        wiring.bind(exchange, f"q{number}", "", {"x-match": mode, **criteria})
-    expected = [f"q{number}" for number, (mode, criteria) in enumerate(bound) if plainly(mode, criteria, properties)]
-    assert names(exchange, "", bearing(properties)) == expected
+        topology.bind(exchange, f"q{number}", "", {"x-match": mode, **criteria})
+    expected = [
+        f"q{number}" for number, (mode, criteria) in enumerate(bound) if headers_match(mode, criteria, properties)
+    ]
+    assert names(exchange, "", app_properties(properties)) == expected
     for number in range(len(bound)):
-        wiring.unbind(exchange, f"q{number}")
-    assert exchange.table.is_empty and exchange.table.size == 0  # type: ignore[attr-defined]
+        topology.unbind(exchange, f"q{number}")
+    assert exchange.table.is_empty and exchange.table.size == 0
 
 
 @given(values, values)
 def test_comparable_preserves_equality(one: Any, other: Any) -> None:
     if one is not None and other is not None:
-        assert (comparable(one) == comparable(other)) is plainly("all", {"a": one}, {"a": other})
+        assert (comparable(one) == comparable(other)) is headers_match("all", {"a": one}, {"a": other})
         assert comparable(one) != comparable(other) or hash(comparable(one)) == hash(comparable(other))
 
 

@@ -13,10 +13,10 @@ from jmsish.broker.management.operations import process_request
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.codec.transactions import Declare, Discharge, encode_control
 from tests.bench.herd import CLOSE, HUGE, opening
+from tests.support.broker.management import request
 from tests.support.broker.policies import config
 from tests.support.broker.world import Clock
 from tests.support.protocol.frames import RECEIVER, SENDER, composite, wrap, write
-from tests.unit.broker.test_management import request
 
 pytestmark = pytest.mark.usefixtures("uncollected")
 

@@ -8,16 +8,16 @@ import pytest
 
 from jmsish.codec import NULL, encode_described, encode_long, encode_map, encode_string, encode_symbol
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, Rejected
+from tests.support.broker.management import request
 from tests.support.broker.world import World, message, properties
-from tests.unit.broker.test_management import request
 
 
 def test_reject(world: World) -> None:
     world.broker.declare_queue("q", max_messages=2)
     peer = world.connect()
-    answers = peer.sender().send("m1", "m2", "m3")
-    assert answers[:2] == [[ACCEPTED], [ACCEPTED]]
-    ((outcome,),) = answers[2:]
+    outcomes = peer.sender().send("m1", "m2", "m3")
+    assert outcomes[:2] == [[ACCEPTED], [ACCEPTED]]
+    ((outcome,),) = outcomes[2:]
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:resource-limit-exceeded"
     assert all(part in outcome.error.description for part in ("'q'", "2 messages", "1 more", "limit of 2"))
@@ -29,8 +29,8 @@ def test_reject(world: World) -> None:
 
 def test_reject_by_bytes(world: World) -> None:
     world.broker.declare_queue("q", max_octets=2 * len(message("m1")))
-    answers = world.connect().sender().send("m1", "m2", "m3")
-    assert [type(answer) for (answer,) in answers] == [type(ACCEPTED), type(ACCEPTED), Rejected]
+    outcomes = world.connect().sender().send("m1", "m2", "m3")
+    assert [type(result) for (result,) in outcomes] == [type(ACCEPTED), type(ACCEPTED), Rejected]
 
 
 def test_presettled_overflow_detaches_link(world: World) -> None:

@@ -62,16 +62,16 @@ def test_unknown_address_without_auto_create() -> None:
 
 
 def test_transfer_is_accepted(world: World) -> None:
-    (answers,) = world.connect().sender().send("m1")
-    assert answers == [ACCEPTED]
+    (states,) = world.connect().sender().send("m1")
+    assert states == [ACCEPTED]
 
 
 def test_broker_settles_second_on_request(world: World) -> None:
     peer = world.connect()
     sender = peer.sender(rcv_settle_mode=1)
-    (answers,) = sender.send("m1")
+    (states,) = sender.send("m1")
     (delivery,) = peer.session.outgoing.values()
-    assert answers == [ACCEPTED] and not delivery.remote_settled
+    assert states == [ACCEPTED] and not delivery.remote_settled
     assert world.bodies() == ["m1"]
     peer.session.disposition(delivery, ACCEPTED, True)
     world.run()
@@ -109,7 +109,7 @@ def test_transfers_before_detach_are_enqueued(world: World) -> None:
     assert world.bodies() == ["m1", "m2"]
 
 
-# --- credit and drain
+# --- Credit and drain
 
 
 def test_delivery_requires_credit(world: World) -> None:
@@ -219,7 +219,7 @@ def test_first_and_released_deliveries_are_unchanged(world: World, header: dict[
     assert receiver.take()[0].payload == payload
 
 
-# --- browsing
+# --- Browsing
 
 
 def test_browser_sees_only_available_messages(world: World) -> None:
@@ -270,7 +270,7 @@ def test_browser_sees_messages_undeliverable_elsewhere(world: World) -> None:
     assert peer.receiver(distribution_mode="copy", snd_settle_mode=SETTLED).drain() == ["a+1", "b"]
 
 
-# --- anonymous relay
+# --- Anonymous relay
 
 
 def _relay(sender: Sender, to: str | None, kind: int | None = None, **options: Any) -> list[list[Any]]:
@@ -327,16 +327,16 @@ def test_relay_in_transaction(world: World) -> None:
 @pytest.mark.parametrize("payload", [b"hello", b"\x00\x53\x70\xc0\xff", b"\x00\x53\x99\x40"])
 def test_malformed_message_is_rejected(world: World, payload: bytes) -> None:
     sender = world.connect().sender()
-    answers = sender.transfer(payload)
+    states = sender.transfer(payload)
     world.run()
-    (outcome,) = answers
+    (outcome,) = states
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition in ("amqp:decode-error", "amqp:not-implemented")
     sender.send("m1")
     assert world.bodies() == ["m1"]
 
 
-# --- temporary nodes
+# --- Temporary nodes
 
 
 def _temporary_source(world: World) -> Receiver:
@@ -356,7 +356,7 @@ def _temporary_target(world: World) -> tuple[Sender, str]:
 
 def test_dynamic_source(world: World) -> None:
     receiver = _temporary_source(world)
-    address = receiver.link.remote_source.address  # type: ignore[union-attr]
+    address = receiver.link.remote_source.address
     receiver.flow(1)
     world.connect().sender(address).send("m1")
     assert receiver.receive() == ["m1"]
@@ -431,7 +431,7 @@ def test_null_termini_are_rejected(world: World) -> None:
     lookup = peer.session.receiver("sub|global", source=None, target=Target(), context=receiver)
     receiver.error = None
     world.run()
-    assert receiver.error is not None and receiver.error.condition == "amqp:not-found"  # type: ignore[unreachable]
+    assert receiver.error is not None and receiver.error.condition == "amqp:not-found"
     assert lookup.remote_source is None
     no_target = peer.sender(target=None)
     assert no_target.error is not None and no_target.error.condition == "amqp:invalid-field"

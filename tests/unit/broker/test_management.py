@@ -10,70 +10,49 @@ from jmsish.broker.management.entities import QueueEntity
 from jmsish.broker.management.operations import _TYPE_HANDLERS, process_request
 from jmsish.broker.management.request import EntityType
 from jmsish.broker.router import entities as router_entities
-from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, DATA, ReceivedMessage, encode_message
+from jmsish.codec.message import CORRELATION_ID, DATA, ReceivedMessage, encode_message
 from jmsish.codec.transactions import ACCEPTED, Target
 from jmsish.types import Int, ULong
+from tests.support.broker.management import NODE, manage, request
 from tests.support.broker.world import Sender, World, in_transaction, message
 
-QUEUE, TOPIC, NODE = "queue", "topic", "org.amqp.management"
-
-
-def request(
-    operation: str | None, kind: str | None, body: Any = None, *, reply_to: str | None = "back",
-    message_id: Any = "m1", correlation_id: Any = None, section: int = AMQP_VALUE, **named: Any,
-) -> bytes:  # fmt: skip
-    asked = {"operation": operation, "type": kind, **named}
-    return encode_message(
-        properties=[message_id, None, None, None, reply_to, correlation_id],
-        application_properties={name: value for name, value in asked.items() if value is not None},
-        body=(section, body),
-    )
-
-
-def ask(world: World, *args: Any, **named: Any) -> tuple[int, str, Any]:
-    """Process a request without a connection. Return the response's status, description and body."""
-    reply_to, payload = process_request(world.broker, request(*args, **named))
-    assert reply_to == "back"
-    response = ReceivedMessage(payload)
-    properties = response.application_properties()
-    assert type(properties["statusCode"]) is int  # AMQP int, not long
-    return properties["statusCode"], properties["statusDescription"], response.body()[1]
+QUEUE, TOPIC = "queue", "topic"
 
 
 def test_queue_lifecycle(world: World) -> None:
-    status, _, created = ask(world, "CREATE", QUEUE, {"max_delivery_attempts": 3}, name="orders")
+    status, _, created = manage(world, "CREATE", QUEUE, {"max_delivery_attempts": 3}, name="orders")
     assert status == 201 and created["name"] == created["identity"] == "orders" and created["type"] == "queue"
     assert created["max_delivery_attempts"] == 3 == world.queue("orders").settings.max_delivery_attempts
     world.connect().sender("orders").send("m1")
-    status, _, read = ask(world, "READ", QUEUE, identity="orders")
+    status, _, read = manage(world, "READ", QUEUE, identity="orders")
     assert (status, read["depth"], read["enqueued"], read["consumer_count"]) == (200, 1, 1, 0)
-    status, _, updated = ask(world, "UPDATE", QUEUE, {"max_messages": 10}, name="orders")
+    status, _, updated = manage(world, "UPDATE", QUEUE, {"max_messages": 10}, name="orders")
     assert status == 200 and updated["max_messages"] == 10 and updated["max_delivery_attempts"] == 3
     assert world.queue("orders").settings.max_messages == 10
-    assert ask(world, "DELETE", QUEUE, name="orders")[0] == 204
-    assert ask(world, "READ", QUEUE, name="orders")[0] == 404
+    assert manage(world, "DELETE", QUEUE, name="orders")[0] == 204
+    assert manage(world, "READ", QUEUE, name="orders")[0] == 404
 
 
 def test_topic_lifecycle(world: World) -> None:
-    status, _, created = ask(world, "CREATE", TOPIC, name="prices")
+    status, _, created = manage(world, "CREATE", TOPIC, name="prices")
     assert status == 201 and created["bindings"] == 0
-    assert ask(world, "CREATE", TOPIC, name="prices")[0] == 409
-    assert ask(world, "UPDATE", TOPIC, {}, name="prices")[0] == 501
-    assert ask(world, "DELETE", TOPIC, name="prices")[0] == 204
-    assert ask(world, "READ", TOPIC, name="prices")[0] == 404
-    assert ask(world, "DELETE", TOPIC, name="amq.topic")[0] == 400  # predeclared
+    assert manage(world, "CREATE", TOPIC, name="prices")[0] == 409
+    assert manage(world, "UPDATE", TOPIC, {}, name="prices")[0] == 501
+    assert manage(world, "DELETE", TOPIC, name="prices")[0] == 204
+    assert manage(world, "READ", TOPIC, name="prices")[0] == 404
+    assert manage(world, "DELETE", TOPIC, name="amq.topic")[0] == 400  # predeclared
 
 
 def test_duplicate_create_conflicts(world: World) -> None:
-    ask(world, "CREATE", QUEUE, {"max_messages": 1}, name="q")
-    status, description, _ = ask(world, "CREATE", QUEUE, {"max_messages": 2}, name="q")
+    manage(world, "CREATE", QUEUE, {"max_messages": 1}, name="q")
+    status, description, _ = manage(world, "CREATE", QUEUE, {"max_messages": 2}, name="q")
     assert status == 409 and "'q'" in description
     assert world.queue("q").settings.max_messages == 1
 
 
 @pytest.mark.parametrize("operation", ["READ", "UPDATE", "DELETE", "PURGE"])
 def test_missing_entity_is_not_found(world: World, operation: str) -> None:
-    status, description, _ = ask(world, operation, QUEUE, name="nowhere")
+    status, description, _ = manage(world, operation, QUEUE, name="nowhere")
     assert status == 404 and "nowhere" in description
 
 
@@ -89,7 +68,7 @@ def test_missing_entity_is_not_found(world: World, operation: str) -> None:
     ],
 )
 def test_invalid_request_is_explained(world: World, arguments: tuple[Any, Any], status: int, fragment: str) -> None:
-    got, description, _ = ask(world, *arguments)
+    got, description, _ = manage(world, *arguments)
     assert got == status and fragment in description
 
 
@@ -107,9 +86,9 @@ def test_invalid_request_is_explained(world: World, arguments: tuple[Any, Any], 
     ],  # fmt: skip
 )
 def test_invalid_attributes_change_nothing(world: World, attributes: Any) -> None:
-    assert ask(world, "CREATE", QUEUE, attributes, name="q")[0] == 400
+    assert manage(world, "CREATE", QUEUE, attributes, name="q")[0] == 400
     assert [view.name for view in world.broker.queues()] == []
-    assert ask(world, "CREATE", TOPIC, {"durable": True}, name="t")[0] == 400
+    assert manage(world, "CREATE", TOPIC, {"durable": True}, name="t")[0] == 400
 
 
 @pytest.mark.parametrize(
@@ -132,42 +111,42 @@ def test_unknown_argument_is_rejected(world: World, operation: str, kind: str, a
     world.broker.declare_exchange("q", "direct")
     world.broker.denials.total_denials = 1
     name = {"vhost": "$default", "group": "$default/$default"}.get(kind, "q")
-    status, description, _ = ask(world, operation, kind, arguments, name=name)
+    status, description, _ = manage(world, operation, kind, arguments, name=name)
     assert status == 400 and f"unknown argument {next(iter(arguments))!r} for {operation}" in description
     assert world.queue("q").depth == 1 and world.broker.exchange("q").type == "direct"
     assert world.broker.denials.total_denials == 1 and "$default" in world.broker.admission.vhosts
-    assert ask(world, "READ", "group", name="$default/$default")[0] == 200
+    assert manage(world, "READ", "group", name="$default/$default")[0] == 200
 
 
 def test_broker_j_request_ignores_unknown_arguments(world: World) -> None:
     world.broker.declare_queue("q")
-    assert ask(world, "DELETE", "org.apache.qpid.Queue", {"durable": True, "actor": "me"}, name="q")[0] == 204
+    assert manage(world, "DELETE", "org.apache.qpid.Queue", {"durable": True, "actor": "me"}, name="q")[0] == 204
 
 
 def test_wrongly_typed_request_gets_response(world: World) -> None:
-    assert ask(world, "CREATE", QUEUE, b"\x00\x01", section=DATA, name="q")[0] == 201  # a binary body is ignored
-    assert ask(world, "QUERY", NODE, {"attributeNames": 5})[0] == 400
-    assert ask(world, "QUERY", NODE, offset=Int(-1))[0] == 400
+    assert manage(world, "CREATE", QUEUE, b"\x00\x01", section=DATA, name="q")[0] == 201  # a binary body is ignored
+    assert manage(world, "QUERY", NODE, {"attributeNames": 5})[0] == 400
+    assert manage(world, "QUERY", NODE, offset=Int(-1))[0] == 400
 
 
 def test_broker_j_create(world: World) -> None:
     """The name is in the body. Attributes without an equivalent are ignored."""
     body = {"name": "q", "object-path": "q", "maximumDeliveryAttempts": 2, "overflowPolicy": "RING", "lvqKey": "k"}
-    status, _, created = ask(world, "CREATE", "org.apache.qpid.Queue", body)
+    status, _, created = manage(world, "CREATE", "org.apache.qpid.Queue", body)
     assert status == 201 and created["max_delivery_attempts"] == 2 and created["overflow"] == "drop-head"
-    assert ask(world, "CREATE", "org.apache.qpid.TopicExchange", {"name": "t", "object-path": "t"})[0] == 201
-    assert ask(world, "DELETE", "org.apache.qpid.StandardQueue", {"object-path": "q"})[0] == 204
+    assert manage(world, "CREATE", "org.apache.qpid.TopicExchange", {"name": "t", "object-path": "t"})[0] == 201
+    assert manage(world, "DELETE", "org.apache.qpid.StandardQueue", {"object-path": "q"})[0] == 204
 
 
 def test_query_returns_table(world: World) -> None:
     for name in ("a", "b", "c"):
         world.broker.declare_queue(name)
     world.connect().sender("b").send("m1")
-    status, _, table = ask(world, "QUERY", NODE, {"attributeNames": ["name", "depth"]}, entityType=QUEUE)
+    status, _, table = manage(world, "QUERY", NODE, {"attributeNames": ["name", "depth"]}, entityType=QUEUE)
     assert (status, table) == (200, {"attributeNames": ["name", "depth"], "results": [["a", 0], ["b", 1], ["c", 0]]})
-    _, _, some = ask(world, "QUERY", QUEUE, {"attributeNames": ["name"]}, offset=Int(1), count=Int(1))
+    _, _, some = manage(world, "QUERY", QUEUE, {"attributeNames": ["name"]}, offset=Int(1), count=Int(1))
     assert some["results"] == [["b"]]
-    _, _, every = ask(world, "QUERY", NODE)
+    _, _, every = manage(world, "QUERY", NODE)
     rows = [dict(zip(every["attributeNames"], row, strict=True)) for row in every["results"]]
     assert [(row["type"], row["name"]) for row in rows] == [
         ("queue", "a"), ("queue", "b"), ("queue", "c"), ("topic", "amq.topic"),
@@ -179,26 +158,26 @@ def test_query_returns_table(world: World) -> None:
 
 
 def test_introspection_operations(world: World) -> None:
-    assert set(ask(world, "GET-TYPES", NODE)[2]) == {
+    assert set(manage(world, "GET-TYPES", NODE)[2]) == {
         "queue", "topic", "exchange", "binding", "subscription", "broker", "policy", "vhost", "group",
         "connection",
     }  # fmt: skip
-    assert ask(world, "GET-OPERATIONS", NODE, entityType=TOPIC)[2] == {"topic": ["CREATE", "READ", "DELETE"]}
-    assert "depth" in ask(world, "GET-ATTRIBUTES", NODE)[2]["queue"]
-    assert ask(world, "GET-MGMT-NODES", NODE)[2] == []
+    assert manage(world, "GET-OPERATIONS", NODE, entityType=TOPIC)[2] == {"topic": ["CREATE", "READ", "DELETE"]}
+    assert "depth" in manage(world, "GET-ATTRIBUTES", NODE)[2]["queue"]
+    assert manage(world, "GET-MGMT-NODES", NODE)[2] == []
 
 
 def test_subscription_is_identified_by_queue_name(world: World) -> None:
     reader = world.connect("ann").receiver("prices", capabilities=("topic",))
-    _, _, table = ask(
+    _, _, table = manage(
         world, "QUERY", "subscription", {"attributeNames": ["identity", "client_id", "topic", "consumers"]}
     )
     ((queue, _, topic, consumers),) = table["results"]
     assert (topic, consumers) == ("prices", 1)
-    assert ask(world, "READ", "subscription", name=queue)[2]["durable"] is False
-    assert ask(world, "DELETE", "subscription", name=queue)[0] == 204
+    assert manage(world, "READ", "subscription", name=queue)[2]["durable"] is False
+    assert manage(world, "DELETE", "subscription", name=queue)[0] == 204
     world.run()
-    assert reader.detached and ask(world, "READ", "subscription", name=queue)[0] == 404
+    assert reader.detached and manage(world, "READ", "subscription", name=queue)[0] == 404
 
 
 def test_purge_keeps_acquired_messages(world: World) -> None:
@@ -207,7 +186,7 @@ def test_purge_keeps_acquired_messages(world: World) -> None:
     for number in range(3):
         sender.send(f"m{number}")
     receiver.flow(1)
-    assert ask(world, "PURGE", QUEUE, name="q")[2] == {"purged": 2}
+    assert manage(world, "PURGE", QUEUE, name="q")[2] == {"purged": 2}
     assert world.depth() == (0, 1)
 
 
@@ -225,9 +204,9 @@ def test_response_correlation_id(world: World, message_id: Any, correlation_id: 
 
 
 def post(sender: Sender, payload: bytes, **options: Any) -> list[Any]:
-    answers = sender.transfer(payload, **options)
+    outcomes = sender.transfer(payload, **options)
     sender.world.run()
-    return answers
+    return outcomes
 
 
 def replies(receiver: Any) -> list[tuple[int, Any]]:
@@ -301,32 +280,32 @@ def test_management_address_is_reserved(world: World) -> None:
 
 def test_read_broker(world: World) -> None:
     world.connect().sender("orders").send("m1")
-    status, _, read = ask(world, "READ", "broker", name="anything")
+    status, _, read = manage(world, "READ", "broker", name="anything")
     assert status == 200 and read["type"] == "broker" and read["name"] == world.broker.name
     assert (read["queues"], read["messages"], read["connections"]) == (1, 1, 1)
-    assert ask(world, "DELETE", "broker", name="anything")[0] == 501
+    assert manage(world, "DELETE", "broker", name="anything")[0] == 501
 
 
 @pytest.mark.parametrize("kind", ["broker", "policy"])
 def test_singleton_needs_no_name(world: World, kind: str) -> None:
-    status, _, read = ask(world, "READ", kind)
+    status, _, read = manage(world, "READ", kind)
     assert status == 200 and read["name"] == world.broker.name
 
 
 def test_broker_j_statistics(world: World) -> None:
     """Broker-J identifies entities by ``key`` and ``index``."""
     world.connect().sender("orders").send("m1")
-    status, _, found = ask(
+    status, _, found = manage(
         world, "getStatistics", "org.apache.qpid.VirtualHost", key="any", index="object-path", statistics="[]"
     )
     assert status == 200
     assert found == {"queueCount": 1, "totalDepthOfQueuesMessages": 1, "connectionCount": 1}
-    assert ask(world, "getStatistics", "queue", name="orders")[0] == 501
+    assert manage(world, "getStatistics", "queue", name="orders")[0] == 501
 
 
 def test_key_property_identifies_entity(world: World) -> None:
-    ask(world, "CREATE", QUEUE, name="orders")
-    assert ask(world, "UPDATE", QUEUE, {"max_messages": 3}, key="orders", index="object-path")[0] == 200
+    manage(world, "CREATE", QUEUE, name="orders")
+    assert manage(world, "UPDATE", QUEUE, {"max_messages": 3}, key="orders", index="object-path")[0] == 200
     assert world.queue("orders").settings.max_messages == 3
 
 
@@ -335,13 +314,13 @@ def test_settings_accept_strings_and_broker_j_names(world: World) -> None:
         "durable": "false", "maximumDeliveryAttempts": "3", "messageGroupKeyOverride": "account",
         "messageGroupType": "SHARED_GROUPS",
     }  # fmt: skip
-    assert ask(world, "CREATE", "org.apache.qpid.Queue", attributes, name="q")[0] == 201
+    assert manage(world, "CREATE", "org.apache.qpid.Queue", attributes, name="q")[0] == 201
     settings = world.queue("q").settings
     assert (settings.durable, settings.max_delivery_attempts) == (False, 3)
     assert (settings.group_key, settings.sticky_groups) == ("account", False)
-    status, description, _ = ask(world, "CREATE", QUEUE, {"durable": "maybe"}, name="other")
+    status, description, _ = manage(world, "CREATE", QUEUE, {"durable": "maybe"}, name="other")
     assert status == 400 and "durable must be true or false" in description
-    assert ask(world, "CREATE", QUEUE, {"max_messages": "many"}, name="other")[0] == 400
+    assert manage(world, "CREATE", QUEUE, {"max_messages": "many"}, name="other")[0] == 400
 
 
 def test_undecodable_request_keeps_link_open(world: World) -> None:
@@ -375,9 +354,9 @@ def test_query_page_describes_only_its_entities(world: World, monkeypatch: pytes
     described: list[str] = []
     describe = QueueEntity.describe
     monkeypatch.setattr(QueueEntity, "describe", lambda kind, view: described.append(view.name) or describe(kind, view))
-    table = ask(world, "QUERY", NODE, {"attributeNames": ["name"]}, offset=Int(15), count=Int(2))[2]
+    table = manage(world, "QUERY", NODE, {"attributeNames": ["name"]}, offset=Int(15), count=Int(2))[2]
     assert table["results"] == [["q15"], ["q16"]] and described == ["q15", "q16"]
-    assert ask(world, "QUERY", QUEUE, offset=ULong(2**64 - 1), count=ULong(2**64 - 1))[2]["results"] == []
+    assert manage(world, "QUERY", QUEUE, offset=ULong(2**64 - 1), count=ULong(2**64 - 1))[2]["results"] == []
 
 
 METHODS = {"CREATE": "create", "READ": "read", "UPDATE": "update", "DELETE": "delete", "PURGE": "purge",
@@ -392,6 +371,6 @@ def entity_types() -> list[type[EntityType[Any]]]:
 
 @pytest.mark.parametrize("kind", entity_types(), ids=lambda kind: kind.__name__)
 def test_entity_type_implements_declared_operations(kind: type[EntityType[Any]]) -> None:
-    asked = [operation for operation in kind.operations if (kind.name, operation) not in _TYPE_HANDLERS]
-    needed = {METHODS[operation] for operation in asked if operation in METHODS} | {"entities", "describe"}
+    requested = [operation for operation in kind.operations if (kind.name, operation) not in _TYPE_HANDLERS]
+    needed = {METHODS[operation] for operation in requested if operation in METHODS} | {"entities", "describe"}
     assert [name for name in sorted(needed) if getattr(kind, name) is getattr(EntityType, name)] == []

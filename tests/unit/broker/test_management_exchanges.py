@@ -11,8 +11,8 @@ from jmsish.broker.management.leases import MAX_ENDED_LEASES
 from jmsish.broker.management.operations import process_request
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, ReceivedMessage, encode_message
 from jmsish.codec.transactions import ACCEPTED
+from tests.support.broker.management import manage, request
 from tests.support.broker.world import Peer, Sender, World, in_transaction
-from tests.unit.broker.test_management import ask, request
 
 EXCHANGE, BINDING, QUEUE = "exchange", "binding", "queue"
 BLUE = {"queue": "blue", "key": "k"}
@@ -79,16 +79,16 @@ class Client:
 
 def publish(sender: Sender, body: str, key: str = "k") -> list[Any]:
     payload = encode_message(properties=[None, None, None, key, None], body=(AMQP_VALUE, body))
-    answers = sender.transfer(payload)
+    outcomes = sender.transfer(payload)
     sender.world.run()
-    return answers
+    return outcomes
 
 
-# --- exchanges
+# --- Exchanges
 
 
 def test_exchange_lifecycle(world: World) -> None:
-    status, _, created = ask(world, "CREATE", EXCHANGE, {"exchange_type": "fanout", "durable": True}, name="news")
+    status, _, created = manage(world, "CREATE", EXCHANGE, {"exchange_type": "fanout", "durable": True}, name="news")
     assert status == 201 and (created["name"], created["type"], created["exchange_type"]) == (
         "news",
         "exchange",
@@ -96,24 +96,24 @@ def test_exchange_lifecycle(world: World) -> None:
     )
     assert world.broker.exchange("news").settings.durable is created["durable"] is True
     assert (created["unroutable"], created["bindings"], created["frozen"]) == ("discard", 0, False)
-    status, _, updated = ask(world, "UPDATE", EXCHANGE, {"alternate": "orders", "unroutable": "reject"}, name="news")
+    status, _, updated = manage(world, "UPDATE", EXCHANGE, {"alternate": "orders", "unroutable": "reject"}, name="news")
     assert status == 200 and (updated["alternate"], updated["unroutable"], updated["durable"]) == (
         "orders",
         "reject",
         True,
     )
-    status, description, _ = ask(world, "DELETE", EXCHANGE, name="orders")
+    status, description, _ = manage(world, "DELETE", EXCHANGE, name="orders")
     assert status == 409 and "alternate of 'news'" in description
-    assert ask(world, "UPDATE", EXCHANGE, {"alternate": ""}, name="news")[2]["alternate"] is None
-    assert ask(world, "DELETE", EXCHANGE, name="orders")[0] == 204
-    assert ask(world, "READ", EXCHANGE, name="orders")[0] == 404
+    assert manage(world, "UPDATE", EXCHANGE, {"alternate": ""}, name="news")[2]["alternate"] is None
+    assert manage(world, "DELETE", EXCHANGE, name="orders")[0] == 204
+    assert manage(world, "READ", EXCHANGE, name="orders")[0] == 404
 
 
 @pytest.mark.parametrize("kind", ["direct", "topic", "fanout", "headers"])
 def test_create_each_exchange_type(world: World, kind: str) -> None:
-    assert ask(world, "CREATE", EXCHANGE, {"type": kind}, name="made")[0] == 201
+    assert manage(world, "CREATE", EXCHANGE, {"type": kind}, name="made")[0] == 201
     assert world.broker.exchange("made").type == kind
-    assert ask(world, "READ", "topic", name="made")[0] == (200 if kind == "topic" else 404)
+    assert manage(world, "READ", "topic", name="made")[0] == (200 if kind == "topic" else 404)
 
 
 @pytest.mark.parametrize(
@@ -128,106 +128,106 @@ def test_create_each_exchange_type(world: World, kind: str) -> None:
     ],
 )
 def test_invalid_exchange_is_not_created(world: World, attributes: Any, status: int, text: str) -> None:
-    got, description, _ = ask(world, "CREATE", EXCHANGE, attributes, name="made")
+    got, description, _ = manage(world, "CREATE", EXCHANGE, attributes, name="made")
     assert got == status and text in description
-    assert ask(world, "READ", EXCHANGE, name="made")[0] == 404
+    assert manage(world, "READ", EXCHANGE, name="made")[0] == 404
 
 
 def test_reserved_and_existing_names_are_protected(world: World) -> None:
-    assert ask(world, "CREATE", EXCHANGE, {"type": "fanout"}, name="amq.mine")[0] == 400
-    assert ask(world, "CREATE", EXCHANGE, {"type": "direct"}, name="orders")[0] == 409
-    assert ask(world, "DELETE", EXCHANGE, name="amq.match")[0] == 400
+    assert manage(world, "CREATE", EXCHANGE, {"type": "fanout"}, name="amq.mine")[0] == 400
+    assert manage(world, "CREATE", EXCHANGE, {"type": "direct"}, name="orders")[0] == 409
+    assert manage(world, "DELETE", EXCHANGE, name="amq.match")[0] == 400
 
 
 def test_immutable_settings_cannot_be_updated(world: World) -> None:
     """Only alternate and unroutable can change. Other settings may be repeated with their current values."""
-    before = ask(world, "READ", EXCHANGE, name="orders")[2]
+    before = manage(world, "READ", EXCHANGE, name="orders")[2]
     for attributes in ({"durable": True}, {"sequence": True}, {"type": "topic"}):
-        assert ask(world, "UPDATE", EXCHANGE, attributes, name="orders")[0] == 400
-    assert ask(world, "UPDATE", EXCHANGE, {"durable": False, "type": "direct"}, name="orders")[0] == 200
-    assert ask(world, "READ", EXCHANGE, name="orders")[2] == before
+        assert manage(world, "UPDATE", EXCHANGE, attributes, name="orders")[0] == 400
+    assert manage(world, "UPDATE", EXCHANGE, {"durable": False, "type": "direct"}, name="orders")[0] == 200
+    assert manage(world, "READ", EXCHANGE, name="orders")[2] == before
 
 
 def test_query_lists_exchanges_with_counters(world: World) -> None:
     publish(world.connect().sender("orders"), "m1")
     columns = ["name", "exchange_type", "bindings", "routed"]
-    table = ask(world, "QUERY", EXCHANGE, {"attributeNames": columns})[2]
+    table = manage(world, "QUERY", EXCHANGE, {"attributeNames": columns})[2]
     assert table["results"] == [
         ["amq.direct", "direct", 0, 0], ["amq.topic", "topic", 0, 0], ["amq.fanout", "fanout", 0, 0],
         ["amq.match", "headers", 0, 0], ["orders", "direct", 1, 1],
     ]  # fmt: skip
 
 
-# --- bindings
+# --- Bindings
 
 
 def test_binding_lifecycle(world: World) -> None:
     attributes = {"exchange": "orders", "queue": "green", "key": "k"}
-    status, _, created = ask(world, "CREATE", BINDING, attributes)
+    status, _, created = manage(world, "CREATE", BINDING, attributes)
     assert status == 201 and created["identity"] == "orders/green/k" and created["kind"] == "queue"
-    assert ask(world, "CREATE", BINDING, attributes)[0] == 200  # already bound
+    assert manage(world, "CREATE", BINDING, attributes)[0] == 200  # already bound
     publish(world.connect().sender("orders"), "m1")
-    status, _, read = ask(world, "READ", BINDING, name="orders/green/k")
+    status, _, read = manage(world, "READ", BINDING, name="orders/green/k")
     assert (status, read["matched"], read["durable"], read["arguments"]) == (200, 1, False, None)
-    assert ask(world, "DELETE", BINDING, attributes)[0] == 204
-    assert ask(world, "DELETE", BINDING, attributes)[0] == 404
+    assert manage(world, "DELETE", BINDING, attributes)[0] == 204
+    assert manage(world, "DELETE", BINDING, attributes)[0] == 404
     assert bound(world) == {("blue", "k")}
 
 
 def test_binding_name_is_exchange_queue_and_key(world: World) -> None:
-    assert ask(world, "CREATE", BINDING, name="orders/green/k/with/slashes")[0] == 201
-    assert ask(world, "CREATE", BINDING, name="orders/red")[0] == 201
+    assert manage(world, "CREATE", BINDING, name="orders/green/k/with/slashes")[0] == 201
+    assert manage(world, "CREATE", BINDING, name="orders/red")[0] == 201
     assert bound(world) == {("blue", "k"), ("green", "k/with/slashes"), ("red", "")}
-    assert ask(world, "READ", BINDING, identity="orders/red")[2]["key"] == ""
+    assert manage(world, "READ", BINDING, identity="orders/red")[2]["key"] == ""
     for name in ("orders/green/k/with/slashes", "orders/red"):
-        assert ask(world, "DELETE", BINDING, name=name)[0] == 204
+        assert manage(world, "DELETE", BINDING, name=name)[0] == 204
     for name, status in (("orders", 400), ("nowhere/blue", 404), ("orders/nowhere/k", 404)):
-        assert ask(world, "CREATE", BINDING, name=name)[0] == status
-        assert ask(world, "READ", BINDING, name=name)[0] == status
+        assert manage(world, "CREATE", BINDING, name=name)[0] == status
+        assert manage(world, "READ", BINDING, name=name)[0] == status
 
 
 def test_ambiguous_binding_name_is_rejected(world: World) -> None:
     world.broker.declare_queue("blue/k")
     world.broker.exchange("orders").bind("blue/k", "x")
     world.broker.exchange("orders").bind("blue", "k/x")
-    status, description, _ = ask(world, "DELETE", BINDING, name="orders/blue/k/x")
+    status, description, _ = manage(world, "DELETE", BINDING, name="orders/blue/k/x")
     assert status == 409 and "blue/k" in description
-    assert ask(world, "CREATE", BINDING, name="orders/blue/k/y")[0] == 400
-    assert ask(world, "DELETE", BINDING, {"exchange": "orders", "queue": "blue/k", "key": "x"})[0] == 204
+    assert manage(world, "CREATE", BINDING, name="orders/blue/k/y")[0] == 400
+    assert manage(world, "DELETE", BINDING, {"exchange": "orders", "queue": "blue/k", "key": "x"})[0] == 204
 
 
 def test_exchange_to_exchange_binding(world: World) -> None:
     world.broker.declare_exchange("all", "fanout")
-    status, _, created = ask(world, "CREATE", BINDING, name="all/exchange://orders")
+    status, _, created = manage(world, "CREATE", BINDING, name="all/exchange://orders")
     assert status == 201 and (created["kind"], created["queue"]) == ("exchange", "orders")
-    assert ask(world, "READ", BINDING, name=created["identity"])[0] == 200
-    assert ask(world, "CREATE", BINDING, {"exchange": "all", "queue": "orders", "kind": "queue"})[0] == 404
-    assert ask(world, "DELETE", BINDING, {"exchange": "all", "queue": "orders", "kind": "exchange"})[0] == 204
+    assert manage(world, "READ", BINDING, name=created["identity"])[0] == 200
+    assert manage(world, "CREATE", BINDING, {"exchange": "all", "queue": "orders", "kind": "queue"})[0] == 404
+    assert manage(world, "DELETE", BINDING, {"exchange": "all", "queue": "orders", "kind": "exchange"})[0] == 204
     assert bound(world, "all") == set()
 
 
 def test_binding_arguments(world: World) -> None:
     world.broker.declare_exchange("match", "headers")
     attributes = {"exchange": "match", "queue": "blue", "arguments": {"x-match": "all", "eu": True, "size": 3}}
-    assert ask(world, "CREATE", BINDING, attributes)[2]["arguments"] == attributes["arguments"]
-    assert ask(world, "READ", BINDING, name="match/blue")[2]["arguments"] == attributes["arguments"]
+    assert manage(world, "CREATE", BINDING, attributes)[2]["arguments"] == attributes["arguments"]
+    assert manage(world, "READ", BINDING, name="match/blue")[2]["arguments"] == attributes["arguments"]
     other = {**attributes, "arguments": '{"x-match": "any", "eu": false}'}  # for clients without nested maps
-    status, description, _ = ask(world, "CREATE", BINDING, other)
+    status, description, _ = manage(world, "CREATE", BINDING, other)
     assert status == 409 and "'blue'" in description
-    assert ask(world, "CREATE", BINDING, {**other, "replace": True})[0] == 201
-    assert ask(world, "READ", BINDING, name="match/blue")[2]["arguments"] == {"x-match": "any", "eu": False}
+    assert manage(world, "CREATE", BINDING, {**other, "replace": True})[0] == 201
+    assert manage(world, "READ", BINDING, name="match/blue")[2]["arguments"] == {"x-match": "any", "eu": False}
 
 
 def test_update_replaces_binding_arguments(world: World) -> None:
     selector = {"x-filter-jms-selector": "a = 1"}
-    status, _, updated = ask(world, "UPDATE", BINDING, {"arguments": selector}, name="orders/blue/k")
+    status, _, updated = manage(world, "UPDATE", BINDING, {"arguments": selector}, name="orders/blue/k")
     assert (status, updated["arguments"]) == (200, selector)
-    assert ask(world, "READ", BINDING, name="orders/blue/k")[2]["arguments"] == selector
-    assert ask(world, "UPDATE", BINDING, {"exchange": "orders", **BLUE})[0] == 200
-    assert ask(world, "READ", BINDING, name="orders/blue/k")[2]["arguments"] is None
+    assert manage(world, "READ", BINDING, name="orders/blue/k")[2]["arguments"] == selector
+    assert manage(world, "UPDATE", BINDING, {"exchange": "orders", **BLUE})[0] == 200
+    assert manage(world, "READ", BINDING, name="orders/blue/k")[2]["arguments"] is None
     for named in ({"name": "orders/green/k"}, {"body": {"exchange": "orders", "queue": "green", "key": "k"}}):
-        assert ask(world, "UPDATE", BINDING, **named)[0] == 404
-    assert ask(world, "UPDATE", BINDING, {"arguments": {"colour": 1}}, name="orders/blue/k")[0] == 400
+        assert manage(world, "UPDATE", BINDING, **named)[0] == 404
+    assert manage(world, "UPDATE", BINDING, {"arguments": {"colour": 1}}, name="orders/blue/k")[0] == 400
     assert bound(world) == {("blue", "k")}
 
 
@@ -247,25 +247,25 @@ def test_update_replaces_binding_arguments(world: World) -> None:
     ],
 )
 def test_invalid_binding_changes_nothing(world: World, attributes: Any, status: int, text: str) -> None:
-    got, description, _ = ask(world, "CREATE", BINDING, {"exchange": "orders", "queue": "green", **attributes})
+    got, description, _ = manage(world, "CREATE", BINDING, {"exchange": "orders", "queue": "green", **attributes})
     assert got == status and text in description
     assert bound(world) == {("blue", "k")}
 
 
 def test_query_lists_all_bindings(world: World) -> None:
     world.broker.exchange("amq.fanout").bind("red")
-    table = ask(world, "QUERY", BINDING, {"attributeNames": ["identity", "exchange", "queue", "key", "matched"]})[2]
+    table = manage(world, "QUERY", BINDING, {"attributeNames": ["identity", "exchange", "queue", "key", "matched"]})[2]
     assert table["results"] == [
         ["amq.fanout/red", "amq.fanout", "red", "", 0], ["orders/blue/k", "orders", "blue", "k", 0]
     ]  # fmt: skip
 
 
 def test_bind_and_unbind_operations(world: World) -> None:
-    assert ask(world, "BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders")[0] == 201
-    assert ask(world, "UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders")[0] == 204
+    assert manage(world, "BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders")[0] == 201
+    assert manage(world, "UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders")[0] == 204
     assert bound(world) == {("green", "k")}
-    assert ask(world, "BIND", EXCHANGE, {"queue": "green"}, name="nowhere")[0] == 404
-    assert ask(world, "BIND", QUEUE, {"queue": "green"}, name="blue")[0] == 501
+    assert manage(world, "BIND", EXCHANGE, {"queue": "green"}, name="nowhere")[0] == 404
+    assert manage(world, "BIND", QUEUE, {"queue": "green"}, name="blue")[0] == 501
 
 
 # --- Rebind
@@ -273,7 +273,7 @@ def test_bind_and_unbind_operations(world: World) -> None:
 
 def test_rebind_adds_and_removes(world: World) -> None:
     body = {"add": [{"queue": "green", "key": "k"}, ["red", "x"]], "remove": [{"queue": "blue", "key": "k"}]}
-    status, _, response = ask(world, "REBIND", EXCHANGE, body, name="orders")
+    status, _, response = manage(world, "REBIND", EXCHANGE, body, name="orders")
     assert (status, response) == (200, {"exchange": "orders", "added": 2, "removed": 1, "bindings": 2})
     assert bound(world) == {("green", "k"), ("red", "x")}
 
@@ -293,7 +293,7 @@ def test_rebind_adds_and_removes(world: World) -> None:
     ],
 )
 def test_invalid_item_aborts_rebind(world: World, body: Any, status: int, text: str) -> None:
-    got, description, _ = ask(world, "REBIND", EXCHANGE, {"remove": [["blue", "k"]], **body}, name="orders")
+    got, description, _ = manage(world, "REBIND", EXCHANGE, {"remove": [["blue", "k"]], **body}, name="orders")
     assert got == status and text in description
     assert bound(world) == {("blue", "k")}
 
@@ -306,14 +306,14 @@ def test_rebind_switches_between_messages(world: World) -> None:
     assert world.bodies("blue") == ["m1"] and world.bodies("green") == ["m2"]
 
 
-# --- freezes
+# --- Freezes
 
 
 def test_thaw_applies_staged_changes_before_routing(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     publish(sender, "m1")
     lease = client.freeze("orders")
-    assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is True
+    assert manage(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is True
     assert publish(sender, "m2") == []
     assert client.call("BIND", EXCHANGE, {"queue": "green", "key": "k"}, name="orders", lease=lease)[0] == 202
     assert client.call("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)[0] == 204
@@ -373,21 +373,21 @@ def test_disconnect_ends_freeze(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     lease = client.freeze("orders")
     client.call("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)
-    answers = publish(sender, "m1")
-    assert answers == []
+    outcomes = publish(sender, "m1")
+    assert outcomes == []
     client.peer.cut()
-    assert answers == [ACCEPTED] and world.bodies("blue") == ["m1"]
+    assert outcomes == [ACCEPTED] and world.bodies("blue") == ["m1"]
 
 
 def test_max_hold_expires_lease(world: World) -> None:
     client, sender = Client(world), world.connect().sender("orders")
     lease = client.freeze("orders", max_hold=5)
     client.call("UNBIND", EXCHANGE, {"queue": "blue", "key": "k"}, name="orders", lease=lease)
-    answers = publish(sender, "m1")
+    outcomes = publish(sender, "m1")
     world.advance(4.9)
-    assert answers == []
+    assert outcomes == []
     world.advance(0.2)
-    assert answers == [ACCEPTED] and bound(world) == {("blue", "k")}
+    assert outcomes == [ACCEPTED] and bound(world) == {("blue", "k")}
     status, text = client.call("THAW", EXCHANGE, lease=lease)
     assert status == 410 and "'orders'" in text and "longer than 5 s" in text
     assert client.call("BIND", EXCHANGE, {"queue": "red"}, name="orders", lease=lease)[0] == 410
@@ -449,7 +449,7 @@ def test_connection_can_hold_several_leases(world: World) -> None:
     first, second = client.freeze("orders"), client.freeze("amq.fanout")
     assert first != second
     assert client.call("CANCEL", EXCHANGE, lease=second)[0] == 204
-    assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is True
+    assert manage(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is True
     assert client.call("THAW", EXCHANGE, lease=first)[0] == 200
 
 
@@ -467,7 +467,7 @@ def test_deletion_by_others_waits_for_thaw(world: World) -> None:
     holder, other = Client(world), Client(world)
     lease = holder.freeze("orders", "news")
     numbers = [other.post("DELETE", EXCHANGE, name="orders"), other.post("DELETE", "topic", name="news")]
-    assert other.responses() == [] and ask(world, "READ", EXCHANGE, name="orders")[0] == 200
+    assert other.responses() == [] and manage(world, "READ", EXCHANGE, name="orders")[0] == 200
     holder.call("THAW", EXCHANGE, lease=lease)
     assert sorted((id, status) for id, status, _ in other.responses()) == [(number, 204) for number in numbers]
 
@@ -480,7 +480,7 @@ def test_thaw_fails_if_staged_queue_was_deleted(world: World) -> None:
     status, text = client.call("THAW", EXCHANGE, lease=lease)
     assert status == 404 and "green" in text
     assert bound(world) == {("blue", "k")}
-    assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
+    assert manage(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
 
 
 @pytest.mark.parametrize(
@@ -501,7 +501,7 @@ def test_invalid_freeze_is_explained(world: World, body: Any, status: int, text:
     client = Client(world)
     got, description = client.call("FREEZE", EXCHANGE, body)
     assert got == status and text in description
-    assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
+    assert manage(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
 
 
 @pytest.mark.parametrize(
@@ -524,8 +524,8 @@ def test_misspelled_argument_is_rejected_with_suggestion(world: World, operation
 
 
 def test_read_result_can_be_passed_to_delete(world: World) -> None:
-    read = ask(world, "READ", BINDING, name="orders/blue/k")[2]
-    assert ask(world, "DELETE", BINDING, read)[0] == 204
+    read = manage(world, "READ", BINDING, name="orders/blue/k")[2]
+    assert manage(world, "DELETE", BINDING, read)[0] == 204
     assert bound(world) == set()
 
 
@@ -544,16 +544,16 @@ def test_deadlock_between_holders_is_detected(world: World) -> None:
 @pytest.mark.parametrize("seed", range(20))
 def test_random_freezes_keep_order_and_count(world: World, seed: int) -> None:
     """Clients freeze, switch between blue and green, thaw, cancel, time out and disconnect while others send."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     senders = [world.connect().sender("orders") for _ in range(3)]
     clients = [Client(world) for _ in range(3)]
     leases: dict[Client, str] = {}
     sent: list[list[Any]] = []
     statuses: set[int] = set()
     for number in range(300):
-        roll, client = chance.random(), chance.choice(clients)
+        roll, client = rng.random(), rng.choice(clients)
         if roll < 0.5:
-            each = chance.randrange(3)
+            each = rng.randrange(3)
             sent.append(publish(senders[each], f"{each}-{number}"))
         elif roll < 0.55:
             client.peer.cut()
@@ -568,7 +568,7 @@ def test_random_freezes_keep_order_and_count(world: World, seed: int) -> None:
             # With two exchanges frozen, each item must name its exchange.
             items = [{"exchange": "orders", "queue": queue, "key": "k"} for queue in (new, old)]
             body = {"lease": leases.pop(client), "add": items[:1], "remove": items[1:]}
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 client.post("CANCEL", EXCHANGE, {"lease": body["lease"]})
             else:
                 client.post("THAW", EXCHANGE, body)
@@ -580,7 +580,7 @@ def test_random_freezes_keep_order_and_count(world: World, seed: int) -> None:
                     leases[each_client] = result["lease"]
     for client in clients:
         client.peer.cut()
-    assert all(answers == [ACCEPTED] for answers in sent)
+    assert all(outcomes == [ACCEPTED] for outcomes in sent)
     bodies = [body.split("-") for name in ("blue", "green") for body in world.bodies(name)]
     assert len(bodies) == len({number for _, number in bodies}) == len(sent)
     assert world.bodies("green") and world.bodies("blue") and 410 in statuses
@@ -591,7 +591,7 @@ def test_random_freezes_keep_order_and_count(world: World, seed: int) -> None:
 
 
 def test_freeze_requires_connection(world: World) -> None:
-    assert ask(world, "FREEZE", EXCHANGE, name="orders")[0] == 400
+    assert manage(world, "FREEZE", EXCHANGE, name="orders")[0] == 400
 
 
 def test_disconnect_cancels_pending_freeze(world: World) -> None:
@@ -600,7 +600,7 @@ def test_disconnect_cancels_pending_freeze(world: World) -> None:
     other.post("FREEZE", EXCHANGE, name="orders")
     other.peer.cut()
     holder.call("THAW", EXCHANGE, lease=lease)
-    assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
+    assert manage(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
 
 
 def test_transactional_freeze_starts_at_commit(world: World) -> None:
@@ -611,7 +611,7 @@ def test_transactional_freeze_starts_at_commit(world: World) -> None:
         request("FREEZE", EXCHANGE, name="orders", reply_to=client.address), state=in_transaction(id)
     )
     world.run()
-    assert ask(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
+    assert manage(world, "READ", EXCHANGE, name="orders")[2]["frozen"] is False
     control.commit(id)
     world.run()
     ((_, status, result),) = client.responses()
@@ -645,16 +645,16 @@ def test_broker_j_exchange_lifecycle(world: World, type: str, created: str) -> N
         "name": "x", "object-path": "x", "durable": "true", "unroutableMessageBehaviour": "REJECT",
         "alternateBinding": {"destination": "orders"}, "lifetimePolicy": "PERMANENT",
     }  # fmt: skip
-    assert ask(world, "CREATE", type, body)[0] == 201
+    assert manage(world, "CREATE", type, body)[0] == 201
     exchange = world.broker.exchange("x")
     assert (exchange.type, exchange.settings.durable) == (created, True)
     assert (exchange.settings.alternate, exchange.settings.unroutable) == ("orders", "reject")
-    assert ask(world, "READ", "org.apache.qpid.Exchange", {"object-path": "x"})[2]["exchange_type"] == created
-    assert ask(world, "DELETE", "org.apache.qpid.Exchange", {"object-path": "x"})[0] == 204
+    assert manage(world, "READ", "org.apache.qpid.Exchange", {"object-path": "x"})[2]["exchange_type"] == created
+    assert manage(world, "DELETE", "org.apache.qpid.Exchange", {"object-path": "x"})[0] == 204
 
 
 def test_broker_j_exchange_type_in_body(world: World) -> None:
-    assert ask(world, "CREATE", "org.apache.qpid.Exchange", {"type": "fanout", "name": "x"})[0] == 201
+    assert manage(world, "CREATE", "org.apache.qpid.Exchange", {"type": "fanout", "name": "x"})[0] == 201
     assert world.broker.exchange("x").type == "fanout"
 
 
@@ -662,21 +662,21 @@ def test_broker_j_bind_and_unbind(world: World) -> None:
     """Arguments are in the body or the properties, and the response is a boolean."""
     kind, named = "org.apache.qpid.DirectExchange", {"key": "orders", "index": "object-path"}
     binding = {"destination": "green", "bindingKey": "k"}
-    assert ask(world, "bind", kind, binding, **named)[::2] == (200, True)
-    assert ask(world, "bind", kind, **binding, **named)[::2] == (200, False)
+    assert manage(world, "bind", kind, binding, **named)[::2] == (200, True)
+    assert manage(world, "bind", kind, **binding, **named)[::2] == (200, False)
     assert bound(world) == {("blue", "k"), ("green", "k")}
     selecting = {"arguments": '{"x-filter-jms-selector": "a = 1"}', **binding}
-    assert ask(world, "bind", kind, **selecting, **named)[0] == 409
-    assert ask(world, "bind", kind, **selecting, replaceExistingArguments="true", **named)[::2] == (200, True)
-    assert ask(world, "unbind", kind, binding, **named)[::2] == (200, True)
-    assert ask(world, "unbind", kind, binding, **named)[::2] == (200, False)
+    assert manage(world, "bind", kind, **selecting, **named)[0] == 409
+    assert manage(world, "bind", kind, **selecting, replaceExistingArguments="true", **named)[::2] == (200, True)
+    assert manage(world, "unbind", kind, binding, **named)[::2] == (200, True)
+    assert manage(world, "unbind", kind, binding, **named)[::2] == (200, False)
     assert bound(world) == {("blue", "k")}
-    assert ask(world, "bind", kind, {"destination": "nowhere"}, **named)[0] == 404
+    assert manage(world, "bind", kind, {"destination": "nowhere"}, **named)[0] == 404
 
 
 def test_broker_j_destination_can_be_exchange(world: World) -> None:
     world.broker.declare_exchange("all", "fanout")
-    assert ask(world, "bind", "org.apache.qpid.Exchange", {"destination": "orders"}, name="all")[::2] == (200, True)
+    assert manage(world, "bind", "org.apache.qpid.Exchange", {"destination": "orders"}, name="all")[::2] == (200, True)
     (binding,) = world.broker.exchange("all").bindings()
     assert (binding.kind, binding.queue) == ("exchange", "orders")
 

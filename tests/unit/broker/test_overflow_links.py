@@ -46,10 +46,10 @@ def by(request: pytest.FixtureRequest) -> str:
 def test_reject_refuses_excess(world: World, kind: str, by: str) -> None:
     world.broker.declare_queue("q", **limits(kind, by, "reject"))
     sender = sender_to(world, kind)
-    answers = [sender.transfer(payload(kind, f"m{number}")) for number in range(LIMIT + 2)]
+    outcomes = [sender.transfer(payload(kind, f"m{number}")) for number in range(LIMIT + 2)]
     world.run()
-    assert answers[:LIMIT] == [[ACCEPTED]] * LIMIT and world.queue().depth == LIMIT and not sender.detached
-    for (outcome,) in answers[LIMIT:]:
+    assert outcomes[:LIMIT] == [[ACCEPTED]] * LIMIT and world.queue().depth == LIMIT and not sender.detached
+    for (outcome,) in outcomes[LIMIT:]:
         assert isinstance(outcome, Rejected) and outcome.error is not None
         assert outcome.error.condition == "amqp:resource-limit-exceeded"
 
@@ -58,9 +58,9 @@ def test_reject_refuses_excess(world: World, kind: str, by: str) -> None:
 def test_drop_head_keeps_newest(world: World, kind: str, by: str) -> None:
     world.broker.declare_queue("q", **limits(kind, by, "drop-head"))
     sender = sender_to(world, kind)
-    answers = [sender.transfer(payload(kind, f"m{number}")) for number in range(LIMIT + 2)]
+    outcomes = [sender.transfer(payload(kind, f"m{number}")) for number in range(LIMIT + 2)]
     world.run()
-    assert answers == [[ACCEPTED]] * (LIMIT + 2) and world.queue().dropped == 2
+    assert outcomes == [[ACCEPTED]] * (LIMIT + 2) and world.queue().dropped == 2
     assert world.bodies() == ["m2", "m3", "m4"]
 
 

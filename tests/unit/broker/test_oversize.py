@@ -19,11 +19,12 @@ from jmsish.codec.transactions import (
     Target,
     TransactionalState,
 )
+from tests.support.broker.management import request
 from tests.support.broker.pubsub import subscriber
-from tests.support.broker.world import Peer, Sender, World, in_transaction, properties
+from tests.support.broker.sizes import closed_for_size, post, sized
+from tests.support.broker.world import World, in_transaction, properties
 from tests.support.protocol.frames import composite, write
 from tests.support.protocol.raw import MemoryLine, RawPeer, error
-from tests.unit.broker.test_management import request
 
 LIMIT = 1000
 EXCEEDED = "amqp:link:message-size-exceeded"
@@ -35,33 +36,8 @@ def limited(limit: int = LIMIT, on_oversize: str = "connection", **more: Any) ->
     return World({"policy": {"max_message_size": limit, "on_oversize": on_oversize}, **more})
 
 
-def sized(size: int, to: str | None = None) -> bytes:
-    """Encode a message of exactly ``size`` bytes."""
-    head = b"" if to is None else encode_described(0x73, b"\xc0" + bytes([len(to) + 5, 3]) + b"\x40\x40" + _text(to))
-    rest = size - len(head) - 8
-    body = b"\x00\x53\x77\xb1" + rest.to_bytes(4, "big") + b"x" * rest
-    assert len(head + body) == size
-    return head + body
-
-
-def _text(value: str) -> bytes:
-    return b"\xa1" + bytes([len(value)]) + value.encode()
-
-
-def post(sender: Sender, size: int, **options: Any) -> list[Any]:
-    answers = sender.transfer(sized(size), **options)
-    sender.world.run()
-    return answers
-
-
-def closed_for_size(peer: Peer) -> bool:
-    [error] = peer.closed
-    assert error is not None
-    return (error.condition, error.description) == ("amqp:connection:forced", "Message size exceeded")
-
-
-def rejected_for_size(answers: list[Any]) -> bool:
-    [outcome] = answers
+def rejected_for_size(states: list[Any]) -> bool:
+    [outcome] = states
     if isinstance(outcome, TransactionalState):
         outcome = outcome.outcome
     assert isinstance(outcome, Rejected) and outcome.error is not None
@@ -84,13 +60,13 @@ def test_limit_boundary(size: int, accepted: bool, settled: bool, mode: str) -> 
     world = limited(on_oversize=mode)
     peer = world.connect()
     sender = peer.sender()
-    answers = post(sender, size, settled=settled)
+    states = post(sender, size, settled=settled)
     assert world.queue().depth == (1 if accepted else 0)
     if accepted:
-        assert answers == ([] if settled else [ACCEPTED]) and not sender.detached and not peer.closed
+        assert states == ([] if settled else [ACCEPTED]) and not sender.detached and not peer.closed
         return
     # A pre-settled message gets no disposition; only the detach and the close report the error.
-    assert answers == [] if settled else rejected_for_size(answers)
+    assert states == [] if settled else rejected_for_size(states)
     assert ended_for_size(sender)
     assert peer.closed == [] if mode == "link" else closed_for_size(peer)
 
@@ -372,8 +348,8 @@ def test_oversize_close_rolls_back_transaction(settled: bool) -> None:
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
     post(sender, 100, state=in_transaction(txn), settled=settled)
-    answers = post(sender, LIMIT + 1, state=in_transaction(txn), settled=settled)
-    assert answers == [] if settled else rejected_for_size(answers)
+    states = post(sender, LIMIT + 1, state=in_transaction(txn), settled=settled)
+    assert states == [] if settled else rejected_for_size(states)
     assert closed_for_size(peer) and world.broker.transactions() == [] and world.queue().depth == 0
 
 
@@ -395,8 +371,8 @@ def test_rejected_oversized_post_allows_commit() -> None:
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
     post(sender, 100, state=in_transaction(txn))
-    answers = post(sender, LIMIT + 1, state=in_transaction(txn))
-    assert isinstance(answers[0], TransactionalState) and answers[0].txn_id == txn and rejected_for_size(answers)
+    states = post(sender, LIMIT + 1, state=in_transaction(txn))
+    assert isinstance(states[0], TransactionalState) and states[0].txn_id == txn and rejected_for_size(states)
     assert ended_for_size(sender)
     assert controller.commit(txn) is None and world.queue().depth == 1
 
@@ -415,10 +391,10 @@ def test_oversized_control_message_rolls_back(mode: str) -> None:
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
     post(sender, 100, state=in_transaction(txn), settled=True)
-    answers: list[Any] = []
-    controller.link.send(sized(LIMIT + 1), context=answers)
+    states: list[Any] = []
+    controller.link.send(sized(LIMIT + 1), context=states)
     world.run()
-    assert rejected_for_size(answers) and ended_for_size(controller)
+    assert rejected_for_size(states) and ended_for_size(controller)
     assert world.broker.transactions() == [] and world.queue().depth == 0
     assert peer.closed == [] if mode == "link" else closed_for_size(peer)
 
@@ -441,9 +417,9 @@ def test_transactions_work_with_small_limit(limit: int) -> None:
 def test_anonymous_relay(mode: str) -> None:
     world = limited(on_oversize=mode)
     sender = world.connect().sender(None)
-    answers = [sender.transfer(sized(size, to="q")) for size in (LIMIT, LIMIT + 1)]
+    states = [sender.transfer(sized(size, to="q")) for size in (LIMIT, LIMIT + 1)]
     world.run()
-    assert answers[0] == [ACCEPTED] and rejected_for_size(answers[1]) and ended_for_size(sender)
+    assert states[0] == [ACCEPTED] and rejected_for_size(states[1]) and ended_for_size(sender)
     assert world.queue().depth == 1
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from jmsish.codec.transactions import ACCEPTED
 from tests.support.broker.policies import OPEN, as_user
+from tests.support.broker.sizes import closed_for_size, post
 from tests.support.broker.world import Peer, World
-from tests.unit.broker.test_oversize import closed_for_size, post
 
 GLOBAL, VHOST, GROUP = 1000, 2000, 3000
 LARGE = 4000

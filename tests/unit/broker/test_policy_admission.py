@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from jmsish.broker import VhostDenials
-from tests.support.broker.policies import OPEN, as_user, config, group, is_let_in, world
+from tests.support.broker.policies import OPEN, as_user, config, group, is_let_in, policy_world
 from tests.support.broker.world import World
 
 
@@ -162,65 +162,65 @@ def test_in_process_user_name_selects_group() -> None:
     ],
 )
 def test_remote_hosts(hosts: list[str], peer: str, admitted: bool) -> None:
-    made = world(remote_hosts=hosts)
-    assert is_let_in(made.connect(peer=peer)) is admitted
-    assert denials(made).connections_denied == (not admitted)
+    world = policy_world(remote_hosts=hosts)
+    assert is_let_in(world.connect(peer=peer)) is admitted
+    assert denials(world).connections_denied == (not admitted)
 
 
 # --- Virtual host connection limits
 
 
 def test_vhost_connection_limit() -> None:
-    made = world({"max_connections": 2})
-    first = as_user(made, "a", peer="10.0.0.1:1")
-    assert is_let_in(first) and is_let_in(as_user(made, "b", peer="10.0.0.2:1"))
-    assert not is_let_in(as_user(made, "c", peer="10.0.0.3:1"))
-    assert denials(made) == VhostDenials(connections_approved=2, connections_denied=1, connections_current=2)
+    world = policy_world({"max_connections": 2})
+    first = as_user(world, "a", peer="10.0.0.1:1")
+    assert is_let_in(first) and is_let_in(as_user(world, "b", peer="10.0.0.2:1"))
+    assert not is_let_in(as_user(world, "c", peer="10.0.0.3:1"))
+    assert denials(world) == VhostDenials(connections_approved=2, connections_denied=1, connections_current=2)
     first.cut()
-    assert is_let_in(as_user(made, "c"))
+    assert is_let_in(as_user(world, "c"))
 
 
 @pytest.mark.parametrize(("vhost", "group_limit"), [(2, None), (9, 2), (1, 2)])
 def test_group_overrides_per_user_limit(vhost: int, group_limit: int | None) -> None:
     settings = {} if group_limit is None else {"max_connections_per_user": group_limit}
-    made = world({"max_connections_per_user": vhost}, **settings)
-    joe = [as_user(made, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
+    world = policy_world({"max_connections_per_user": vhost}, **settings)
+    joe = [as_user(world, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
     assert [is_let_in(peer) for peer in joe] == [True, True, False]
-    assert is_let_in(as_user(made, "ann", peer="10.0.0.1:1"))
+    assert is_let_in(as_user(world, "ann", peer="10.0.0.1:1"))
     joe[0].close()
-    assert is_let_in(as_user(made, "joe"))
+    assert is_let_in(as_user(world, "joe"))
 
 
 @pytest.mark.parametrize(("vhost", "group_limit"), [(2, None), (9, 2), (1, 2)])
 def test_group_overrides_per_host_limit(vhost: int, group_limit: int | None) -> None:
     settings = {} if group_limit is None else {"max_connections_per_host": group_limit}
-    made = world({"max_connections_per_host": vhost}, **settings)
-    here = [as_user(made, f"user{number}", peer=f"10.0.0.1:{number}") for number in range(3)]
+    world = policy_world({"max_connections_per_host": vhost}, **settings)
+    here = [as_user(world, f"user{number}", peer=f"10.0.0.1:{number}") for number in range(3)]
     assert [is_let_in(peer) for peer in here] == [True, True, False]
-    assert is_let_in(as_user(made, "ann", peer="10.0.0.2:1"))
+    assert is_let_in(as_user(world, "ann", peer="10.0.0.2:1"))
     here[0].cut()
-    assert is_let_in(as_user(made, "joe", peer="10.0.0.1:9"))
+    assert is_let_in(as_user(world, "joe", peer="10.0.0.1:9"))
 
 
 def test_zero_limit_denies_all() -> None:
     for settings in ({"max_connections": 0}, {"max_connections_per_user": 0}, {"max_connections_per_host": 0}):
-        assert not is_let_in(as_user(world(settings)))
+        assert not is_let_in(as_user(policy_world(settings)))
 
 
 def test_denied_connection_does_not_evict_existing_one() -> None:
     """Policy is checked before sole-connection enforcement."""
-    made = world({"max_connections": 1})
+    world = policy_world({"max_connections": 1})
     sole = ("sole-connection-for-container",)
-    first = as_user(made, "joe", container_id="same", desired_capabilities=sole)
-    second = as_user(made, "eve", container_id="same", desired_capabilities=sole,
+    first = as_user(world, "joe", container_id="same", desired_capabilities=sole)
+    second = as_user(world, "eve", container_id="same", desired_capabilities=sole,
                      properties={"sole-connection-enforcement-policy": 1})  # fmt: skip
     assert not is_let_in(second) and not first.closed
-    assert made.broker.admission.connection_counts("$default").total == 1
+    assert world.broker.admission.connection_counts("$default").total == 1
 
 
 @pytest.mark.parametrize("settings", [{"users": ["joe"]}, {"max_sessions": 1, "max_senders": 0}])
 def test_long_user_name_is_truncated_in_log(settings: dict[str, Any], caplog: pytest.LogCaptureFixture) -> None:
-    peer = as_user(world(**settings), "x" * 8000)
+    peer = as_user(policy_world(**settings), "x" * 8000)
     if not peer.closed:
         peer.sender("q")
         assert peer.engine.remote is not None
@@ -230,12 +230,12 @@ def test_long_user_name_is_truncated_in_log(settings: dict[str, Any], caplog: py
 
 
 def test_frames_pipelined_after_denied_open_are_ignored() -> None:
-    made = world(remote_hosts=[])
-    peer = made.connect()
-    assert not is_let_in(peer) and made.broker.queues() == [] and made.broker.connections() == []
+    world = policy_world(remote_hosts=[])
+    peer = world.connect()
+    assert not is_let_in(peer) and world.broker.queues() == [] and world.broker.connections() == []
 
 
-# --- sizes
+# --- Sizes
 
 
 @pytest.mark.parametrize("group_limit", [None, 0, 3])
@@ -244,12 +244,12 @@ def test_most_specific_message_size_wins(vhost_limit: int | None, group_limit: i
     """An unset limit is inherited. Zero means unlimited."""
     vhost = {} if vhost_limit is None else {"max_message_size": vhost_limit}
     settings = {} if group_limit is None else {"max_message_size": group_limit}
-    made = World({"policy": {"max_message_size": 1, "on_oversize": "link"}, **config(vhost, **settings)})
-    grant = made.connect().connection.grant
+    world = World({"policy": {"max_message_size": 1, "on_oversize": "link"}, **config(vhost, **settings)})
+    grant = world.connect().connection.grant
     assert grant.max_message_size == next(size for size in (group_limit, vhost_limit, 1) if size is not None)
     assert grant.on_oversize == "link"
 
 
 @pytest.mark.parametrize("size", [1 << 31, 1 << 32, (1 << 63) - 1, (1 << 64) - 1])
 def test_message_size_supports_64_bits(size: int) -> None:
-    assert world(max_message_size=size).connect().connection.grant.max_message_size == size
+    assert policy_world(max_message_size=size).connect().connection.grant.max_message_size == size

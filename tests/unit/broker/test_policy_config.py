@@ -15,7 +15,6 @@ from jmsish.broker.config.root import SECTIONS
 from jmsish.broker.config.settings import SETTING_NAMES, GroupSettings, VhostSettings
 from jmsish.broker.config.users import USER_KEYS
 from jmsish.broker.config.vhosts import GROUP_KEYS, VHOST_KEYS
-from tests.support.broker.policies import OPEN
 
 FULL: dict[str, Any] = {
     "aliases": ["shop.example.com"], "max_message_size": 100_000, "max_connections": 10, "max_connections_per_user": 2,
@@ -131,12 +130,12 @@ WRONG: list[tuple[dict[str, Any], str]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("config", "words"), WRONG)
-def test_error_names_location(config: dict[str, Any], words: str) -> None:
+@pytest.mark.parametrize(("config", "fragment"), WRONG)
+def test_error_names_location(config: dict[str, Any], fragment: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping(config)
     (error,) = raised.value.errors
-    assert words in error
+    assert fragment in error
 
 
 def test_single_pattern_can_be_string() -> None:
@@ -155,7 +154,6 @@ def test_all_errors_are_reported_together() -> None:
 
 def test_empty_section_equals_default() -> None:
     assert BrokerConfig.from_mapping({"vhosts": {}}) == BrokerConfig()
-    assert OPEN["sources"] == ["*"]
 
 
 SCALARS = st.one_of(

@@ -7,34 +7,36 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec import NULL, encode_binary, encode_described, encode_string
+from jmsish.codec import NULL, encode_described, encode_string
 from jmsish.codec.transactions import ACCEPTED, Rejected, Source, Target
 from jmsish.types import Described, Symbol
-from tests.support.broker.policies import LINK, SESSION, TOO_MANY_LINKS, as_user, told, world
+from tests.support.broker.management import request
+from tests.support.broker.policies import (
+    LINK,
+    SESSION,
+    TOO_MANY_LINKS,
+    LinkRecorder,
+    as_user,
+    denial_counts,
+    policy_world,
+    to,
+    told,
+)
 from tests.support.broker.world import Peer, World, in_transaction, message, properties
-from tests.unit.broker.test_management import request
 
-
-def counted(world: World) -> tuple[int, int, int, int]:
-    """Return the total of denied links, then the vhost's denied sessions, senders and receivers."""
-    found = world.broker.denials.vhosts["$default"]
-    assert world.broker.denials.total_denials == world.broker.denials.links_denied + found.sessions_denied
-    return world.broker.denials.links_denied, found.sessions_denied, found.senders_denied, found.receivers_denied
-
-
-# --- frames and sessions
+# --- Frames and sessions
 
 
 @pytest.mark.parametrize(("size", "announced"), [(0, 1 << 17), (512, 512), (4096, 4096), (1 << 20, 1 << 20)])
 def test_max_frame_size_overrides_default_if_set(size: int, announced: int) -> None:
     """DISPATCH-2305."""
-    peer = world(max_frame_size=size).connect()
+    peer = policy_world(max_frame_size=size).connect()
     assert peer.engine.remote is not None and peer.engine.remote.max_frame_size == announced
     assert peer.sender().send("m1") == [[ACCEPTED]]
 
 
 def test_oversized_frame_is_framing_error() -> None:
-    peer = world(max_frame_size=512).connect()
+    peer = policy_world(max_frame_size=512).connect()
     sender = peer.sender()
     peer.engine.max_frame_out = 4096
     sender.send("x" * 200, annotations=b"")
@@ -46,31 +48,31 @@ def test_oversized_frame_is_framing_error() -> None:
 
 @pytest.mark.parametrize(("limit", "announced"), [(0, 4095), (1, 0), (3, 2), (65536, 65535)])
 def test_max_sessions_is_announced_as_channel_max(limit: int, announced: int) -> None:
-    peer = world(max_sessions=limit).connect()
+    peer = policy_world(max_sessions=limit).connect()
     assert peer.engine.remote is not None and peer.engine.remote.channel_max == announced
 
 
 def test_excess_session_is_ended_alone() -> None:
-    made = world(max_sessions=2)
-    peer = made.connect()
+    world = policy_world(max_sessions=2)
+    peer = world.connect()
     peer.begin()
     assert peer.engine.remote is not None
     peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # ignore the advertised limit
     peer.begin()
     (error,) = peer.ended
     assert told(error) == SESSION and not peer.closed
-    assert counted(made) == (0, 1, 0, 0)
+    assert denial_counts(world) == (0, 1, 0, 0)
     assert peer.sender().send("m1") == [[ACCEPTED]]
 
 
 def test_ended_session_frees_slot() -> None:
-    made = world(max_sessions=2)
-    peer = made.connect()
+    world = policy_world(max_sessions=2)
+    peer = world.connect()
     peer.begin().end()
-    made.run()
+    world.run()
     peer.begin()
     assert not peer.ended or peer.ended == [None]
-    assert counted(made) == (0, 0, 0, 0)
+    assert denial_counts(world) == (0, 0, 0, 0)
 
 
 @pytest.mark.parametrize(
@@ -84,13 +86,13 @@ def test_ended_session_frees_slot() -> None:
 )
 def test_max_session_window_sets_incoming_window(settings: dict[str, int], frames: int, frame_size: int) -> None:
     """The setting is in bytes. It is converted to frames and also caps the frame size."""
-    made = world(**settings)
-    peer = made.connect()
+    world = policy_world(**settings)
+    peer = world.connect()
     assert peer.engine.remote is not None and peer.engine.remote.max_frame_size == frame_size
     assert peer.session.remote_left == frames
     sender = peer.sender()
-    answers = sender.send(*(f"m{number}" for number in range(30)))
-    assert answers == [[ACCEPTED]] * 30 and made.queue().depth == 30
+    outcomes = sender.send(*(f"m{number}" for number in range(30)))
+    assert outcomes == [[ACCEPTED]] * 30 and world.queue().depth == 30
     assert sender.send("x" * 250)[0] == [ACCEPTED]
 
 
@@ -99,13 +101,13 @@ def test_max_session_window_sets_incoming_window(settings: dict[str, int], frame
 
 @pytest.mark.parametrize("limit", [0, 1, 3])
 def test_max_senders(limit: int) -> None:
-    made = world(max_senders=limit)
-    peer = made.connect()
+    world = policy_world(max_senders=limit)
+    peer = world.connect()
     senders = [peer.sender(f"q{number}") for number in range(limit)]
     assert not any(sender.detached for sender in senders)
     late = peer.sender("late", session=peer.begin())
     assert late.error is not None and told(late.error) == TOO_MANY_LINKS
-    assert counted(made) == (1, 0, 1, 0) and {view.name for view in made.broker.queues()} == {
+    assert denial_counts(world) == (1, 0, 1, 0) and {view.name for view in world.broker.queues()} == {
         f"q{number}" for number in range(limit)
     }
     assert not peer.receiver("q0").detached
@@ -113,37 +115,37 @@ def test_max_senders(limit: int) -> None:
         senders[0].detach()
         assert not peer.sender("late").detached
         assert peer.sender("later").detached
-        assert not made.connect().sender("q0").detached  # the limit is per connection
+        assert not world.connect().sender("q0").detached  # the limit is per connection
 
 
 @pytest.mark.parametrize("limit", [0, 1, 3])
 def test_max_receivers(limit: int) -> None:
-    made = world(max_receivers=limit)
-    peer = made.connect()
+    world = policy_world(max_receivers=limit)
+    peer = world.connect()
     receivers = [peer.receiver(f"q{number}") for number in range(limit)]
     late = peer.receiver("late")
     assert late.error is not None and told(late.error) == TOO_MANY_LINKS
-    assert counted(made) == (1, 0, 0, 1) and not peer.sender("q0").detached
+    assert denial_counts(world) == (1, 0, 0, 1) and not peer.sender("q0").detached
     if receivers:
         receivers[0].detach(closed=False)
         assert not peer.receiver("late").detached
 
 
 def test_broker_detach_and_session_end_free_link_slots() -> None:
-    made = world(max_senders=1, max_receivers=1)
-    peer = made.connect()
+    world = policy_world(max_senders=1, max_receivers=1)
+    peer = world.connect()
     peer.sender("q"), peer.receiver("q")
-    made.broker.delete_queue("q")
-    made.run()
+    world.broker.delete_queue("q")
+    world.run()
     other = peer.begin()
     assert not peer.sender("r", session=other).detached and not peer.receiver("r", session=other).detached
     other.end()
-    made.run()
+    world.run()
     assert not peer.sender("s").detached and not peer.receiver("s").detached
 
 
 def test_coordinator_link_is_exempt() -> None:
-    peer = world(max_senders=1, targets=["q"]).connect()
+    peer = policy_world(max_senders=1, targets=["q"]).connect()
     controller = peer.controller()
     txn = controller.declare()
     sender = peer.sender()
@@ -168,11 +170,11 @@ def test_coordinator_link_is_exempt() -> None:
     ],
 )
 def test_targets(settings: dict[str, Any], address: str, allowed: bool) -> None:
-    made = world(**settings)
-    sender = as_user(made).sender(address)
+    world = policy_world(**settings)
+    sender = as_user(world).sender(address)
     assert sender.detached is not allowed
     if not allowed:
-        assert told(sender.error) == LINK and counted(made) == (1, 0, 1, 0) and made.broker.queues() == []
+        assert told(sender.error) == LINK and denial_counts(world) == (1, 0, 1, 0) and world.broker.queues() == []
 
 
 @pytest.mark.parametrize(
@@ -189,17 +191,17 @@ def test_targets(settings: dict[str, Any], address: str, allowed: bool) -> None:
     ],
 )
 def test_sources(settings: dict[str, Any], address: str, allowed: bool) -> None:
-    made = world(**settings)
-    receiver = as_user(made).receiver(address)
+    world = policy_world(**settings)
+    receiver = as_user(world).receiver(address)
     assert receiver.detached is not allowed
     if not allowed:
-        assert told(receiver.error) == LINK and counted(made) == (1, 0, 0, 1) and made.broker.queues() == []
+        assert told(receiver.error) == LINK and denial_counts(world) == (1, 0, 0, 1) and world.broker.queues() == []
 
 
 @pytest.mark.parametrize(("topic", "allowed"), [("a.b", True), ("a.*", True), ("a.#", False), ("#", False)])
 def test_subscription_pattern_must_be_permitted(topic: str, allowed: bool) -> None:
-    made = world(source_pattern=["a.*"])
-    receiver = made.connect().receiver(topic, capabilities=("topic",))
+    world = policy_world(source_pattern=["a.*"])
+    receiver = world.connect().receiver(topic, capabilities=("topic",))
     assert receiver.detached is not allowed
 
 
@@ -222,60 +224,60 @@ def test_subscription_pattern_must_be_permitted(topic: str, allowed: bool) -> No
 )
 def test_binding_filter_must_be_permitted(sources: list[str], address: str, key: str | None, allowed: bool) -> None:
     """The address key and the filter each create a binding, so both are checked."""
-    made = world(sources=sources)
+    world = policy_world(sources=sources)
     descriptor = Symbol("apache.org:legacy-amqp-topic-binding:string")
     filter = {} if key is None else {Symbol("wanted"): Described(descriptor, key)}
-    receiver = made.connect().receiver(address, filter=filter, capabilities=("topic",))
+    receiver = world.connect().receiver(address, filter=filter, capabilities=("topic",))
     assert receiver.detached is not allowed
     if not allowed:
-        assert told(receiver.error) == LINK and counted(made) == (1, 0, 0, 1) and made.broker.queues() == []
+        assert told(receiver.error) == LINK and denial_counts(world) == (1, 0, 0, 1) and world.broker.queues() == []
 
 
 @pytest.mark.parametrize("targets", [[], ["amq.fanout"]])
 def test_dynamic_alternate_must_be_permitted_target(targets: list[str]) -> None:
-    made = world(targets=targets)
+    world = policy_world(targets=targets)
     requested = {Symbol("alternate-exchange"): "amq.fanout"}
     target = Target(dynamic=True, capabilities=("topic",), dynamic_node_properties=requested)
-    sender = made.connect().sender(target=target)
+    sender = world.connect().sender(target=target)
     assert sender.detached is (not targets)
 
 
 def test_management_reply_to_must_be_permitted_target() -> None:
-    made = world(may_manage=True, targets=["mine"])
+    world = policy_world(may_manage=True, targets=["mine"])
     for name in ("mine", "others"):
-        made.broker.declare_queue(name)
-    sender = made.connect().sender("$management")
+        world.broker.declare_queue(name)
+    sender = world.connect().sender("$management")
     for name in ("mine", "others"):
         sender.send_octets(request("READ", "queue", name="mine", reply_to=name))
-    assert (made.queue("mine").depth, made.queue("others").depth) == (1, 0)
+    assert (world.queue("mine").depth, world.queue("others").depth) == (1, 0)
 
 
 def test_subscription_lookup_requires_topic_access() -> None:
-    made = World({"vhosts": {"$default": {"groups": {
+    world = World({"vhosts": {"$default": {"groups": {
         "staff": {"users": ["alice"], "remote_hosts": ["*"], "sources": ["news"]},
         "others": {"users": ["*"], "remote_hosts": ["*"], "sources": ["sport"]},
     }}}})  # fmt: skip
-    alice = as_user(made, "alice", container_id="desk")
+    alice = as_user(world, "alice", container_id="desk")
     source = Source(address="news", durable=2, expiry_policy="never", capabilities=("topic",))
-    link = alice.session.receiver("mine", source=source, target=Target(address="x"), context=_End())
-    made.run()
+    link = alice.session.receiver("mine", source=source, target=Target(address="x"), context=LinkRecorder())
+    world.run()
     link.detach(closed=False)
-    made.run()
+    world.run()
     alice.close()
-    ends = [_End(), _End()]
+    ends = [LinkRecorder(), LinkRecorder()]
     for name, end in zip(("eve", "alice"), ends, strict=True):
-        peer = as_user(made, name, container_id="desk")
+        peer = as_user(world, name, container_id="desk")
         peer.session.receiver("mine", source=None, target=Target(address="x"), context=end)
-        made.run()
+        world.run()
     assert told(ends[0].error) == LINK and not ends[1].detached
 
 
-def subscribed(made: World, user: str, topic: str, end: _End, **options: Any) -> Peer:
+def subscribed(world: World, user: str, topic: str, end: LinkRecorder, **options: Any) -> Peer:
     """Subscribe as ``user``, with a link name and container id that all users share."""
-    peer = as_user(made, user, container_id="desk")
+    peer = as_user(world, user, container_id="desk")
     source = Source(address=topic, durable=2, expiry_policy="never", capabilities=("topic",), **options)
     peer.session.receiver("mine", source=source, target=Target(address="x"), context=end)
-    made.run()
+    world.run()
     return peer
 
 
@@ -284,49 +286,43 @@ def subscribed(made: World, user: str, topic: str, end: _End, **options: Any) ->
 )
 def test_replacing_subscription_requires_old_topic_access(sources: list[str], replaced: bool) -> None:
     """Any client can claim a container id, so that alone must not let it delete a subscription."""
-    made = World({"vhosts": {"$default": {"groups": {
+    world = World({"vhosts": {"$default": {"groups": {
         "staff": {"users": ["alice"], "remote_hosts": ["*"], "sources": ["news"], "targets": ["*"]},
         "others": {"users": ["*"], "remote_hosts": ["*"], "sources": sources},
     }}}})  # fmt: skip
-    alice = subscribed(made, "alice", "news", _End())
+    alice = subscribed(world, "alice", "news", LinkRecorder())
     alice.sender(target=Target(address="news", capabilities=("topic",))).send("m1")
     alice.close()
-    (queue,) = made.broker.queues()
-    end = _End()
-    subscribed(made, "eve", "sport", end)
+    (queue,) = world.broker.queues()
+    end = LinkRecorder()
+    subscribed(world, "eve", "sport", end)
     assert end.detached is not replaced and (replaced or told(end.error) == LINK)
-    assert [each.depth for each in made.broker.queues()] == [0 if replaced else 1]
+    assert [each.depth for each in world.broker.queues()] == [0 if replaced else 1]
 
 
 def test_link_denial_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     """The first ten denials are logged, then the 100th, the 1,000th and so on."""
-    made = world(targets=[])
-    peer = made.connect()
+    world = policy_world(targets=[])
+    peer = world.connect()
     for number in range(120):
         assert peer.sender("q" * 20_000 + str(number)).detached
-    assert counted(made) == (120, 0, 120, 0)
+    assert denial_counts(world) == (120, 0, 120, 0)
     lines = [record.getMessage() for record in caplog.records if "denied" in record.getMessage()]
     assert len(lines) == 11 and all(len(line) < 900 for line in lines) and "(100 links" in lines[-1]
 
 
-class _End:
-    error: Any = None
-    detached = False
-    arrived: list[Any] = []
-
-
-# --- dynamic and anonymous
+# --- Dynamic and anonymous
 
 
 def test_session_denial_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
-    made = world(max_sessions=1)
-    peer = as_user(made)
+    world = policy_world(max_sessions=1)
+    peer = as_user(world)
     assert peer.engine.remote is not None
     peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # ignore the advertised limit
     for _ in range(120):
         peer.begin()
     lines = [record.getMessage() for record in caplog.records]
-    assert len(lines) == 11 and counted(made)[1] == 120
+    assert len(lines) == 11 and denial_counts(world)[1] == 120
     details = ("session", "memory", "denied", "'joe'", "'all'", "'$default'", "1 sessions", "limit is 1")
     assert all(detail in lines[0] for detail in details)
     assert "100 sessions denied" in lines[-1]
@@ -334,29 +330,29 @@ def test_session_denial_log_is_rate_limited(caplog: pytest.LogCaptureFixture) ->
 
 @pytest.mark.parametrize("allowed", [True, False])
 def test_allow_dynamic_source_also_covers_targets(allowed: bool) -> None:
-    made = world(allow_dynamic_source=allowed)
-    peer = made.connect()
+    world = policy_world(allow_dynamic_source=allowed)
+    peer = world.connect()
     receiver = peer.receiver(None, dynamic=True)
     sender = peer.sender(target=Target(dynamic=True))
     for end in (receiver, sender):
         assert end.detached is not allowed
         assert allowed or told(end.error) == LINK
-    assert counted(made) == ((0, 0, 0, 0) if allowed else (2, 0, 1, 1))
-    assert len(made.broker.queues()) == (2 if allowed else 0)
+    assert denial_counts(world) == ((0, 0, 0, 0) if allowed else (2, 0, 1, 1))
+    assert len(world.broker.queues()) == (2 if allowed else 0)
 
 
 def test_temporary_queue_owner_bypasses_access_lists() -> None:
-    made = world(sources=[], targets=["jmsish.temporary.*"], allow_dynamic_source=True)
-    peer = made.connect()
+    world = policy_world(sources=[], targets=["jmsish.temporary.*"], allow_dynamic_source=True)
+    peer = world.connect()
     receiver = peer.receiver(None, dynamic=True)
     name = receiver.link.remote_source.address
     assert not peer.receiver(name).detached and not peer.sender(name).detached
-    assert not made.connect().sender(name).detached and made.connect().receiver(name).detached
+    assert not world.connect().sender(name).detached and world.connect().receiver(name).detached
 
 
 def test_temporary_topic_owner_can_use_any_key() -> None:
-    made = world(sources=[], targets=[])
-    peer, other = made.connect(), made.connect()
+    world = policy_world(sources=[], targets=[])
+    peer, other = world.connect(), world.connect()
     name = peer.receiver(None, dynamic=True, capabilities=("topic",)).link.remote_source.address
     for address in (name, f"{name}/eu", f"{name}/eu/fr"):
         assert not peer.receiver(address).detached and not peer.sender(address).detached
@@ -366,57 +362,52 @@ def test_temporary_topic_owner_can_use_any_key() -> None:
 
 
 def test_source_without_address_is_rejected() -> None:
-    assert world().connect().receiver(None).detached
+    assert policy_world().connect().receiver(None).detached
 
 
 @pytest.mark.parametrize("allowed", [True, False])
 def test_allow_anonymous_sender(allowed: bool) -> None:
-    made = world(allow_anonymous_sender=allowed)
-    sender = made.connect().sender(None)
+    world = policy_world(allow_anonymous_sender=allowed)
+    sender = world.connect().sender(None)
     assert sender.detached is not allowed
     if not allowed:
-        assert told(sender.error) == LINK and counted(made) == (1, 0, 1, 0)
-
-
-def to(address: str | None, user: str | None = None) -> bytes:
-    user_id = NULL if user is None else encode_binary(user.encode())
-    return properties(NULL, user_id, NULL if address is None else encode_string(address))
+        assert told(sender.error) == LINK and denial_counts(world) == (1, 0, 1, 0)
 
 
 @pytest.mark.parametrize(
     "settings", [{"targets": ["orders", "${user}.*"]}, {"target_pattern": ["orders", "${user}.#"]}]
 )
 def test_anonymous_sender_is_checked_per_message(settings: dict[str, Any]) -> None:
-    made = world(**settings)
-    sender = as_user(made).sender(None)
+    world = policy_world(**settings)
+    sender = as_user(world).sender(None)
     addresses = ("orders", "ann.in", "joe.in", "$management", "orders")
-    answers = [sender.send(str(number), properties=to(address))[0] for number, address in enumerate(addresses)]
-    for (outcome,), allowed in zip(answers, (True, False, True, False, True), strict=True):
+    outcomes = [sender.send(str(number), properties=to(address))[0] for number, address in enumerate(addresses)]
+    for (outcome,), allowed in zip(outcomes, (True, False, True, False, True), strict=True):
         assert (outcome == ACCEPTED) is allowed
         if not allowed:
             assert isinstance(outcome, Rejected) and outcome.error is not None
             assert outcome.error.condition == "amqp:unauthorized-access"
-    assert not sender.detached and made.bodies("orders") == ["0", "4"] and made.bodies("joe.in") == ["2"]
-    assert {view.name for view in made.broker.queues()} == {"orders", "joe.in"}
+    assert not sender.detached and world.bodies("orders") == ["0", "4"] and world.bodies("joe.in") == ["2"]
+    assert {view.name for view in world.broker.queues()} == {"orders", "joe.in"}
 
 
-# --- user-id
+# --- User-id
 
 
 @pytest.mark.parametrize("address", ["q", None, "amq.fanout"])
 def test_foreign_user_id_is_rejected(address: str | None) -> None:
-    made = world(allow_user_id_proxy=False)
-    made.broker.declare_queue("q")
-    made.broker.exchange("amq.fanout").bind("q")
-    sender = as_user(made).sender(address)
-    answers = [sender.send(str(number), properties=to("q", user))[0] for number, user in
+    world = policy_world(allow_user_id_proxy=False)
+    world.broker.declare_queue("q")
+    world.broker.exchange("amq.fanout").bind("q")
+    sender = as_user(world).sender(address)
+    outcomes = [sender.send(str(number), properties=to("q", user))[0] for number, user in
                enumerate((None, "joe", "ann", "", "joe"))]  # fmt: skip
-    for (outcome,), allowed in zip(answers, (True, True, False, False, True), strict=True):
+    for (outcome,), allowed in zip(outcomes, (True, True, False, False, True), strict=True):
         assert (outcome == ACCEPTED) is allowed
         if not allowed:
             assert isinstance(outcome, Rejected) and outcome.error is not None
             assert outcome.error.condition == "amqp:unauthorized-access"
-    assert not sender.detached and made.bodies() == ["0", "1", "4"]
+    assert not sender.detached and world.bodies() == ["0", "1", "4"]
 
 
 @pytest.mark.parametrize(
@@ -435,32 +426,32 @@ def test_foreign_user_id_is_rejected(address: str | None) -> None:
 )
 def test_misplaced_properties_cannot_spoof_user_id(payload: bytes) -> None:
     """Proton uses the last properties section, wherever it appears."""
-    made = world(allow_user_id_proxy=False)
-    sender = as_user(made).sender()
+    world = policy_world(allow_user_id_proxy=False)
+    sender = as_user(world).sender()
     (outcome,) = sender.send_octets(payload)
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:decode-error"
     assert sender.send_octets(encode_described(0x75, b"\xa0\x01m") * 900) == [ACCEPTED]
-    assert not sender.detached and made.queue().depth == 1
+    assert not sender.detached and world.queue().depth == 1
 
 
 def test_user_id_proxy_allows_foreign_user_id() -> None:
-    made = world(allow_user_id_proxy=True)
-    assert as_user(made).sender().send("m1", properties=to(None, "ann")) == [[ACCEPTED]]
+    world = policy_world(allow_user_id_proxy=True)
+    assert as_user(world).sender().send("m1", properties=to(None, "ann")) == [[ACCEPTED]]
 
 
 def test_presettled_foreign_user_id_detaches_link() -> None:
-    made = world(allow_user_id_proxy=False)
-    sender = as_user(made).sender()
+    world = policy_world(allow_user_id_proxy=False)
+    sender = as_user(world).sender()
     sender.send("m1", properties=to(None, "ann"), settled=True)
     assert sender.error is not None and sender.error.condition == "amqp:unauthorized-access"
 
 
 def test_foreign_user_id_post_is_rejected_in_transaction() -> None:
-    made = world(allow_user_id_proxy=False)
-    peer = as_user(made)
+    world = policy_world(allow_user_id_proxy=False)
+    peer = as_user(world)
     controller, sender = peer.controller(), peer.sender()
     txn = controller.declare()
     ((state,),) = sender.send("m1", properties=to(None, "ann"), state=in_transaction(txn))
     assert isinstance(state.outcome, Rejected)
-    assert controller.commit(txn) is None and made.queue().depth == 0
+    assert controller.commit(txn) is None and world.queue().depth == 0

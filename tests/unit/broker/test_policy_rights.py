@@ -6,13 +6,22 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.management.operations import REQUIRED_PERMISSIONS, process_request
+from jmsish.broker.management.operations import REQUIRED_PERMISSIONS
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.transactions import ACCEPTED, Rejected, Source, Target
-from tests.support.broker.policies import LINK, as_user, config, group, told, world
+from tests.support.broker.management import manage_as, request
+from tests.support.broker.policies import (
+    LINK,
+    LinkRecorder,
+    as_user,
+    config,
+    denial_counts,
+    group,
+    policy_world,
+    to,
+    told,
+)
 from tests.support.broker.world import Peer, World
-from tests.unit.broker.test_management import request
-from tests.unit.broker.test_policy_links import counted, to
 
 BINDING = {"exchange": "amq.topic", "queue": "q", "key": "k"}
 
@@ -36,19 +45,11 @@ REQUESTS: list[tuple[str, str, str, dict[str, Any], Any]] = [
 
 def managed_world(**settings: Any) -> tuple[World, Peer]:
     """Create two queues, an exchange and a binding, and connect with the given permissions."""
-    made = world(may_manage=True, **settings)
+    world = policy_world(may_manage=True, **settings)
     for name in ("q", "r"):
-        made.broker.declare_queue(name)
-    made.broker.declare_exchange("x", "direct").bind("q", "bound")
-    return made, made.connect()
-
-
-def ask(peer: Peer, operation: str, kind: str, body: Any = None, **named: Any) -> tuple[int, str, Any]:
-    _, payload = process_request(peer.world.broker, request(operation, kind, body, **named), peer.connection)
-    assert isinstance(payload, bytes) or payload.done()
-    response = ReceivedMessage(payload if isinstance(payload, bytes) else payload.result())
-    properties = response.application_properties()
-    return properties["statusCode"], properties["statusDescription"], response.body()[1]
+        world.broker.declare_queue(name)
+    world.broker.declare_exchange("x", "direct").bind("q", "bound")
+    return world, world.connect()
 
 
 @pytest.mark.parametrize(("permission", "operation", "kind", "named", "body"), REQUESTS)
@@ -56,18 +57,18 @@ def ask(peer: Peer, operation: str, kind: str, body: Any = None, **named: Any) -
 def test_management_operation_requires_permission(
     permission: str, operation: str, kind: str, named: dict[str, Any], body: Any, allowed: bool
 ) -> None:
-    made, peer = managed_world(**{permission: allowed})
-    before = _snapshot(made)
-    status, description, _ = ask(peer, operation, kind, body, **named)
+    world, peer = managed_world(**{permission: allowed})
+    before = _snapshot(world)
+    status, description, _ = manage_as(peer, operation, kind, body, **named)
     if allowed:
         assert 200 <= status < 300, description
     else:
         assert status == 403 and permission in description and "'anonymous'" in description
-        assert _snapshot(made) == before
+        assert _snapshot(world) == before
 
 
-def _snapshot(made: World) -> Any:
-    broker = made.broker
+def _snapshot(world: World) -> Any:
+    broker = world.broker
     return (
         [(view.name, view.settings, view.redirected_to) for view in broker.queues()],
         [(view.name, view.bindings(), view.is_frozen) for view in broker.exchanges()],
@@ -82,7 +83,7 @@ def test_required_permissions_cover_all_mutations() -> None:
 @pytest.mark.parametrize("operation", ["READ", "QUERY"])
 def test_reading_needs_no_permission(operation: str) -> None:
     _, peer = managed_world(**dict.fromkeys(set(REQUIRED_PERMISSIONS.values()), False))
-    assert ask(peer, operation, "queue", name="q")[0] == 200
+    assert manage_as(peer, operation, "queue", name="q")[0] == 200
 
 
 BYPASSING: list[tuple[str, str, dict[str, Any], Any]] = [
@@ -105,22 +106,22 @@ NARROW = ["joe.*", "mine", "news/eu.*", "$management"]
 
 
 def narrow(**settings: Any) -> tuple[World, Peer]:
-    made = world(sources=NARROW, targets=NARROW, **settings)
+    world = policy_world(sources=NARROW, targets=NARROW, **settings)
     for name in ("joe.q", "joe.r", "others"):
-        made.broker.declare_queue(name)
+        world.broker.declare_queue(name)
     for name in ("prices", "mine", "news"):
-        made.broker.declare_exchange(name, "topic")
-    return made, as_user(made)
+        world.broker.declare_exchange(name, "topic")
+    return world, as_user(world)
 
 
 @pytest.mark.parametrize(("operation", "kind", "named", "body"), BYPASSING)
 def test_management_cannot_bypass_access_lists(operation: str, kind: str, named: dict[str, Any], body: Any) -> None:
-    made, peer = narrow()
-    before = _snapshot(made)
-    status, description, _ = ask(peer, operation, kind, body, **named)
-    assert status == 403 and "'joe'" in description and _snapshot(made) == before
-    made, peer = narrow(may_manage=True)
-    status, description, _ = ask(peer, operation, kind, body, **named)
+    world, peer = narrow()
+    before = _snapshot(world)
+    status, description, _ = manage_as(peer, operation, kind, body, **named)
+    assert status == 403 and "'joe'" in description and _snapshot(world) == before
+    world, peer = narrow(may_manage=True)
+    status, description, _ = manage_as(peer, operation, kind, body, **named)
     assert 200 <= status < 300, description
 
 
@@ -135,7 +136,7 @@ def test_management_cannot_bypass_access_lists(operation: str, kind: str, named:
     ],
 )
 def test_routing_within_access_lists_is_allowed(operation: str, kind: str, named: dict[str, Any], body: Any) -> None:
-    status, description, _ = ask(narrow()[1], operation, kind, body, **named)
+    status, description, _ = manage_as(narrow()[1], operation, kind, body, **named)
     assert 200 <= status < 300, description
 
 
@@ -154,13 +155,13 @@ def test_routing_within_access_lists_is_allowed(operation: str, kind: str, named
     ],
 )
 def test_may_manage_overrides_access_lists(settings: dict[str, Any], allowed: bool) -> None:
-    made = world(**settings)
-    peer = made.connect()
+    world = policy_world(**settings)
+    peer = world.connect()
     sender, receiver = peer.sender("$management"), peer.receiver("$management")
     for end in (sender, receiver):
         assert end.detached is not allowed
         assert allowed or told(end.error) == LINK
-    assert counted(made) == ((0, 0, 0, 0) if allowed else (2, 0, 1, 1))
+    assert denial_counts(world) == ((0, 0, 0, 0) if allowed else (2, 0, 1, 1))
     relayed = peer.sender(None).send("m1", properties=to("$management"))
     assert (relayed[0][0] == ACCEPTED) is allowed
 
@@ -169,27 +170,27 @@ def test_may_manage_overrides_access_lists(settings: dict[str, Any], allowed: bo
 
 
 def test_auto_create_requires_may_create() -> None:
-    made = world(may_create=False)
-    made.broker.declare_queue("there")
-    peer = made.connect()
+    world = policy_world(may_create=False)
+    world.broker.declare_queue("there")
+    peer = world.connect()
     assert not peer.sender("there").detached and not peer.receiver("there").detached
     for end in (peer.sender("new"), peer.receiver("new")):
         assert end.error is not None and end.error.condition == "amqp:unauthorized-access"
         assert "may_create" in (end.error.description or "")
-    assert counted(made) == (2, 0, 1, 1)
+    assert denial_counts(world) == (2, 0, 1, 1)
     anonymous = peer.sender(None)
     replies = [anonymous.send("m", properties=to(name))[0][0] for name in ("there", "new")]
     assert replies[0] == ACCEPTED and isinstance(replies[1], Rejected) and replies[1].error is not None
     assert replies[1].error.condition == "amqp:unauthorized-access" and not anonymous.detached
-    assert [view.name for view in made.broker.queues()] == ["there"]
+    assert [view.name for view in world.broker.queues()] == ["there"]
 
 
 def test_dynamic_node_requires_may_create() -> None:
-    made = world(may_create=False)
-    peer = made.connect()
+    world = policy_world(may_create=False)
+    peer = world.connect()
     for end in (peer.receiver(None, dynamic=True), peer.sender(target=Target(dynamic=True))):
         assert told(end.error) == LINK
-    assert made.broker.queues() == []
+    assert world.broker.queues() == []
 
 
 def durable(peer: Peer, topic: str = "news", policy: str = "never") -> Any:
@@ -199,32 +200,26 @@ def durable(peer: Peer, topic: str = "news", policy: str = "never") -> Any:
 
 @pytest.mark.parametrize("missing", ["may_create", "may_bind"])
 def test_only_durable_subscribe_needs_create_and_bind(missing: str) -> None:
-    made = world(**{missing: False})
-    peer = made.connect()
+    world = policy_world(**{missing: False})
+    peer = world.connect()
     refused = durable(peer)
     assert refused.error is not None and refused.error.condition == "amqp:unauthorized-access"
-    assert missing in (refused.error.description or "") and made.broker.subscriptions() == []
+    assert missing in (refused.error.description or "") and world.broker.subscriptions() == []
     assert not durable(peer, policy="link-detach").detached
 
 
 def test_resuming_subscription_needs_no_create_or_bind() -> None:
-    made = World(config({"groups": {
+    world = World(config({"groups": {
         "maker": {**group(), "users": ["alice"]}, "reader": {**group(may_create=False, may_bind=False)},
     }}))  # fmt: skip
-    ends = [_End(), _End()]
+    ends = [LinkRecorder(), LinkRecorder()]
     for name, end in zip(("alice", "bob"), ends, strict=True):
-        peer = as_user(made, name, container_id="desk")
+        peer = as_user(world, name, container_id="desk")
         source = Source(address="news", durable=2, expiry_policy="never", capabilities=("topic",))
         peer.session.receiver("mine", source=source, target=Target(address="x"), context=end)
-        made.run()
+        world.run()
         assert not end.detached
         peer.cut()
-
-
-class _End:
-    error: Any = None
-    detached = False
-    arrived: list[Any] = []
 
 
 # --- Queue count
@@ -235,8 +230,8 @@ def limited(**policy: Any) -> World:
 
 
 def test_max_queues_applies_to_every_way_of_creation() -> None:
-    made = limited()
-    peer = made.connect()
+    world = limited()
+    peer = world.connect()
     assert not peer.sender("two").detached
     ends = [peer.sender("three"), peer.receiver("three"), peer.receiver(None, dynamic=True), durable(peer),
             durable(peer, policy="link-detach")]  # fmt: skip
@@ -246,30 +241,30 @@ def test_max_queues_applies_to_every_way_of_creation() -> None:
     ((outcome,),) = peer.sender(None).send("m", properties=to("three"))
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:resource-limit-exceeded"
-    assert ask(peer, "CREATE", "queue", name="three")[0] == 409
-    assert ask(peer, "UPDATE", "queue", {"max_messages": 1}, name="one")[0] == 200
-    assert not peer.sender("one").detached and len(made.broker.queues()) == 2
-    made.broker.delete_queue("two")
+    assert manage_as(peer, "CREATE", "queue", name="three")[0] == 409
+    assert manage_as(peer, "UPDATE", "queue", {"max_messages": 1}, name="one")[0] == 200
+    assert not peer.sender("one").detached and len(world.broker.queues()) == 2
+    world.broker.delete_queue("two")
     assert not peer.sender("three").detached
 
 
 def test_management_replies_need_no_queue() -> None:
-    made = World(
+    world = World(
         {
             "policy": {"max_queues": 1},
             "queues": {"one": {}},
             **config(may_manage=True, may_create=False, allow_dynamic_source=False, sources=[], targets=[]),
         }
     )
-    peer = made.connect()
+    peer = world.connect()
     replies = peer.receiver("$management", credit=9, target=Target(address="me"))
     sender = peer.sender("$management")
     sender.send_octets(request("DELETE", "queue", name="one", reply_to="me"))
     sender.send_octets(request("QUERY", "queue", reply_to="me"))
     deleted, queried = (ReceivedMessage(delivery.payload) for delivery in replies.take())
     assert deleted.application_properties()["statusCode"] == 204
-    assert queried.body()[1]["results"] == [] == made.broker.queues(), "the reply queue is not listed"
-    assert made.connect().receiver("$management").detached is False
+    assert queried.body()[1]["results"] == [] == world.broker.queues(), "the reply queue is not listed"
+    assert world.connect().receiver("$management").detached is False
     replies.detach(closed=False)
     assert not peer.connection.temporaries and next(iter(peer.connection.reply_queues.values())).deleted
     again = peer.receiver("$management", credit=9, target=Target(address="me"))
@@ -278,22 +273,22 @@ def test_management_replies_need_no_queue() -> None:
 
 
 def test_dead_letter_queue_is_exempt_from_max_queues() -> None:
-    made = limited(max_queues=1)
-    made.broker.declare_queue("one", max_delivery_attempts=1)
-    peer = made.connect()
+    world = limited(max_queues=1)
+    world.broker.declare_queue("one", max_delivery_attempts=1)
+    peer = world.connect()
     peer.sender("one").send("m1")
     receiver = peer.receiver("one", credit=1)
     receiver.dispose(receiver.take(), Rejected())
-    assert made.bodies("DLQ") == ["m1"]
+    assert world.bodies("DLQ") == ["m1"]
 
 
 def test_subscription_can_be_replaced_at_max_queues() -> None:
-    made = limited()
-    peer = made.connect(container_id="desk")
+    world = limited()
+    peer = world.connect(container_id="desk")
     for topic in ("news", "sport"):
         source = Source(address=topic, durable=2, expiry_policy="never", capabilities=("topic",))
-        link = peer.session.receiver("mine", source=source, target=Target(address="x"), context=_End())
-        made.run()
-        assert link.local_open and made.broker.subscriptions()[0].topic == topic
+        link = peer.session.receiver("mine", source=source, target=Target(address="x"), context=LinkRecorder())
+        world.run()
+        assert link.local_open and world.broker.subscriptions()[0].topic == topic
         link.detach(closed=False)
-        made.run()
+        world.run()

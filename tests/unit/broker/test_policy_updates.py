@@ -8,37 +8,36 @@ import pytest
 
 from jmsish.broker import ConfigurationError, Denials, VhostDenials
 from jmsish.types import Symbol, UInt, ULong
-from tests.support.broker.policies import OPEN, as_user, config, group, is_let_in, world
+from tests.support.broker.management import manage, manage_as, request
+from tests.support.broker.policies import OPEN, as_user, config, group, is_let_in, policy_world
 from tests.support.broker.world import World
-from tests.unit.broker.test_management import ask, request
-from tests.unit.broker.test_policy_rights import ask as ask_as
 
 VHOST = "$default"
 
 
 def test_vhost_lifecycle(world: World) -> None:
-    status, _, created = ask(world, "CREATE", "vhost", {"max_connections": UInt(5), "aliases": [Symbol("second")],
+    status, _, created = manage(world, "CREATE", "vhost", {"max_connections": UInt(5), "aliases": [Symbol("second")],
                           "groups": {"all": {"users": ["*"], "remote_hosts": ["*"]}}}, name="shop")  # fmt: skip
     assert status == 201 and created["name"] == "shop" and created["max_connections"] == 5
     assert created["groups"]["all"]["sources"] == [] and created["connections_approved"] == 0
     assert world.connect(hostname="second").connection.grant.vhost == "shop"
-    status, _, read = ask(world, "READ", "vhost", name="shop")
+    status, _, read = manage(world, "READ", "vhost", name="shop")
     assert (status, read["connections_current"], read["per_user"], read["per_host"]) == (
         200, 1, {"anonymous": 1}, {"memory": 1}
     )  # fmt: skip
-    status, _, updated = ask(world, "UPDATE", "vhost", {"max_connections": 7}, name="shop")
+    status, _, updated = manage(world, "UPDATE", "vhost", {"max_connections": 7}, name="shop")
     assert status == 200 and updated["max_connections"] == 7 and updated["aliases"] == ["second"] and updated["groups"]
-    assert ask(world, "DELETE", "vhost", name="shop")[0] == 204
-    assert ask(world, "READ", "vhost", name="shop")[0] == 404
+    assert manage(world, "DELETE", "vhost", name="shop")[0] == 204
+    assert manage(world, "READ", "vhost", name="shop")[0] == 404
     assert world.connect(hostname="second").connection.grant.vhost == VHOST
 
 
 def test_group_lifecycle(world: World) -> None:
     name = f"{VHOST}/staff"
-    status, _, created = ask(world, "CREATE", "group", {"users": ["joe"], **OPEN, "max_senders": 1}, name=name)
+    status, _, created = manage(world, "CREATE", "group", {"users": ["joe"], **OPEN, "max_senders": 1}, name=name)
     assert status == 201 and created["identity"] == name and created["vhost"] == VHOST and created["max_senders"] == 1
     assert as_user(world).connection.grant.max_senders == 1
-    status, _, updated = ask(world, "UPDATE", "group", {"target_pattern": ["a.#"]}, name=name)
+    status, _, updated = manage(world, "UPDATE", "group", {"target_pattern": ["a.#"]}, name=name)
     assert (
         status == 200
         and updated["target_pattern"] == ["a.#"]
@@ -47,9 +46,9 @@ def test_group_lifecycle(world: World) -> None:
     )
     grant = as_user(world).connection.grant
     assert grant.may_send_to("a.b") and not grant.may_send_to("b") and grant.max_senders == 1
-    assert ask(world, "READ", "group", name=name)[2]["users"] == ["joe"]
-    assert ask(world, "DELETE", "group", name=name)[0] == 204
-    assert ask(world, "READ", "group", name=name)[0] == 404
+    assert manage(world, "READ", "group", name=name)[2]["users"] == ["joe"]
+    assert manage(world, "DELETE", "group", name=name)[0] == 204
+    assert manage(world, "READ", "group", name=name)[0] == 404
     assert as_user(world).connection.grant.group == "$default"
 
 
@@ -57,20 +56,20 @@ def test_group_lifecycle(world: World) -> None:
 def test_single_pattern_can_be_string(world: World, pattern: Any) -> None:
     name = f"{VHOST}/staff"
     attributes = {"users": ["joe"], "remote_hosts": ["*"], "source_pattern": pattern, "target_pattern": pattern}
-    status, _, created = ask(world, "CREATE", "group", attributes, name=name)
+    status, _, created = manage(world, "CREATE", "group", attributes, name=name)
     assert status == 201 and created["source_pattern"] == created["target_pattern"] == ["a.#"]
     grant = as_user(world).connection.grant
     assert grant.may_send_to("a.b") and not grant.may_send_to("b")
 
 
 def test_global_policy_is_read_and_updated(world: World) -> None:
-    status, _, found = ask(world, "READ", "policy", name="x")
+    status, _, found = manage(world, "READ", "policy", name="x")
     assert (status, found["max_connections"], found["max_queues"], found["total_denials"]) == (200, 65535, 0, 0)
-    assert ask(world, "UPDATE", "policy", {"max_queues": 1, "auto_create": False}, name="x")[0] == 200
+    assert manage(world, "UPDATE", "policy", {"max_queues": 1, "auto_create": False}, name="x")[0] == 200
     assert world.connect().sender("q").detached
     world.broker.declare_queue("q")
-    assert ask(world, "CREATE", "queue", name="r")[0] == 409
-    assert ask(world, "UPDATE", "policy", {"max_connections": 1}, name="x")[2]["max_connections"] == 1
+    assert manage(world, "CREATE", "queue", name="r")[0] == 409
+    assert manage(world, "UPDATE", "policy", {"max_connections": 1}, name="x")[2]["max_connections"] == 1
     assert world.connect().connection.closed
 
 
@@ -98,78 +97,78 @@ def test_invalid_request_changes_nothing(
     world: World, operation: str, kind: str, name: str, body: Any, status: int, fragment: str
 ) -> None:
     before = (world.broker.admission.vhosts, world.broker.config)
-    found, description, _ = ask(world, operation, kind, body, name=name)
+    found, description, _ = manage(world, operation, kind, body, name=name)
     assert found == status and fragment in description
     assert (world.broker.admission.vhosts, world.broker.config) == before
 
 
 def test_all_errors_are_reported_together(world: World) -> None:
-    _, description, _ = ask(world, "CREATE", "vhost", {"max_connections": -1, "groups": {"a": {"max_senders": "x"}},
+    _, description, _ = manage(world, "CREATE", "vhost", {"max_connections": -1, "groups": {"a": {"max_senders": "x"}},
                             "aliases": [""]}, name="shop")  # fmt: skip
     for place in ("[vhosts.shop] max_connections", "[vhosts.shop.groups.a] max_senders", "[vhosts.shop] aliases: ''"):
         assert place in description
 
 
 def test_user_in_two_groups_is_rejected(world: World) -> None:
-    ask(world, "CREATE", "group", {"users": ["joe"]}, name=f"{VHOST}/a")
-    status, description, _ = ask(world, "CREATE", "group", {"users": ["joe"]}, name=f"{VHOST}/b")
+    manage(world, "CREATE", "group", {"users": ["joe"]}, name=f"{VHOST}/a")
+    status, description, _ = manage(world, "CREATE", "group", {"users": ["joe"]}, name=f"{VHOST}/b")
     assert status == 400 and "'a' and 'b'" in description
 
 
 def test_open_connections_keep_their_permissions() -> None:
-    made = world(max_senders=1, max_message_size=100)
-    old = as_user(made)
-    made.broker.admission.put_group(VHOST, "all", {"max_senders": 0, "targets": [], "max_message_size": 5})
+    world = policy_world(max_senders=1, max_message_size=100)
+    old = as_user(world)
+    world.broker.admission.put_group(VHOST, "all", {"max_senders": 0, "targets": [], "max_message_size": 5})
     assert not old.sender().detached and old.connection.grant.max_message_size == 100
-    new = as_user(made)
+    new = as_user(world)
     assert new.sender().detached and new.connection.grant.max_message_size == 5
-    made.broker.admission.delete_vhost(VHOST)
+    world.broker.admission.delete_vhost(VHOST)
     assert old.session is not None and old.receiver().detached is False
-    assert not is_let_in(as_user(made))
+    assert not is_let_in(as_user(world))
     old.close(), new.close()
-    assert VHOST not in made.broker.denials.vhosts and made.broker.denials.connections_current == 0
+    assert VHOST not in world.broker.denials.vhosts and world.broker.denials.connections_current == 0
 
 
 def test_vhost_update_keeps_user_and_host_limits() -> None:
-    made = world({"max_connections_per_user": 2, "max_connections_per_host": 5})
-    made.broker.admission.put_vhost(VHOST, {"max_connections": 100})
-    peers = [as_user(made, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
+    world = policy_world({"max_connections_per_user": 2, "max_connections_per_host": 5})
+    world.broker.admission.put_vhost(VHOST, {"max_connections": 100})
+    peers = [as_user(world, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
     assert [is_let_in(peer) for peer in peers] == [True, True, False]
-    others = [as_user(made, f"user{number}", peer="10.0.0.9:1") for number in range(6)]
+    others = [as_user(world, f"user{number}", peer="10.0.0.9:1") for number in range(6)]
     assert [is_let_in(peer) for peer in others] == [True] * 5 + [False]
 
 
 def test_connection_count_survives_vhost_recreation() -> None:
-    made = world({"max_connections": 2})
-    first = as_user(made)
-    made.broker.admission.put_vhost(VHOST, {"max_connections_per_user": 9})
+    world = policy_world({"max_connections": 2})
+    first = as_user(world)
+    world.broker.admission.put_vhost(VHOST, {"max_connections_per_user": 9})
     settings = config({"max_connections": 2})["vhosts"][VHOST]
-    made.broker.admission.delete_vhost(VHOST)
-    made.broker.admission.put_vhost(VHOST, settings)
-    assert is_let_in(as_user(made)) and not is_let_in(as_user(made))
+    world.broker.admission.delete_vhost(VHOST)
+    world.broker.admission.put_vhost(VHOST, settings)
+    assert is_let_in(as_user(world)) and not is_let_in(as_user(world))
     first.close()
-    assert is_let_in(as_user(made))
+    assert is_let_in(as_user(world))
 
 
 def test_vhost_update_keeps_default_group_implicit() -> None:
-    made = World({"vhosts": {VHOST: {"allow_unknown_user": True}}})
-    made.broker.admission.put_vhost(VHOST, {"max_connections": 5})
-    assert as_user(made).connection.grant.may_send_to("anything")
-    made.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
-    assert not is_let_in(as_user(made)) and made.broker.admission.vhosts[VHOST].groups == {}
+    world = World({"vhosts": {VHOST: {"allow_unknown_user": True}}})
+    world.broker.admission.put_vhost(VHOST, {"max_connections": 5})
+    assert as_user(world).connection.grant.may_send_to("anything")
+    world.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
+    assert not is_let_in(as_user(world)) and world.broker.admission.vhosts[VHOST].groups == {}
 
 
 @pytest.mark.parametrize("call", ["vhost", "group", "policy"])
 @pytest.mark.parametrize("name", ["", 5, None, "\ud800"])
 def test_invalid_in_process_change_raises(call: str, name: Any) -> None:
-    made = world()
+    world = policy_world()
     with pytest.raises(ConfigurationError):
         if call == "vhost":
-            made.broker.admission.put_vhost(name, {})
+            world.broker.admission.put_vhost(name, {})
         elif call == "group":
-            made.broker.admission.put_group(VHOST, name, {})
+            world.broker.admission.put_group(VHOST, name, {})
         else:
-            made.broker.change_policy({"max_queue": 1})
+            world.broker.change_policy({"max_queue": 1})
 
 
 # --- Authorization
@@ -178,74 +177,73 @@ def test_invalid_in_process_change_raises(call: str, name: Any) -> None:
 @pytest.mark.parametrize(("may_manage", "status"), [(True, 200), (None, 403)])
 def test_policy_change_requires_explicit_may_manage(may_manage: bool | None, status: int) -> None:
     """Access to the node is not enough, since editing a group can grant any permission."""
-    made = world(**({} if may_manage is None else {"may_manage": may_manage}))
-    peer = made.connect()
+    world = policy_world(**({} if may_manage is None else {"may_manage": may_manage}))
+    peer = world.connect()
     for kind, name in (("policy", "x"), ("vhost", VHOST), ("group", f"{VHOST}/all")):
-        assert ask_as(peer, "READ", kind, name=name)[0] == 200
-        assert ask_as(peer, "UPDATE", kind, {}, name=name)[0] == status
-    assert ask_as(peer, "RESET", "policy", name="x")[0] == (204 if status == 200 else 403)
+        assert manage_as(peer, "READ", kind, name=name)[0] == 200
+        assert manage_as(peer, "UPDATE", kind, {}, name=name)[0] == status
+    assert manage_as(peer, "RESET", "policy", name="x")[0] == (204 if status == 200 else 403)
 
 
 @pytest.mark.parametrize(("may_manage", "status"), [(True, 204), (None, 403)])
 def test_closing_connection_requires_explicit_may_manage(may_manage: bool | None, status: int) -> None:
-    made = world(**({} if may_manage is None else {"may_manage": may_manage}))
-    peer, other = as_user(made, "ann"), as_user(made, "joe")
+    world = policy_world(**({} if may_manage is None else {"may_manage": may_manage}))
+    peer, other = as_user(world, "ann"), as_user(world, "joe")
     name = str(other.connection.number)
-    read = ask_as(peer, "READ", "connection", name=name)[2]
+    read = manage_as(peer, "READ", "connection", name=name)[2]
     assert read["user"] == "joe" and read["identity"] == name
-    assert ask_as(peer, "DELETE", "connection", name=name)[0] == status
-    made.run()
+    assert manage_as(peer, "DELETE", "connection", name=name)[0] == status
+    world.run()
     ended = [error.condition for error in other.closed if error is not None]
     assert ended == (["amqp:connection:forced"] if status == 204 else [])
-    assert ask_as(peer, "READ", "connection", name=name)[0] == (404 if status == 204 else 200)
+    assert manage_as(peer, "READ", "connection", name=name)[0] == (404 if status == 204 else 200)
 
 
 def test_connection_can_delete_itself() -> None:
-    made = world(may_manage=True)
-    peer = as_user(made)
+    world = policy_world(may_manage=True)
+    peer = as_user(world)
     peer.sender("$management").send_octets(request("DELETE", "connection", name=str(peer.connection.number)))
-    assert len(peer.closed) == 1 and made.broker.connections() == []
+    assert len(peer.closed) == 1 and world.broker.connections() == []
 
 
 # --- Counters
 
 
 def test_counters_are_read_queried_and_reset() -> None:
-    made = world({"max_connections": 2}, max_senders=0, max_receivers=0)
-    peer = as_user(made)
+    world = policy_world({"max_connections": 2}, max_senders=0, max_receivers=0)
+    peer = as_user(world)
     peer.sender(), peer.receiver(), peer.receiver()
-    as_user(made), as_user(made)
-    counters = made.broker.denials
+    as_user(world), as_user(world)
+    counters = world.broker.denials
     vhost_counters = VhostDenials(connections_approved=2, connections_denied=1, connections_current=2, senders_denied=1,
                             receivers_denied=2)  # fmt: skip
     assert counters.snapshot() == Denials(3, 1, 2, 3, 0, 4, {VHOST: vhost_counters})
-    _, _, read = ask(made, "READ", "policy", name="x")
+    _, _, read = manage(world, "READ", "policy", name="x")
     assert (read["connections_processed"], read["links_denied"], read["total_denials"]) == (3, 3, 4)
     names = ["name", "senders_denied", "receivers_denied", "per_user"]
-    _, _, table = ask(made, "QUERY", "vhost", {"attributeNames": names})
+    _, _, table = manage(world, "QUERY", "vhost", {"attributeNames": names})
     assert table["results"] == [[VHOST, 1, 2, {"joe": 2}]]
-    assert ask(made, "RESET", "policy", name="x")[0] == 204
+    assert manage(world, "RESET", "policy", name="x")[0] == 204
     assert counters.snapshot() == Denials(connections_current=2, vhosts={VHOST: VhostDenials(connections_current=2)})
 
 
 def test_snapshot_is_independent() -> None:
-    made = world()
-    taken = made.broker.denials.snapshot()
-    as_user(made)
+    world = policy_world()
+    taken = world.broker.denials.snapshot()
+    as_user(world)
     assert taken == Denials(vhosts={VHOST: VhostDenials()})
 
 
 def test_query_groups(world: World) -> None:
-    _, _, table = ask(world, "QUERY", "group", {"attributeNames": ["name", "may_manage", "target_pattern"]})
+    _, _, table = manage(world, "QUERY", "group", {"attributeNames": ["name", "may_manage", "target_pattern"]})
     assert table["results"] == [[f"{VHOST}/{VHOST}", True, None]]
 
 
 def test_lists_and_maps_can_be_json_strings(world: World) -> None:
-    status, _, created = ask(
+    status, _, created = manage(
         world, "CREATE", "vhost", {"groups": '{"all": {"users": ["*"]}}', "aliases": "[]"}, name="s"
     )
     assert status == 201 and created["groups"]["all"]["users"] == ["*"]
-    assert group()["users"] == ["*"]
 
 
 # --- Resetting and converting attributes
@@ -253,8 +251,8 @@ def test_lists_and_maps_can_be_json_strings(world: World) -> None:
 
 def test_none_restores_inheritance() -> None:
     """Unset differs from 0, which means unlimited."""
-    made = World({"policy": {"max_message_size": 5000}, **config({"max_message_size": 1000}, max_message_size=10)})
-    admission = made.broker.admission
+    world = World({"policy": {"max_message_size": 5000}, **config({"max_message_size": 1000}, max_message_size=10)})
+    admission = world.broker.admission
 
     def size() -> int:
         return admission.evaluate("joe", "127.0.0.1", None).max_message_size
@@ -264,17 +262,17 @@ def test_none_restores_inheritance() -> None:
     assert size() == 1000
     admission.put_vhost(VHOST, {"max_message_size": None})
     assert size() == 5000
-    made.broker.change_policy({"max_message_size": None})
-    assert size() == 0 == made.broker.config.max_message_size
+    world.broker.change_policy({"max_message_size": None})
+    assert size() == 0 == world.broker.config.max_message_size
     assert admission.evaluate("joe", "127.0.0.1", None).max_senders == 3
 
 
 def test_unsetting_targets_keeps_target_pattern() -> None:
-    made = world(target_pattern=["a.#"])
-    made.broker.admission.put_group(VHOST, "all", {"targets": None})
-    assert as_user(made).connection.grant.may_send_to("a.b")
-    made.broker.admission.put_group(VHOST, "all", {"target_pattern": None})
-    assert not as_user(made).connection.grant.may_send_to("a.b")
+    world = policy_world(target_pattern=["a.#"])
+    world.broker.admission.put_group(VHOST, "all", {"targets": None})
+    assert as_user(world).connection.grant.may_send_to("a.b")
+    world.broker.admission.put_group(VHOST, "all", {"target_pattern": None})
+    assert not as_user(world).connection.grant.may_send_to("a.b")
 
 
 @pytest.mark.parametrize(
@@ -288,31 +286,33 @@ def test_unsetting_targets_keeps_target_pattern() -> None:
     ],
 )
 def test_null_resets_attribute(kind: str, name: str, set_to: dict[str, Any], defaults: dict[str, Any]) -> None:
-    made = world()
-    made.broker.declare_queue("q")
-    made.broker.declare_exchange("e", "topic")
-    assert ask(made, "UPDATE", kind, set_to, name=name)[0] == 200
-    status, _, updated = ask(made, "UPDATE", kind, dict.fromkeys({*set_to, *defaults}), name=name)
+    world = policy_world()
+    world.broker.declare_queue("q")
+    world.broker.declare_exchange("e", "topic")
+    assert manage(world, "UPDATE", kind, set_to, name=name)[0] == 200
+    status, _, updated = manage(world, "UPDATE", kind, dict.fromkeys({*set_to, *defaults}), name=name)
     assert status == 200 and {key: updated.get(key) for key in defaults} == defaults
     assert all(updated.get(key) != value for key, value in set_to.items())
 
 
 def test_null_in_create_means_default(world: World) -> None:
-    status, _, created = ask(world, "CREATE", "queue", {"max_messages": None, "durable": None}, name="q")
+    status, _, created = manage(world, "CREATE", "queue", {"max_messages": None, "durable": None}, name="q")
     assert status == 201 and created["max_messages"] == 0 and created["durable"] is False
 
 
 def test_string_values_are_converted(world: World) -> None:
     attributes = {"max_senders": "5", "may_bind": "False", "max_message_size": "7", "allow_dynamic_source": "True"}
-    status, _, updated = ask(world, "UPDATE", "group", attributes, name=f"{VHOST}/{VHOST}")
+    status, _, updated = manage(world, "UPDATE", "group", attributes, name=f"{VHOST}/{VHOST}")
     assert status == 200 and (updated["max_senders"], updated["max_message_size"]) == (5, 7)
     assert updated["may_bind"] is False and updated["allow_dynamic_source"] is True
     attributes = {"max_connections": "9", "allow_unknown_user": "True"}
-    assert ask(world, "UPDATE", "vhost", attributes, name=VHOST)[2]["max_connections"] == 9
-    status, _, updated = ask(world, "UPDATE", "policy", {"transaction_timeout": "1.5", "auto_create": "true"}, name="x")
+    assert manage(world, "UPDATE", "vhost", attributes, name=VHOST)[2]["max_connections"] == 9
+    status, _, updated = manage(
+        world, "UPDATE", "policy", {"transaction_timeout": "1.5", "auto_create": "true"}, name="x"
+    )
     assert status == 200 and updated["transaction_timeout"] == 1.5 and updated["auto_create"] is True
-    assert ask(world, "CREATE", "queue", {"redelivery_delay": "1.5"}, name="q")[2]["redelivery_delay"] == 1.5
-    status, description, _ = ask(world, "UPDATE", "queue", {"redelivery_delay": "soon"}, name="q")
+    assert manage(world, "CREATE", "queue", {"redelivery_delay": "1.5"}, name="q")[2]["redelivery_delay"] == 1.5
+    status, description, _ = manage(world, "UPDATE", "queue", {"redelivery_delay": "soon"}, name="q")
     assert status == 400 and "'soon'" in description
 
 
@@ -320,40 +320,42 @@ def test_string_values_are_converted(world: World) -> None:
 def test_largest_message_sizes_are_readable(size: int) -> None:
     """max-message-size is a ulong (AMQP 2.7.3), so it can exceed a long."""
     limits = {"max_message_size": size}
-    made = World({"policy": limits, **config(limits, max_message_size=size)})
+    world = World({"policy": limits, **config(limits, max_message_size=size)})
     for kind in ("policy", "vhost", "group"):
-        status, _, table = ask(made, "QUERY", kind, {"attributeNames": ["max_message_size"]})
+        status, _, table = manage(world, "QUERY", kind, {"attributeNames": ["max_message_size"]})
         assert status == 200 and table["results"] == [[size]], kind
-    status, _, vhost = ask(made, "READ", "vhost", name=VHOST)
+    status, _, vhost = manage(world, "READ", "vhost", name=VHOST)
     assert status == 200 and vhost["groups"]["all"]["max_message_size"] == size
-    assert ask(made, "UPDATE", "group", {"max_message_size": ULong(size)}, name=f"{VHOST}/all")[0] == 200
+    assert manage(world, "UPDATE", "group", {"max_message_size": ULong(size)}, name=f"{VHOST}/all")[0] == 200
 
 
 def test_integer_delay_beyond_long_is_readable(world: World) -> None:
     world.broker.declare_queue("q", redelivery_delay=1 << 64, redelivery_multiplier=2)
-    status, _, table = ask(world, "QUERY", "queue", {"attributeNames": ["redelivery_delay", "redelivery_multiplier"]})
+    status, _, table = manage(
+        world, "QUERY", "queue", {"attributeNames": ["redelivery_delay", "redelivery_multiplier"]}
+    )
     assert status == 200 and table["results"] == [[float(1 << 64), 2.0]]
 
 
 def test_default_group_in_use_cannot_be_deleted() -> None:
     """The implied group that would replace it is unrestricted."""
     groups = {"$default": group(users=[], sources=[], targets=["complaints"])}
-    made = World({"vhosts": {VHOST: {"allow_unknown_user": True, "groups": groups}}})
-    status, description, _ = ask(made, "DELETE", "group", name=f"{VHOST}/$default")
+    world = World({"vhosts": {VHOST: {"allow_unknown_user": True, "groups": groups}}})
+    status, description, _ = manage(world, "DELETE", "group", name=f"{VHOST}/$default")
     assert status == 400 and "allow_unknown_user" in description
     with pytest.raises(ValueError, match="would become unrestricted"):
-        made.broker.admission.delete_group(VHOST, "$default")
-    assert not made.broker.admission.evaluate("joe", "127.0.0.1", None).may_send_to("orders")
-    made.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
-    assert ask(made, "DELETE", "group", name=f"{VHOST}/$default")[0] == 204
-    assert not is_let_in(as_user(made))
+        world.broker.admission.delete_group(VHOST, "$default")
+    assert not world.broker.admission.evaluate("joe", "127.0.0.1", None).may_send_to("orders")
+    world.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
+    assert manage(world, "DELETE", "group", name=f"{VHOST}/$default")[0] == 204
+    assert not is_let_in(as_user(world))
 
 
 def test_name_with_slashes_resolves_to_existing_group() -> None:
-    made = World({"vhosts": {VHOST: {}, f"{VHOST}/b": {"groups": {"c": group()}}}})
-    assert ask(made, "READ", "group", name=f"{VHOST}/b/c")[2]["vhost"] == f"{VHOST}/b"
-    assert ask(made, "CREATE", "group", group(users=["x"]), name=f"{VHOST}/b/d")[2]["vhost"] == f"{VHOST}/b"
-    made.broker.admission.put_group(VHOST, "b/e", {})
-    assert ask(made, "READ", "group", name=f"{VHOST}/b/e")[2]["vhost"] == VHOST
-    names = [row[0] for row in ask(made, "QUERY", "group", {"attributeNames": ["name"]})[2]["results"]]
-    assert [ask(made, "READ", "group", name=name)[2]["name"] for name in names] == names
+    world = World({"vhosts": {VHOST: {}, f"{VHOST}/b": {"groups": {"c": group()}}}})
+    assert manage(world, "READ", "group", name=f"{VHOST}/b/c")[2]["vhost"] == f"{VHOST}/b"
+    assert manage(world, "CREATE", "group", group(users=["x"]), name=f"{VHOST}/b/d")[2]["vhost"] == f"{VHOST}/b"
+    world.broker.admission.put_group(VHOST, "b/e", {})
+    assert manage(world, "READ", "group", name=f"{VHOST}/b/e")[2]["vhost"] == VHOST
+    names = [row[0] for row in manage(world, "QUERY", "group", {"attributeNames": ["name"]})[2]["results"]]
+    assert [manage(world, "READ", "group", name=name)[2]["name"] for name in names] == names

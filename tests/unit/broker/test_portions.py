@@ -143,13 +143,13 @@ def test_input_during_job_is_buffered_in_order() -> None:
     start_disposition(peer, receiver, held[:6], ACCEPTED)
     for delivery in held[6:]:
         receiver.session.disposition(delivery, RELEASED, True)
-    answers = sender.send("a", "b", run=False)
+    outcomes = sender.send("a", "b", run=False)
     for byte in peer.engine.take_output():
         peer.connection.receive(bytes((byte,)))
     assert world.depth() == (0, 8) and world.queue("other").depth == 0
     world.run()
     assert world.bodies() == TEN[6:] and world.bodies("other") == ["a", "b"]
-    assert answers == [[ACCEPTED], [ACCEPTED]]
+    assert outcomes == [[ACCEPTED], [ACCEPTED]]
 
 
 def test_other_connections_run_between_batches() -> None:
@@ -228,7 +228,6 @@ def test_disposition_completes_after_connection_ends(
     end(world, peer)
     world.run()
     assert world.bodies() == left and world.depth()[1] == 0
-    assert not list(world.queue().payloads()) or receiver.peer is peer
     taken = world.connect().receiver().drain() if end is not stop_broker else left
     assert taken == left  # delivery counts are unchanged
     assert (world.bodies("DLQ") if isinstance(outcome, Rejected) else TEN) == TEN
@@ -340,7 +339,7 @@ def test_job_failure_closes_only_its_connection(
     assert waiting.receive() == ["m0", "m1", *(f"{body}+1" for body in TEN[2:])]
 
 
-# --- time
+# --- Time
 
 
 def test_expiry_is_batched() -> None:

@@ -49,7 +49,7 @@ class BatchingMachine(RuleBasedStateMachine):
 
     picks = st.integers(0, 1000)
 
-    # --- rules
+    # --- Rules
 
     @rule(which=st.integers(0, 1), number=st.integers(1, 6), priority=st.sampled_from((4, 4, 9)))
     def send(self, which: int, number: int, priority: int) -> None:

@@ -11,8 +11,8 @@ from jmsish.broker.management.operations import process_request
 from jmsish.broker.management.query import ROW_COST
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.transactions import Target
+from tests.support.broker.management import NODE, request
 from tests.support.broker.world import Peer, Receiver, Sender, World
-from tests.unit.broker.test_management import NODE, request
 
 NAMES = [f"q{number}" for number in range(9)]
 

@@ -13,8 +13,8 @@ from jmsish.codec import encode, encode_described, encode_map, encode_string, en
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
 from jmsish.errors import IllegalStateError, InvalidDestinationError
+from tests.support.broker.management import request
 from tests.support.broker.world import Sender, World, in_transaction, message, properties
-from tests.unit.broker.test_management import request
 
 
 @pytest.fixture
@@ -203,7 +203,7 @@ def _delayed(body: str, milliseconds: int) -> bytes:
     return message(body, annotations=encode_described(0x72, delay))
 
 
-# --- limits, attempts, expiry, groups
+# --- Limits, attempts, expiry, groups
 
 
 def test_target_queue_limits_apply(world: World) -> None:
@@ -303,7 +303,7 @@ def test_redirect_operation(world: World) -> None:
     assert redirect(name="a")[0] == 409
 
 
-# --- under traffic
+# --- Under traffic
 
 STEPS = st.lists(st.sampled_from(["a", "b", "pair", "end", "take a", "take b", "back a", "back b"]), max_size=60)
 

@@ -25,185 +25,185 @@ class PrefixSelector:
 
 
 @pytest.fixture
-def place() -> OneQueue:
+def rig() -> OneQueue:
     return OneQueue()
 
 
-def test_unmatched_messages_stay_in_order(place: OneQueue) -> None:
-    place.send("red1", "blue1", "red2", "blue2")
-    red = place.taker(10, selects=PrefixSelector("red"))
+def test_unmatched_messages_stay_in_order(rig: OneQueue) -> None:
+    rig.send("red1", "blue1", "red2", "blue2")
+    red = rig.taker(10, selects=PrefixSelector("red"))
     assert red.bodies() == "red1 red2"
-    other = place.taker(10)
+    other = rig.taker(10)
     assert other.bodies() == "blue1 blue2"
 
 
-def test_each_message_is_evaluated_once(place: OneQueue) -> None:
+def test_each_message_is_evaluated_once(rig: OneQueue) -> None:
     selector = PrefixSelector("red")
-    place.send(*(f"blue{number}" for number in range(500)))
-    red = place.taker(10, selects=selector)
+    rig.send(*(f"blue{number}" for number in range(500)))
+    red = rig.taker(10, selects=selector)
     for number in range(20):
-        place.send(f"red{number}", f"blue{500 + number}")
-        place.run()
+        rig.send(f"red{number}", f"blue{500 + number}")
+        rig.run()
         red.accept(f"red{number}")
         red.flow(10)
-        place.run()
+        rig.run()
     assert len(selector.evaluations) == 540 and set(selector.evaluations.values()) == {1}
 
 
-def test_late_higher_priority_comes_first(place: OneQueue) -> None:
-    place.send("red1", "blue")
-    red = place.taker(1, selects=PrefixSelector("red"))
-    place.send("red2")
-    place.send("red3", priority=9)
-    place.send("red4", priority=0)
+def test_late_higher_priority_comes_first(rig: OneQueue) -> None:
+    rig.send("red1", "blue")
+    red = rig.taker(1, selects=PrefixSelector("red"))
+    rig.send("red2")
+    rig.send("red3", priority=9)
+    rig.send("red4", priority=0)
     red.flow(3)
-    place.run()
+    rig.run()
     assert red.bodies() == "red1 red3 red2 red4"
 
 
-def test_requeue_behind_scan_position(place: OneQueue) -> None:
-    place.send("blue1", "red1", "blue2", "red2", "red3")
-    holder = place.taker(4)
+def test_requeue_behind_scan_position(rig: OneQueue) -> None:
+    rig.send("blue1", "red1", "blue2", "red2", "red3")
+    holder = rig.taker(4)
     selector = PrefixSelector("red")
-    red = place.taker(10, selects=selector)
+    red = rig.taker(10, selects=selector)
     assert holder.bodies() == "blue1 red1 blue2 red2" and red.bodies() == "red3"
     red.release("red3")
     red.credit = 0
     holder.release("red2", "blue1", "red1")
     red.flow(2)
-    place.run()
+    rig.run()
     assert red.bodies() == "red1 red2"
     assert selector.evaluations[b"blue1"] == 1 and selector.evaluations[b"blue2"] == 0
 
 
-def test_requeue_does_not_rescan_queue(place: OneQueue) -> None:
+def test_requeue_does_not_rescan_queue(rig: OneQueue) -> None:
     selector = PrefixSelector("red")
-    place.send("red", *(f"blue{number}" for number in range(300)))
-    red = place.taker(2, selects=selector)
+    rig.send("red", *(f"blue{number}" for number in range(300)))
+    red = rig.taker(2, selects=selector)
     for _ in range(10):
         red.fail("red")
         red.flow(2)
-        place.run()
+        rig.run()
         assert red.bodies() == "red"
     assert max(count for payload, count in selector.evaluations.items() if payload != b"red") == 1
 
 
-def test_failed_message_is_evaluated_again(place: OneQueue) -> None:
+def test_failed_message_is_evaluated_again(rig: OneQueue) -> None:
     """JMSXDeliveryCount changes with each failure."""
-    place.send("m1", "m2")
-    again = place.taker(10, selects=lambda payload, count: count > 0)
-    first = place.taker(2)
+    rig.send("m1", "m2")
+    again = rig.taker(10, selects=lambda payload, count: count > 0)
+    first = rig.taker(2)
     assert (first.bodies(), again.bodies()) == ("m1 m2", "")
     first.fail("m2")
     first.release("m1")
-    place.run()
+    rig.run()
     assert again.bodies() == "m2"
 
 
-def test_selector_sees_incoming_delivery_count(place: OneQueue) -> None:
-    place.queue.add(Arrival(b"m1", 4, History(3)))
-    assert place.taker(1, selects=lambda payload, count: count == 3).bodies() == "m1"
+def test_selector_sees_incoming_delivery_count(rig: OneQueue) -> None:
+    rig.queue.add(Arrival(b"m1", 4, History(3)))
+    assert rig.taker(1, selects=lambda payload, count: count == 3).bodies() == "m1"
 
 
-def test_undeliverable_here_is_honoured(place: OneQueue) -> None:
-    place.send("red1", "red2")
-    red, other = place.taker(2, selects=PrefixSelector("red")), place.taker(selects=PrefixSelector("red"))
+def test_undeliverable_here_is_honoured(rig: OneQueue) -> None:
+    rig.send("red1", "red2")
+    red, other = rig.taker(2, selects=PrefixSelector("red")), rig.taker(selects=PrefixSelector("red"))
     red.fail("red1", undeliverable=True)
     red.flow(5)
-    place.run()
+    rig.run()
     assert red.bodies() == "red2"
     other.flow(5)
-    place.run()
+    rig.run()
     assert other.bodies() == "red1"
 
 
-def test_drain_completes_after_full_scan(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(3 * SCAN_BUDGET)), "red")
-    red = place.taker(selects=PrefixSelector("red"))
+def test_drain_completes_after_full_scan(rig: OneQueue) -> None:
+    rig.send(*(f"blue{number}" for number in range(3 * SCAN_BUDGET)), "red")
+    red = rig.taker(selects=PrefixSelector("red"))
     red.flow(5, drain=True)
-    place.home.step()
-    assert red.answers == 0 and place.home.unfinished, "the scan is incomplete"
-    place.run()
+    rig.home.step()
+    assert red.answers == 0 and rig.home.unfinished, "the scan is incomplete"
+    rig.run()
     assert (red.bodies(), red.answers) == ("red", 1)
     red.flow(5, drain=True)
-    place.run()
+    rig.run()
     assert red.answers == 2
 
 
-def test_step_scans_up_to_budget(place: OneQueue) -> None:
+def test_step_scans_up_to_budget(rig: OneQueue) -> None:
     selector = PrefixSelector("red")
-    place.send(*(f"blue{number}" for number in range(10 * SCAN_BUDGET)))
-    red = place.taker(selects=selector)
-    plain = place.taker()
+    rig.send(*(f"blue{number}" for number in range(10 * SCAN_BUDGET)))
+    red = rig.taker(selects=selector)
+    plain = rig.taker()
     red.flow(1)
     scanned = []
     for number in range(5):
         plain.flow(1)
-        place.home.step()
+        rig.home.step()
         assert plain.bodies().endswith(f"blue{number}"), "other consumers progress during the scan"
         scanned.append(sum(selector.evaluations.values()))
     assert scanned == [SCAN_BUDGET * (number + 1) for number in range(5)]
 
 
-def test_concurrent_scans_are_interleaved(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(2 * SCAN_BUDGET)), "red", "green")
+def test_concurrent_scans_are_interleaved(rig: OneQueue) -> None:
+    rig.send(*(f"blue{number}" for number in range(2 * SCAN_BUDGET)), "red", "green")
     red, green = PrefixSelector("red"), PrefixSelector("green")
-    takers = [place.taker(selects=red), place.taker(selects=green)]
+    takers = [rig.taker(selects=red), rig.taker(selects=green)]
     for taker in takers:
         taker.flow(1)
-    place.home.step()
-    place.home.step()
+    rig.home.step()
+    rig.home.step()
     assert red.evaluations and green.evaluations
-    place.run()
+    rig.run()
     assert [taker.bodies() for taker in takers] == ["red", "green"]
 
 
-def test_browser_with_selector(place: OneQueue) -> None:
-    place.send("red1", "blue", "red2")
-    browser = place.taker(10, copies=True, selects=PrefixSelector("red"))
+def test_browser_with_selector(rig: OneQueue) -> None:
+    rig.send("red1", "blue", "red2")
+    browser = rig.taker(10, copies=True, selects=PrefixSelector("red"))
     assert browser.shown == ["red1", "red2"]
-    place.send("blue2", "red3")
-    place.run()
-    assert browser.shown == ["red1", "red2", "red3"] and place.queue.available == 5
+    rig.send("blue2", "red3")
+    rig.run()
+    assert browser.shown == ["red1", "red2", "red3"] and rig.queue.available == 5
 
 
-def test_browser_drain_completes_after_full_scan(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(2 * SCAN_BUDGET + 1)), "red")
-    browser = place.taker(copies=True, selects=PrefixSelector("red"))
+def test_browser_drain_completes_after_full_scan(rig: OneQueue) -> None:
+    rig.send(*(f"blue{number}" for number in range(2 * SCAN_BUDGET + 1)), "red")
+    browser = rig.taker(copies=True, selects=PrefixSelector("red"))
     browser.flow(10, drain=True)
-    place.home.step()
+    rig.home.step()
     assert (browser.shown, browser.answers) == ([], 0)
-    place.run()
+    rig.run()
     assert (browser.shown, browser.answers) == (["red"], 1)
 
 
-def test_selector_and_plain_consumers_alternate(place: OneQueue) -> None:
-    red, plain = place.taker(10, selects=PrefixSelector("red")), place.taker(10)
-    place.send("red1", "red2", "red3", "red4")
-    place.run()
+def test_selector_and_plain_consumers_alternate(rig: OneQueue) -> None:
+    red, plain = rig.taker(10, selects=PrefixSelector("red")), rig.taker(10)
+    rig.send("red1", "red2", "red3", "red4")
+    rig.run()
     assert (red.bodies(), plain.bodies()) == ("red1 red3", "red2 red4")
 
 
-def test_closed_consumer_selector_is_not_evaluated(place: OneQueue) -> None:
+def test_closed_consumer_selector_is_not_evaluated(rig: OneQueue) -> None:
     selector = PrefixSelector("red")
-    red = place.taker(5, selects=selector)
+    red = rig.taker(5, selects=selector)
     red.leave()
-    place.send("red")
-    place.run()
-    assert not selector.evaluations and place.queue.restrictions == 0 and place.queue.available == 1
+    rig.send("red")
+    rig.run()
+    assert not selector.evaluations and rig.queue.restrictions == 0 and rig.queue.available == 1
 
 
-def test_recheck_list_is_bounded_by_queue_depth(place: OneQueue) -> None:
-    place.send(*(f"blue{number}" for number in range(10)))
-    idle = place.taker(1, selects=PrefixSelector("red"))
-    place.send("red")
-    place.run()
+def test_recheck_list_is_bounded_by_queue_depth(rig: OneQueue) -> None:
+    rig.send(*(f"blue{number}" for number in range(10)))
+    idle = rig.taker(1, selects=PrefixSelector("red"))
+    rig.send("red")
+    rig.run()
     assert idle.bodies() == "red"
-    plain = place.taker()
+    plain = rig.taker()
     for number in range(100):
-        place.send(f"m{number}")
+        rig.send(f"m{number}")
         plain.flow(11)
-        place.run()
+        rig.run()
         plain.accept(f"m{number}")
         plain.release(*plain.bodies().split())
     assert idle.search is not None
@@ -211,15 +211,15 @@ def test_recheck_list_is_bounded_by_queue_depth(place: OneQueue) -> None:
 
 
 @pytest.mark.parametrize("selects", [None, PrefixSelector("m")])
-def test_expired_message_is_not_delivered(place: OneQueue, selects: Callable[[bytes, int], bool]) -> None:
-    place.queue.add(Arrival(b"m1", 4, History(0, place.home.now() + 1)))
-    place.send("m2")
-    place.home.time += 2
-    taker = place.taker(5, selects=selects)
-    assert taker.bodies() == "m2" and place.home.gone == [b"m1"]
+def test_expired_message_is_not_delivered(rig: OneQueue, selects: Callable[[bytes, int], bool]) -> None:
+    rig.queue.add(Arrival(b"m1", 4, History(0, rig.home.now() + 1)))
+    rig.send("m2")
+    rig.home.time += 2
+    taker = rig.taker(5, selects=selects)
+    assert taker.bodies() == "m2" and rig.home.gone == [b"m1"]
 
 
-def test_idle_consumers_are_not_polled(place: OneQueue) -> None:
+def test_idle_consumers_are_not_polled(rig: OneQueue) -> None:
     tried: list[int] = []
 
     class Instrumented(Taker):
@@ -227,10 +227,10 @@ def test_idle_consumers_are_not_polled(place: OneQueue) -> None:
             tried.append(self.id)
             return super().can_take()
 
-    takers = [Instrumented(place.queue, 1000, selects=selects) for selects in (PrefixSelector("red"), *[None] * 100)]
-    place.run()
+    takers = [Instrumented(rig.queue, 1000, selects=selects) for selects in (PrefixSelector("red"), *[None] * 100)]
+    rig.run()
     tried.clear()
     for number in range(50):
-        place.send(f"m{number}")
-        place.run()
+        rig.send(f"m{number}")
+        rig.run()
     assert sum(len(taker.held) for taker in takers) == 50 and len(tried) < 300

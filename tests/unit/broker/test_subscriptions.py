@@ -13,7 +13,7 @@ from tests.support.broker.pubsub import (
     durable,
     look_up,
     no_local,
-    only,
+    only_subscription,
     publisher,
     selector,
     shared,
@@ -50,13 +50,13 @@ def leave(world: World, peer: Any, receiver: Any, way: str) -> None:
 
 WAYS = ["detach", "end", "close", "cut"]
 
-# --- unshared, non-durable
+# --- Unshared, non-durable
 
 
 def test_non_durable_ends_with_consumer(world: World) -> None:
     peer = world.connect()
     receiver = subscriber(peer)
-    view = only(world)
+    view = only_subscription(world)
     assert (view.topic, view.durable, view.shared, view.consumers) == ("news", False, False, 1)
     assert view.queue.startswith("jmsish.subscription.") and world.broker.queue(view.queue).consumer_count == 1
     receiver.detach()
@@ -147,7 +147,7 @@ def test_durable_is_per_client_id(world: World) -> None:
     assert {view.client_id for view in world.broker.subscriptions()} == {"one", "two"}
 
 
-# --- unshared, durable
+# --- Unshared, durable
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -158,7 +158,7 @@ def test_durable_collects_without_consumer(world: World, way: str) -> None:
     receiver.accept(receiver.take())
     leave(world, peer, receiver, way)
     publish(world, "m2", "m3")
-    assert depths(world) == {"sub": 2} and only(world).consumers == 0
+    assert depths(world) == {"sub": 2} and only_subscription(world).consumers == 0
     peer.close()
     assert durable(world.connect("client")).receive() == ["m2", "m3"]
 
@@ -207,7 +207,7 @@ def test_changed_idle_durable_is_recreated(world: World, topic: str, options: di
     publish(world, "old")
     again = durable(peer, topic=topic, **options)
     assert again.receive() == [] and depths(world) == {"sub": 0}
-    assert only(world).topic == topic
+    assert only_subscription(world).topic == topic
     again.detach(closed=False)
     back = durable(peer)
     publish(world, "new")
@@ -228,7 +228,7 @@ def test_changed_active_durable_is_rejected(world: World, topic: str, options: d
     receiver = durable(peer)
     assert condition(durable(same, topic=topic, **options)) == "amqp:resource-locked"
     publish(world, "m1")
-    assert receiver.receive() == ["m1"] and only(world).topic == "news"
+    assert receiver.receive() == ["m1"] and only_subscription(world).topic == "news"
 
 
 def test_invalid_attach_keeps_existing_durable(world: World) -> None:
@@ -261,7 +261,7 @@ def test_unsettled_are_requeued_at_session_end(world: World) -> None:
     receiver.dispose([first], RELEASED)
     receiver.detach(closed=False)
     peer.close()
-    assert world.bodies(only(world).queue) == ["m1", "m2", "m3"]
+    assert world.bodies(only_subscription(world).queue) == ["m1", "m2", "m3"]
     assert durable(world.connect("client")).receive() == ["m1", "m2+1", "m3"]
 
 
@@ -271,7 +271,7 @@ def test_release_after_detach_requeues_immediately(world: World) -> None:
     publish(world, "m1", "m2")
     deliveries = receiver.take()
     receiver.detach(closed=False)
-    assert world.depth(only(world).queue) == (0, 2)
+    assert world.depth(only_subscription(world).queue) == (0, 2)
     receiver.dispose(deliveries, RELEASED)
     assert durable(peer).receive() == ["m1", "m2"]
 
@@ -288,19 +288,23 @@ def test_connection_loss_requeues_in_order(world: World) -> None:
 def test_subscription_dead_letters(world: World) -> None:
     peer = world.connect()
     receiver = durable(peer)
-    world.broker.declare_queue(only(world).queue, max_delivery_attempts=1, dead_letter="dead")
+    world.broker.declare_queue(only_subscription(world).queue, max_delivery_attempts=1, dead_letter="dead")
     publish(world, "m1")
     receiver.dispose(receiver.take(), Modified(delivery_failed=True))
     assert world.bodies("dead") == ["m1"]
 
 
-# --- shared
+# --- Shared
 
 
 def test_shared_ends_with_last_consumer(world: World) -> None:
     one, two = world.connect("client"), world.connect("client")
     first, second = shared(one, "sub|volatile1"), shared(two, "sub|volatile2")
-    assert (only(world).name, only(world).client_id, only(world).consumers) == ("sub", "client", 2)
+    assert (only_subscription(world).name, only_subscription(world).client_id, only_subscription(world).consumers) == (
+        "sub",
+        "client",
+        2,
+    )
     first.detach()
     publish(world, "m1")
     assert second.receive() == ["m1"]
@@ -318,20 +322,20 @@ def test_shared_consumers_split_messages(world: World) -> None:
 def test_shared_is_per_client_id_unless_global(world: World) -> None:
     """``global`` means that the client has no client id."""
     one, two = world.connect("one"), world.connect("two")
-    for to_all, count in ((False, 2), (True, 1)):
-        first = shared(one, "sub|volatile1", to_all=to_all)
-        second = shared(two, "sub|volatile1", to_all=to_all)
+    for is_global, count in ((False, 2), (True, 1)):
+        first = shared(one, "sub|volatile1", is_global=is_global)
+        second = shared(two, "sub|volatile1", is_global=is_global)
         assert len(world.broker.subscriptions()) == count
         publish(world, "m1", "m2")
         assert len(first.receive() + second.receive()) == 4 // (3 - count)
-        assert [view.client_id for view in world.broker.subscriptions()] == ([None] if to_all else ["one", "two"])
+        assert [view.client_id for view in world.broker.subscriptions()] == ([None] if is_global else ["one", "two"])
         first.detach()
         second.detach()
     assert world.broker.subscriptions() == []
 
 
 def test_shared_capabilities_are_echoed(world: World) -> None:
-    receiver = shared(world.connect(), to_all=True)
+    receiver = shared(world.connect(), is_global=True)
     assert receiver.link.remote_source.capabilities == ("topic", "shared", "global")
 
 
@@ -339,14 +343,14 @@ def test_shared_capabilities_are_echoed(world: World) -> None:
     (shared, ["sub|volatile1", "sub|volatile2", "sub|volatile3"]),
     (shared_durable, ["sub", "sub|2", "sub|3"]),
 ])  # fmt: skip
-@pytest.mark.parametrize("to_all", [False, True])
-def test_shared_name_ignores_suffix_after_bar(world: World, kind: Any, names: list[str], to_all: bool) -> None:
+@pytest.mark.parametrize("is_global", [False, True])
+def test_shared_name_ignores_suffix_after_bar(world: World, kind: Any, names: list[str], is_global: bool) -> None:
     peer = world.connect()
-    if to_all:
+    if is_global:
         names = [name.replace("volatile", "global-volatile") for name in names]
         names = ["sub|global", "sub|global2", "sub|global3"] if kind is shared_durable else names
-    receivers = [kind(peer, name, to_all=to_all) for name in names]
-    assert (only(world).name, only(world).consumers) == ("sub", 3)
+    receivers = [kind(peer, name, is_global=is_global) for name in names]
+    assert (only_subscription(world).name, only_subscription(world).consumers) == ("sub", 3)
     publish(world, "m1", "m2", "m3")
     assert [receiver.receive() for receiver in receivers] == [["m1"], ["m2"], ["m3"]]
 
@@ -360,7 +364,7 @@ def test_changed_active_shared_is_rejected(world: World, kind: Any, topic: str, 
     assert condition(refused) == "amqp:precondition-failed"
     assert refused.error is not None and "'sub' is in use for 'news'" in str(refused.error.description)
     publish(world, "m1")
-    assert first.receive() == ["m1"] and only(world).consumers == 1
+    assert first.receive() == ["m1"] and only_subscription(world).consumers == 1
 
 
 @pytest.mark.parametrize(("topic", "options"), CHANGES[:2])
@@ -369,14 +373,14 @@ def test_changed_idle_shared_durable_is_recreated(world: World, topic: str, opti
     shared_durable(peer).detach(closed=False)
     publish(world, "old")
     again = shared_durable(peer, topic=topic, **options)
-    assert again.receive() == [] and only(world).topic == topic
+    assert again.receive() == [] and only_subscription(world).topic == topic
 
 
 def test_shared_durable_collects_without_consumer(world: World) -> None:
     one, two = world.connect(), world.connect()
-    shared_durable(one, "sub|global", to_all=True).detach(closed=False)
+    shared_durable(one, "sub|global", is_global=True).detach(closed=False)
     publish(world, "m1", "m2")
-    assert shared_durable(two, "sub|global", to_all=True).receive() == ["m1", "m2"]
+    assert shared_durable(two, "sub|global", is_global=True).receive() == ["m1", "m2"]
 
 
 @pytest.mark.parametrize("idle", [True, False])
@@ -423,16 +427,16 @@ def test_released_messages_go_to_other_consumer(world: World) -> None:
 # --- Unsubscribe
 
 
-@pytest.mark.parametrize(("kind", "name", "to_all"), [
+@pytest.mark.parametrize(("kind", "name", "is_global"), [
     (durable, "sub", False), (shared_durable, "sub", False), (shared_durable, "sub|global", True),
     (shared_durable, "sub|2", False),
 ])  # fmt: skip
-def test_lookup_and_close_unsubscribes(world: World, kind: Any, name: str, to_all: bool) -> None:
+def test_lookup_and_close_unsubscribes(world: World, kind: Any, name: str, is_global: bool) -> None:
     peer = world.connect("client")
-    options = {"to_all": True} if to_all else {}
+    options = {"is_global": True} if is_global else {}
     kind(peer, name, filter=selector("TRUE"), **options).detach(closed=False)
-    client = world.connect("other" if to_all else "client")
-    lookup = look_up(client, name.split("|")[0] + "|global" * to_all, to_all=to_all)
+    client = world.connect("other" if is_global else "client")
+    lookup = look_up(client, name.split("|")[0] + "|global" * is_global, is_global=is_global)
     source = lookup.link.remote_source
     assert isinstance(source, Source) and not lookup.detached
     assert (source.address, source.durable, source.expiry_policy, source.distribution_mode) == (
@@ -448,17 +452,17 @@ def test_lookup_alone_changes_nothing(world: World) -> None:
     receiver = durable(world.connect("client"))
     publish(world, "m1")
     lookup = look_up(world.connect("client"))
-    assert not lookup.detached and only(world).consumers == 1
+    assert not lookup.detached and only_subscription(world).consumers == 1
     lookup.detach(closed=False)
     assert receiver.receive() == ["m1"] and lookup.error is None
 
 
-@pytest.mark.parametrize("to_all", [False, True])
-def test_lookup_of_unknown_name_fails(world: World, to_all: bool) -> None:
+@pytest.mark.parametrize("is_global", [False, True])
+def test_lookup_of_unknown_name_fails(world: World, is_global: bool) -> None:
     peer = world.connect("client")
     durable(world.connect("another client"))
     shared_durable(peer, "mine")
-    lookup = look_up(peer, "mine|global" if to_all else "sub", to_all=to_all)
+    lookup = look_up(peer, "mine|global" if is_global else "sub", is_global=is_global)
     assert condition(lookup) == "amqp:not-found" and lookup.link.remote_source is None
     assert lookup.error is not None and "no subscription" in str(lookup.error.description)
 
@@ -471,9 +475,9 @@ def test_lookup_of_non_durable_fails(world: World) -> None:
     assert condition(look_up(same, "sub")) == condition(look_up(same, "link")) == "amqp:not-found"
 
 
-def unsubscribe(world: World, name: str = "sub", *, to_all: bool = False) -> str | None:
+def unsubscribe(world: World, name: str = "sub", *, is_global: bool = False) -> str | None:
     """Unsubscribe over a new connection with the same client id and return the error condition, if any."""
-    lookup = look_up(world.connect("client"), name, to_all=to_all)
+    lookup = look_up(world.connect("client"), name, is_global=is_global)
     assert not lookup.detached
     lookup.detach(closed=True)
     return None if lookup.error is None else lookup.error.condition
@@ -568,9 +572,9 @@ def test_queue_name_identifies_subscription(world: World) -> None:
     peer = world.connect("client/1")
     durable(peer, "a|b")
     shared_durable(peer, "c|2")
-    shared_durable(peer, "d|global", to_all=True)
+    shared_durable(peer, "d|global", is_global=True)
     shared(peer, "e|volatile1")
-    shared(peer, "e|global-volatile1", to_all=True)
+    shared(peer, "e|global-volatile1", is_global=True)
     subscriber(peer, name="f")
     assert [view.queue.removeprefix("jmsish.subscription.") for view in world.broker.subscriptions()] == [
         "durable/client%2F1/a%7Cb", "durable/client%2F1/c", "durable.global/d",
@@ -582,7 +586,7 @@ def test_queue_can_be_purged_browsed_and_sent_to(world: World) -> None:
     peer = world.connect()
     durable(peer, credit=0)
     publish(world, "m1", "m2")
-    queue = world.broker.queue(only(world).queue)
+    queue = world.broker.queue(only_subscription(world).queue)
     assert (queue.depth, queue.available, queue.consumer_count) == (2, 2, 1)
     assert queue.purge() == 2 and depths(world) == {"sub": 0}
     browser = attach(peer, address=queue.name, distribution_mode="copy")
@@ -604,7 +608,7 @@ def test_attach_by_queue_name_respects_exclusivity(world: World) -> None:
 def test_browser_does_not_lock_subscription(world: World) -> None:
     peer = world.connect("client")
     receiver = durable(peer, credit=0)
-    browser = attach(world.connect(), address=only(world).queue, distribution_mode="copy")
+    browser = attach(world.connect(), address=only_subscription(world).queue, distribution_mode="copy")
     receiver.detach(closed=False)
     publish(world, "m1")
     again = durable(peer)
@@ -615,7 +619,7 @@ def test_browser_does_not_lock_subscription(world: World) -> None:
 
 def test_queue_deletion_ends_subscription(world: World) -> None:
     receiver = durable(world.connect())
-    world.broker.delete_queue(only(world).queue)
+    world.broker.delete_queue(only_subscription(world).queue)
     world.run()
     assert condition(receiver) == "amqp:resource-deleted" and world.broker.subscriptions() == []
     assert world.broker.exchange("amq.topic").bindings() == []

@@ -10,29 +10,17 @@ from jmsish.codec import NULL, encode, encode_described, encode_map, encode_stri
 from jmsish.codec.message import Header, split_header
 from jmsish.codec.transactions import ACCEPTED, Modified, Rejected, Source, Target, TransactionalState
 from jmsish.types import Byte
-from tests.support.broker.pubsub import attach, condition, durable, publisher, subscriber
+from tests.support.broker.pubsub import attach, condition, durable, publisher, send_one, subject, subscriber
 from tests.support.broker.world import World, in_transaction, message, properties
 
-
-def subject(text: str) -> bytes:
-    return properties(NULL, NULL, NULL, encode_string(text))
-
-
-def sent(sender: Any, body: str, **parts: Any) -> list[Any]:
-    """Send a message with the given sections and return its delivery states."""
-    answers: list[Any] = sender.transfer(message(body, **parts))
-    sender.world.run()
-    return answers
-
-
-# --- routing
+# --- Routing
 
 
 def test_each_subscriber_gets_each_message_once(world: World) -> None:
     peer = world.connect()
     first, second, other = subscriber(peer), subscriber(world.connect()), subscriber(peer, "weather")
-    answers = publisher(peer).send("m1", "m2")
-    assert answers == [[ACCEPTED], [ACCEPTED]]
+    outcomes = publisher(peer).send("m1", "m2")
+    assert outcomes == [[ACCEPTED], [ACCEPTED]]
     assert first.receive() == second.receive() == ["m1", "m2"]
     assert other.receive() == []
 
@@ -45,15 +33,15 @@ def test_message_without_subscribers_is_discarded(world: World) -> None:
     assert (exchange.received, exchange.routed, exchange.dropped) == (1, 0, 1)
 
 
-@pytest.mark.parametrize(("topic", "key", "wanted"), [
+@pytest.mark.parametrize(("topic", "key", "expected"), [
     ("a.*", "a.b", True), ("a.*", "a.b.c", False), ("a.#", "a", True), ("#", "anything at all", True),
     ("a.#.c", "a.c", True), ("a*", "ab", False), ("a/b.*", "a/b.c", True),
 ])  # fmt: skip
-def test_subscription_wildcards(world: World, topic: str, key: str, wanted: bool) -> None:
+def test_subscription_wildcards(world: World, topic: str, key: str, expected: bool) -> None:
     peer = world.connect()
     receiver = subscriber(peer, topic)
     publisher(peer, key).send("m1")
-    assert receiver.receive() == ["m1"] * wanted
+    assert receiver.receive() == ["m1"] * expected
 
 
 def test_publisher_wildcards_are_literal(world: World) -> None:
@@ -99,7 +87,7 @@ def test_delayed_message_is_routed_on_arrival(world: World) -> None:
     peer = world.connect()
     early = subscriber(peer)
     delay = encode_described(0x72, encode_map([encode_symbol("x-opt-delivery-delay"), encode(5000)]))
-    assert sent(publisher(peer), "m1", annotations=delay) == [ACCEPTED]
+    assert send_one(publisher(peer), "m1", annotations=delay) == [ACCEPTED]
     late = subscriber(peer)
     assert early.receive() == []
     world.advance(6)
@@ -109,7 +97,7 @@ def test_delayed_message_is_routed_on_arrival(world: World) -> None:
 def test_delivery_count_is_per_subscription(world: World) -> None:
     peer = world.connect()
     first, second = subscriber(peer), subscriber(peer, credit=0)
-    sent(publisher(peer), "m1", delivery_count=3)
+    send_one(publisher(peer), "m1", delivery_count=3)
     (delivery,) = first.take()
     first.dispose([delivery], Modified(delivery_failed=True))
     assert first.receive() == ["m1+4"] and second.receive(1) == ["m1+3"]
@@ -122,7 +110,7 @@ def test_presettled_message_is_routed(world: World) -> None:
     assert receiver.receive() == ["m1"]
 
 
-# --- addresses
+# --- Addresses
 
 
 @pytest.fixture
@@ -136,9 +124,9 @@ def test_topic_named_after_exchange_routes_by_subject(prices: World) -> None:
     everything = subscriber(peer, "prices")
     some = attach(peer, address="prices/eu.#")
     sender = publisher(peer, "prices")
-    sent(sender, "m1", properties=subject("eu.stock"))
-    sent(sender, "m2", properties=subject("us.stock"))
-    sent(sender, "m3")
+    send_one(sender, "m1", properties=subject("eu.stock"))
+    send_one(sender, "m2", properties=subject("us.stock"))
+    send_one(sender, "m3")
     assert everything.receive() == ["m1", "m2", "m3"] and some.receive() == ["m1"]
     assert {(each.key, each.exchange) for each in prices.broker.exchange("prices").bindings()} == {
         ("#", "prices"), ("eu.#", "prices"),
@@ -150,7 +138,7 @@ def test_address_key_overrides_subject(prices: World) -> None:
     peer = prices.connect()
     receiver = attach(peer, address="prices/eu.*")
     sender = peer.sender("prices/eu.stock")
-    sent(sender, "m1", properties=subject("us.stock"))
+    send_one(sender, "m1", properties=subject("us.stock"))
     assert receiver.receive() == ["m1"]
     assert sender.link.remote_target.address == "prices/eu.stock"
     assert receiver.link.remote_source.address == "prices/eu.*"
@@ -242,7 +230,7 @@ def test_queue_capability_is_not_echoed_for_exchange(prices: World) -> None:
     assert sender.link.remote_target.capabilities == ()
 
 
-# --- the anonymous relay
+# --- The anonymous relay
 
 
 def to(address: str) -> bytes:
@@ -265,7 +253,7 @@ def test_relay_destination_type_comes_from_annotation(world: World, key: str, va
     peer = world.connect()
     receiver = subscriber(peer, "d")
     world.broker.declare_queue("d")
-    assert sent(peer.sender(None), "m1", annotations=annotated(key, value), properties=to("d")) == [ACCEPTED]
+    assert send_one(peer.sender(None), "m1", annotations=annotated(key, value), properties=to("d")) == [ACCEPTED]
     assert (receiver.receive(), world.bodies("d")) == ((["m1"], []) if topic else ([], ["m1"]))
 
 
@@ -275,7 +263,7 @@ def test_routing_type_annotation_takes_precedence(world: World) -> None:
     both = encode_map([
         encode_symbol("x-opt-jms-dest"), encode(Byte(0)), encode_symbol("x-opt-routing-type"), encode(Byte(0)),
     ])  # fmt: skip
-    sent(peer.sender(None), "m1", annotations=encode_described(0x72, both), properties=to("d"))
+    send_one(peer.sender(None), "m1", annotations=encode_described(0x72, both), properties=to("d"))
     assert receiver.receive() == ["m1"]
 
 
@@ -283,15 +271,15 @@ def test_relay_reaches_exchanges_and_keys(prices: World) -> None:
     peer = prices.connect()
     receiver = attach(peer, address="prices/eu")
     relay = peer.sender(None)
-    sent(relay, "m1", properties=to("prices/eu"))
-    sent(relay, "m2", properties=properties(NULL, NULL, encode_string("prices"), encode_string("eu")))
+    send_one(relay, "m1", properties=to("prices/eu"))
+    send_one(relay, "m2", properties=properties(NULL, NULL, encode_string("prices"), encode_string("eu")))
     assert receiver.receive() == ["m1", "m2"]
 
 
 def test_relay_rejects_unknown_topic_without_auto_create() -> None:
     world = World({"policy": {"auto_create": False}})
     relay = world.connect().sender(None)
-    (outcome,) = sent(relay, "m1", annotations=annotated("x-opt-jms-dest", Byte(1)), properties=to("t"))
+    (outcome,) = send_one(relay, "m1", annotations=annotated("x-opt-jms-dest", Byte(1)), properties=to("t"))
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:not-found" and "topic 't'" in str(outcome.error.description)
 
@@ -326,8 +314,8 @@ def test_byte_limit_rejects_for_all(world: World) -> None:
     durable(peer, "one", credit=0)
     durable(peer, "two", credit=0)
     limit(world, "one", max_octets=100)
-    answers = publisher(peer).send("x" * 50, "y" * 50)
-    assert answers[0] == [ACCEPTED] and isinstance(answers[1][0], Rejected)
+    outcomes = publisher(peer).send("x" * 50, "y" * 50)
+    assert outcomes[0] == [ACCEPTED] and isinstance(outcomes[1][0], Rejected)
     assert depths(world) == {"one": 1, "two": 1}
 
 
@@ -364,14 +352,14 @@ def test_block_applies_to_routing_by_subject(prices: World) -> None:
     limit(prices, "slow", max_messages=2, overflow="block")
     sender = publisher(peer, "prices")
     while sender.link.credit and depths(prices)["slow"] < 2000:
-        sent(sender, "m", properties=subject("eu.x"))
+        send_one(sender, "m", properties=subject("eu.x"))
     assert sender.link.credit == 0 and depths(prices)["slow"] == 2
     slow.flow(1)
     slow.accept(slow.take())
     assert sender.link.credit > 0
 
 
-# --- transactions
+# --- Transactions
 
 
 def test_post_reaches_all_subscribers_at_commit(world: World) -> None:
@@ -437,10 +425,10 @@ def test_copies_count_toward_transaction_size() -> None:
     peer = world.connect()
     receivers = [subscriber(peer) for _ in range(4)]
     sender, controller = publisher(peer), peer.controller()
-    for posts, answer in ((2, None), (3, "amqp:transaction:rollback")):
+    for posts, result in ((2, None), (3, "amqp:transaction:rollback")):
         txn = controller.declare()
         sender.send(*"m" * posts, state=in_transaction(txn))
-        assert controller.commit(txn) == answer
+        assert controller.commit(txn) == result
     assert [receiver.receive() for receiver in receivers] == [["m", "m"]] * 4
 
 
@@ -450,11 +438,11 @@ def test_commit_sums_all_routes_to_queue(prices: World) -> None:
     queue = prices.broker.nodes.queues["q"]
     prices.broker.nodes.exchanges.declare("prices", "topic").bind(queue, "#")
     controller = peer.controller()
-    for count, answer in ((1, None), (2, "amqp:transaction:rollback")):
+    for count, result in ((1, None), (2, "amqp:transaction:rollback")):
         txn = controller.declare()
         peer.sender("q").send(*"m" * (count - 1), state=in_transaction(txn))
         publisher(peer, "prices").send("m", state=in_transaction(txn))
-        assert controller.commit(txn) == answer
+        assert controller.commit(txn) == result
     assert prices.bodies("q") == ["m"]
 
 
@@ -475,9 +463,9 @@ def test_relayed_post_in_transaction(world: World) -> None:
     receiver, controller = subscriber(peer, "d"), peer.controller()
     txn = controller.declare()
     payload = message("m1", annotations=annotated("x-opt-jms-dest", Byte(1)), properties=to("d"))
-    answers = peer.sender(None).transfer(payload, state=in_transaction(txn))
+    outcomes = peer.sender(None).transfer(payload, state=in_transaction(txn))
     world.run()
-    assert answers == [TransactionalState(txn, ACCEPTED)]
+    assert outcomes == [TransactionalState(txn, ACCEPTED)]
     assert controller.commit(txn) is None
     assert receiver.receive() == ["m1"]
 
@@ -513,7 +501,7 @@ def test_dynamic_target_creates_temporary_topic(world: World) -> None:
     # Any connection can send to it: with or without the topic capability, or through the relay.
     publisher(other, address).send("m1")
     other.sender(address).send("m2")
-    sent(other.sender(None), "m3", properties=to(address))
+    send_one(other.sender(None), "m3", properties=to(address))
     assert [receiver.receive() for receiver in receivers] == [["m1", "m2", "m3"]] * 2
     assert world.broker.exchange(address).is_temporary
 
@@ -534,7 +522,9 @@ def test_closing_creator_link_deletes_temporary_topic(world: World) -> None:
     assert condition(sender) == condition(receiver) == "amqp:resource-deleted"
     for end in (publisher(other, address), subscriber(owner, address), other.sender(address)):
         assert condition(end) == "amqp:not-found"
-    (outcome,) = sent(other.sender(None), "m", annotations=annotated("x-opt-jms-dest", Byte(3)), properties=to(address))
+    (outcome,) = send_one(
+        other.sender(None), "m", annotations=annotated("x-opt-jms-dest", Byte(3)), properties=to(address)
+    )
     assert isinstance(outcome, Rejected) and outcome.error is not None and outcome.error.condition == "amqp:not-found"
     assert not any(view.is_temporary for view in world.broker.exchanges())
 
@@ -601,12 +591,14 @@ def test_overlong_routing_key_is_rejected(world: World) -> None:
     sender = peer.sender(None)
     for key in (longest, too_long):
         note = encode_described(0x72, encode_map((encode_symbol("x-opt-jms-dest"), encode(Byte(1)))))
-        answers = sender.transfer(message("m", annotations=note, properties=properties(NULL, NULL, encode_string(key))))
+        outcomes = sender.transfer(
+            message("m", annotations=note, properties=properties(NULL, NULL, encode_string(key)))
+        )
         world.run()
         if key is longest:
-            assert answers == [ACCEPTED]
+            assert outcomes == [ACCEPTED]
         else:
-            (outcome,) = answers
+            (outcome,) = outcomes
             assert isinstance(outcome, Rejected) and outcome.error is not None
             assert outcome.error.condition == "amqp:precondition-failed"
     assert len(worst.arrived) == 1

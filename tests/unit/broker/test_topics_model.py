@@ -58,7 +58,7 @@ class TopicsMachine(RuleBasedStateMachine):
     def matching(self, key: str) -> list[ModelSubscription]:
         return [subscription for subscription in self.model.values() if matches(subscription.pattern, key)]
 
-    # --- readers
+    # --- Readers
 
     @rule(
         target=readers, client=st.sampled_from(CLIENTS), name=st.sampled_from(NAMES), pattern=st.sampled_from(PATTERNS),
@@ -73,7 +73,7 @@ class TopicsMachine(RuleBasedStateMachine):
         if not shared and any(owner == client and known == link for _, (__, (owner, known), ___) in self.open.items()):
             return multiple()  # the client engine rejects duplicate link names
         if shared:
-            receiver = shared_durable(self.peer(client), link, pattern, to_all=kind == "global", credit=0)
+            receiver = shared_durable(self.peer(client), link, pattern, is_global=kind == "global", credit=0)
         else:
             receiver = durable(self.peer(client), link, pattern, credit=0)
         expected = None
@@ -129,11 +129,11 @@ class TopicsMachine(RuleBasedStateMachine):
                 self.model[identity].readers -= 1
                 del self.open[key]
 
-    @rule(client=st.sampled_from(CLIENTS), name=st.sampled_from(NAMES), to_all=st.booleans())
-    def unsubscribe(self, client: str, name: str, to_all: bool) -> None:
-        identity = (None if to_all else client, name)
+    @rule(client=st.sampled_from(CLIENTS), name=st.sampled_from(NAMES), is_global=st.booleans())
+    def unsubscribe(self, client: str, name: str, is_global: bool) -> None:
+        identity = (None if is_global else client, name)
         peer = self.world.connect(client)
-        lookup = look_up(peer, f"{name}|global" if to_all else name, to_all=to_all)
+        lookup = look_up(peer, f"{name}|global" if is_global else name, is_global=is_global)
         subscription = self.model.get(identity)
         if subscription is None:
             assert condition(lookup) == "amqp:not-found"
@@ -144,7 +144,7 @@ class TopicsMachine(RuleBasedStateMachine):
                 del self.model[identity]
         peer.close()
 
-    # --- publishers
+    # --- Publishers
 
     @rule(key=st.sampled_from(KEYS), settled=st.booleans())
     def publish(self, key: str, settled: bool) -> None:

@@ -13,7 +13,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.codec import encode, encode_described, encode_map, encode_string
 
 
-class Home:
+class StubHost:
     """A queue host that provides only a fixed clock."""
 
     def now(self) -> float:
@@ -30,7 +30,7 @@ class Home:
     def expired(self, queue: Queue, entry: object) -> None: ...
 
 
-class Wiring:
+class Topology:
     """Queues q0 to q9, and the exchanges that a test declares."""
 
     def __init__(self, queues: int = 10) -> None:
@@ -41,7 +41,7 @@ class Wiring:
 
     def queue(self, name: str, **settings: Any) -> Queue:
         checked = QueueSettings.from_mapping(settings, name) if settings else DEFAULT_SETTINGS
-        queue = self.queues[name] = Queue(name, checked, Home())
+        queue = self.queues[name] = Queue(name, checked, StubHost())
         return queue
 
     def delete_queue(self, name: str) -> None:
@@ -68,17 +68,17 @@ def names(exchange: Exchange, key: str = "", payload: bytes = b"", count: int = 
 
 def put(exchange: Exchange, body: str, key: str = "") -> list[str]:
     """Route a message and enqueue it."""
-    payload = octets(body)
+    payload = encode_text(body)
     routed = exchange.route(key, payload, 0, None)
     routed.append(payload, 4)
     return sorted(queue.name for queue in routed.queues)
 
 
-def octets(body: str, properties: Iterable[tuple[str, Any]] = ()) -> bytes:
-    return bearing(properties) + encode_described(0x77, encode_string(body))
+def encode_text(body: str, properties: Iterable[tuple[str, Any]] = ()) -> bytes:
+    return app_properties(properties) + encode_described(0x77, encode_string(body))
 
 
-def bearing(properties: Any = (), **more: Any) -> bytes:
+def app_properties(properties: Any = (), **more: Any) -> bytes:
     """Encode an application-properties section. Raw values are inserted unchanged."""
     items = {**dict(properties), **more}
     if not items:
@@ -97,3 +97,35 @@ class Raw:
 
     def __repr__(self) -> str:
         return self.encoded.hex()
+
+
+TYPES = ["direct", "topic", "fanout", "headers"]
+
+
+ALL = {"x-match": "all"}
+
+
+def arguments_for(type: str) -> dict[str, Any] | None:
+    """Return match-all arguments for a headers exchange. The other types need none."""
+    return dict(ALL) if type == "headers" else None
+
+
+# Patterns that share trie nodes in many combinations.
+OVERLAPPING_PATTERNS = [
+    "a.b.c.d", "a.b.*.d", "a.#.d", "#.d", "*.b.c.*", "a.*.*.#", "#", "a.b.#", "*", "a", "a.#.c.#", "#.c.#.d", "*.*.*.*",
+    "a.b.c.*.#", "#.b.*.#", "d.#.a", "*.#.d",
+]  # fmt: skip
+
+
+def headers_match(mode: str, criteria: dict[str, Any], properties: dict[str, Any]) -> bool:
+    """Match a headers binding naively, as a reference for the index."""
+
+    def equal(one: Any, other: Any) -> bool:
+        if one is None:
+            return True
+        if other is None or isinstance(one, bool) is not isinstance(other, bool):
+            return False
+        return bool(one == other)
+
+    results = [name in properties and equal(value, properties[name]) for name, value in criteria.items()]
+    return all(results) if mode == "all" else any(results)
