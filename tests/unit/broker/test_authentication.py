@@ -363,7 +363,7 @@ def test_pending_delayed_logins_are_limited() -> None:
     assert not any(map(decided, held))
     rejected = attempt(world, "secret")
     assert rejected.failed[0].condition == "amqp:connection:forced"
-    assert "passing" in rejected.failed[0].description
+    assert "temporary" in rejected.failed[0].description
     world.advance(MAX_DELAY + 0.1)
     assert all(peer.failed for peer in held)
 
