@@ -1,1 +1,1 @@
-"""Tests of the broker: without sockets, threads or real time."""
+"""Broker tests that use no sockets, threads or real time."""
