@@ -37,7 +37,7 @@ def test_a_frame_before_open_is_small(door: str) -> None:
     connection = network()["INT.A"].accept(trusted=True, role=door)
     connection.receive(AMQP_HEADER + (513).to_bytes(4, "big") + b"\x02\x00\x00\x00")
     connection.take_output()
-    assert connection.closed and "before open, where 512 are the most" in str(connection.engine.error)
+    assert connection.closed and "512 before open" in str(connection.engine.error)
 
 
 def test_a_begun_frame_has_its_time() -> None:

@@ -326,7 +326,7 @@ def test_a_long_selector_gets_to_the_broker_and_its_answer_back(net: Network, si
 def test_one_that_fits_no_frame_is_refused_to_who_sends_it(net: Network) -> None:
     """Its own engine says so, for it knows what the router takes; nothing is sent, and the connection stays."""
     peer = net.connect("EA1")
-    with pytest.raises(EngineStateError, match=r"the attach takes 2\d+ octets, and the peer's frames hold 16384"):
+    with pytest.raises(EngineStateError, match=r"frame-size-too-small: attach .* 2\d+ bytes .* 16384"):
         peer.receiver("orders.new", filter={"jms-selector": long_selector(20_000)})
     assert peer.sender("orders.new").send("m") == [[ACCEPTED]]
 
