@@ -143,7 +143,7 @@ def test_a_blocked_client_reads_though_nobody_waits(broker: jmsish.EmbeddedBroke
     """The broker takes no more input from one who takes none of its output; each would wait for the other."""
     piece, count = bytes(200_000), 80
     relay = Full(broker.listen().port, count * len(piece))
-    connection = jmsish.connect(relay.url, send_timeout=PATIENCE, prefetch=2 * count)
+    connection = jmsish.connect(relay.url, send_timeout=PATIENCE, prefetch=2 * count, prefetch_bytes=None)
     session = connection.create_session()
     consumer = session.create_consumer(jmsish.Queue("in"))
     producer = connection.create_session().create_producer(jmsish.Queue("out"))
