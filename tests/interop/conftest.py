@@ -36,7 +36,8 @@ def pytest_collection_modifyitems(config, items):
         if Path(__file__).parent not in item.path.parents:
             continue
         item.add_marker(pytest.mark.interop)
-        item.add_marker(pytest.mark.timeout(900))  # The first test of a peer also downloads and compiles it.
+        if item.get_closest_marker("timeout") is None:
+            item.add_marker(pytest.mark.timeout(600))  # The first test of a peer also downloads and compiles it.
         if (name := _broker_name(item)) is not None:
             item.add_marker(pytest.mark.xdist_group(name))
         if item.get_closest_marker("slow") and os.environ.get("JMSISH_INTEROP") != "all":

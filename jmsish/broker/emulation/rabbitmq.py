@@ -94,7 +94,7 @@ class QuorumSettlement(Settlement):
             history = entry.ensure_history()
             history.attempts += 1
             if 0 < consumer.queue.settings.max_delivery_attempts <= history.attempts:
-                self._mark_dead(consumer.queue, entry, TOO_MANY_ATTEMPTS, None)
+                self.mark_dead(consumer.queue, entry, TOO_MANY_ATTEMPTS, None)
                 return True
         return super().apply(consumer, entry, outcome)
 

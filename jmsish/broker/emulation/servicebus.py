@@ -50,6 +50,7 @@ from jmsish.types import Int
 _CBS: Final = "$cbs"
 _DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
 _NAMESPACE_URL: Final = re.compile(r"^(amqps?|sb)://[^/]*/")
+_SETTLE_FIRST: Final = 0
 _BATCH_FORMAT: Final = 0x80013700
 """The message format of a transfer whose data sections each hold an encoded message."""
 
@@ -161,6 +162,12 @@ class ServiceBusConnection(EmulatedConnection):
         error = self.emulation.unsupported(f"the operation {operation!r}").error
         status = Int(HTTPStatus.NOT_IMPLEMENTED)
         return {"statusCode": status, "statusDescription": error.description, "errorCondition": error.condition}
+
+    def _drop_ignored_settings(self, link: Link) -> None:
+        super()._drop_ignored_settings(link)
+        if not link.is_sender:
+            # The SDK's sender requests "settle second", but then waits for the broker to settle first.
+            link.remote_rcv_settle_mode = _SETTLE_FIRST
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         if "com.microsoft:session-filter" in (requested or {}):

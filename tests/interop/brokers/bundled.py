@@ -28,7 +28,7 @@ may_manage = true
 
 
 class Bundled(Server):
-    """The `jmsish broker` command."""
+    """The `jmsish broker` command with its durable store."""
 
     name = "bundled"
     title = profile = "jmsish"
@@ -39,7 +39,8 @@ class Bundled(Server):
         (self.folder / "broker.toml").write_text(_CONFIG)
 
     def command(self) -> list[str]:
-        return [sys.executable, "-m", "jmsish", "broker", "--config", "broker.toml", "--port", str(self.port)]
+        options = ["--config", "broker.toml", "--store", "data", "--port", str(self.port)]
+        return [sys.executable, "-m", "jmsish", "broker", *options]
 
     def declare_queue(self, name: str, *, limited: bool = False) -> None:
         with jmsish.connect(self.url) as connection:

@@ -150,7 +150,7 @@ def test_exit_without_close_does_not_commit(server):
     assert (audit.processed, sorted(audit.queued)) == ([], inputs)
 
 
-@on_brokers(*REAL_BROKERS, "bundled")
+@all_brokers
 def test_broker_killed(server):
     """All workers run at once, because the restart takes most of the time."""
 
