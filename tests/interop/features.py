@@ -55,7 +55,7 @@ class Features:
         session.unsubscribe("name")
         self.publish("d")
         consumer = session.create_durable_consumer(self.topic, "name")
-        result["anew"] = drain(consumer)
+        result["recreated"] = drain(consumer)
         consumer.close()
         session.unsubscribe("name")
         return result
@@ -100,7 +100,7 @@ class Features:
         result["left"] = drain(second, 1)
         second.close()
         self.publish("f")
-        result["anew"] = drain(one.create_shared_consumer(self.topic, name))
+        result["recreated"] = drain(one.create_shared_consumer(self.topic, name))
         return result
 
     def shared_durable(self) -> Result:
@@ -125,7 +125,7 @@ class Features:
         one.unsubscribe(name)
         self.publish("g")
         again = two.create_shared_durable_consumer(self.topic, name)
-        result["anew"] = drain(again)
+        result["recreated"] = drain(again)
         again.close()
         one.unsubscribe(name)
         return result

@@ -76,7 +76,7 @@ PROPERTIES: dict[str, Any] = {
 }
 """Every property type. Map and stream bodies also allow char and bytes."""
 
-ITEMS: dict[str, Any] = {**PROPERTIES, "char": Char("ß"), "octets": b"\x00\xff", "octets-empty": b""}
+ITEMS: dict[str, Any] = {**PROPERTIES, "char": Char("ß"), "bytes": b"\x00\xff", "bytes-empty": b""}
 
 OBJECTS: dict[str, Any] = {
     "none": None,
@@ -147,7 +147,7 @@ def _headers() -> Iterator[Case]:
     yield Case("groups-negative", properties={"JMSXGroupID": "g", "JMSXGroupSeq": -7})
     for name, text in CORRELATIONS.items():
         yield Case(f"correlation-{name}", headers={"jms_correlation_id": text})
-    yield Case("correlation-octets", headers={"jms_correlation_id_bytes": b"\x00\xff"})
+    yield Case("correlation-bytes", headers={"jms_correlation_id_bytes": b"\x00\xff"})
     for name, destination in REPLIES.items():
         yield Case(f"reply-to-{name}", headers={"jms_reply_to": destination})
 
@@ -235,7 +235,7 @@ def describe(message: jmsish.Message) -> Description:
         "properties": properties,
         "message_id": message.jms_message_id,
         "correlation_id": message.jms_correlation_id,
-        "correlation_octets": _correlation_bytes(message),
+        "correlation_bytes": _correlation_bytes(message),
         "reply_to": _destination(message.jms_reply_to),
         "destination": _destination(message.jms_destination),
         "delivery_mode": int(message.jms_delivery_mode),

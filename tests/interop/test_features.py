@@ -12,7 +12,7 @@ from tests.interop import fetch
 from tests.interop.features import Features, Result
 from tests.interop.support import PEERS, on_brokers
 
-SHARED_DURABLE: Result = {"together": ["a", "b", "c", "d"], "kept": ["e", "f"], "anew": []}
+SHARED_DURABLE: Result = {"together": ["a", "b", "c", "d"], "kept": ["e", "f"], "recreated": []}
 TEMPORARY: Result = {
     "received": ["a", "b"],
     "consumed_elsewhere": True,
@@ -21,10 +21,10 @@ TEMPORARY: Result = {
 }
 EXPECTED: dict[str, Result] = {
     "non_durable": {"one": ["b", "c"], "two": ["c"]},
-    "durable": {"first": ["a"], "kept": ["b", "c"], "anew": []},
+    "durable": {"first": ["a"], "kept": ["b", "c"], "recreated": []},
     "durable_changed": {"other_selector": ["w3"], "other_topic": []},
     "unsubscribing": {"active": True, "unknown": "invalid destination"},
-    "shared": {"together": ["a", "b", "c", "d"], "other": ["a", "b", "c", "d"], "left": ["e"], "anew": []},
+    "shared": {"together": ["a", "b", "c", "d"], "other": ["a", "b", "c", "d"], "left": ["e"], "recreated": []},
     "shared_durable": SHARED_DURABLE,
     "shared_durable_of_a_client": SHARED_DURABLE,
     "no_local": {"received": ["other's"]},

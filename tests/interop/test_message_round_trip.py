@@ -14,7 +14,7 @@ def trip(broker_url: str) -> RoundTrip:
 
 @pytest.mark.parametrize("name", UNCHANGED)
 def test_jmsish_to_java(trip: RoundTrip, name: str) -> None:
-    assert trip.java[name]["came"] == trip.sent[name]
+    assert trip.java[name]["received"] == trip.sent[name]
 
 
 @pytest.mark.parametrize("name", UNCHANGED)
@@ -25,9 +25,9 @@ def test_java_to_jmsish(trip: RoundTrip, name: str) -> None:
 
 def test_serialised_java_object_is_forwarded_unchanged(trip: RoundTrip) -> None:
     first, returned, second = trip.java[SERIALISED], trip.returned[SERIALISED], trip.java[RESENT[SERIALISED]]
-    assert first["came"] == trip.sent[SERIALISED]
+    assert first["received"] == trip.sent[SERIALISED]
     assert returned["type"] == "ObjectMessage"
     java_class, data = returned["body"]
     assert java_class == "byte[]" and data.startswith("aced0005")  # Java serialisation magic and version
-    assert second["came"]["type"] == "ObjectMessage"
-    assert second["came"]["body"] == first["sent"]["body"] == first["came"]["body"]
+    assert second["received"]["type"] == "ObjectMessage"
+    assert second["received"]["body"] == first["sent"]["body"] == first["received"]["body"]

@@ -41,7 +41,7 @@ BODIES: dict[str, tuple[Any, bool, str | None, str]] = {
     "value-map": ({"a": "b", "c": True}, False, None, "ObjectMessage"),
     "sequence": (["a", True], True, None, "ObjectMessage"),
     "data": (b"\x00\xff", True, None, "BytesMessage"),
-    "data-octets": (b"\x00\xff", True, "application/octet-stream", "BytesMessage"),
+    "data-bytes": (b"\x00\xff", True, "application/octet-stream", "BytesMessage"),
     "data-text": ("Grüße".encode(), True, "text/plain", "TextMessage"),
     "data-text-charset": ("Grüße".encode("utf-16-be"), True, "text/plain;charset=utf-16be", "TextMessage"),
     "data-utf-16-without-bom": ("Grüße".encode("utf-16-be"), True, "text/plain;charset=UTF-16", "TextMessage"),
@@ -114,7 +114,7 @@ def results() -> Iterator[Results]:
 
 @pytest.mark.parametrize("name", BODIES)
 def test_message_type_and_body_match_qpid_jms(results: Results, name: str) -> None:
-    received = results.java[f"body-{name}"]["came"]
+    received = results.java[f"body-{name}"]["received"]
     python = describe(results.python[f"body-{name}"])
     assert python["type"] == received["type"] == BODIES[name][3]
     assert python["body"] == received["body"]
@@ -124,7 +124,7 @@ def test_message_type_and_body_match_qpid_jms(results: Results, name: str) -> No
 def test_message_id_matches_qpid_jms(results: Results, name: str) -> None:
     amqp_id, text = IDS[name]
     python = results.python[f"id-{name}"]
-    assert python.jms_message_id == results.java[f"id-{name}"]["came"]["message_id"] == text
+    assert python.jms_message_id == results.java[f"id-{name}"]["received"]["message_id"] == text
     assert python._source.property(fields.MESSAGE_ID) == amqp_id
 
 

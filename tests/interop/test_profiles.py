@@ -18,7 +18,14 @@ COMPARED = [
     "delay-*",
 ]  # fmt: skip
 
-NOT_EMULATED = {}
+NOT_EMULATED = {
+    # Classic keeps a released message for the link that released it, and counts deliveries per consumer.
+    "classic": [
+        "acknowledge-003", "closing-079", "closing-080", "closing-082", "closing-089", "closing-091",
+        "outcome-modified", "redelivery-001", "redelivery-008", "redelivery-010", "redelivery-011", "rollback-034",
+        "rollback-049",
+    ],
+}  # fmt: skip
 """Scenarios that fail on the real broker but pass on its emulation."""
 
 emulated_brokers = on_brokers(*JAVA_BROKERS, "rabbitmq:quorum")
@@ -43,14 +50,21 @@ def test_profile_and_capabilities(server, emulation):
 def test_emulation_has_the_same_scorecard(server, emulation):
     queue = emulation.declare_queue("shared").name if server.name == "rabbitmq" else None
     card = conformance.check(emulation.url, only=COMPARED, queue=queue, patience=10.0)
-    expected = {result.scenario: result.result for result in card.results}
-    expected.update(dict.fromkeys(NOT_EMULATED.get(server.name, ()), conformance.FAIL))
-    actual = run_scenarios(server, COMPARED)
+    excluded = NOT_EMULATED.get(server.name, ())
+    expected = {result.scenario: result.result for result in card.results if result.scenario not in excluded}
+    actual = run_scenarios(server, list(expected))
     # On Artemis a release races with the next credit, which reorders about one scenario in several hundred.
     for _ in range(3):
         if differing := [name for name in expected if actual[name] != expected[name]]:
             actual.update(run_scenarios(server, differing))
     assert actual == expected
+
+
+@pytest.mark.slow
+@on_brokers(*NOT_EMULATED)
+def test_excluded_scenarios_still_fail(server):
+    scenarios = NOT_EMULATED[server.name]
+    assert run_scenarios(server, scenarios) == dict.fromkeys(scenarios, conformance.FAIL)
 
 
 @on_brokers("artemis", "classic", "rabbitmq")

@@ -17,8 +17,9 @@ def sdk():
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker(profile="servicebus") as broker:
+def broker(request, tmp_path):
+    store = tmp_path if getattr(request, "param", None) == "stored" else None
+    with jmsish.EmbeddedBroker(profile="servicebus", store=store) as broker:
         broker.declare_queue("orders")
         yield broker
 
@@ -40,6 +41,7 @@ def receive(receiver):
     return message
 
 
+@pytest.mark.parametrize("broker", ["memory", "stored"], indirect=True)
 def test_send_receive_and_complete(sdk, client, broker):
     with client.get_queue_sender("orders") as sender:
         sender.send_messages(sdk.ServiceBusMessage("order", application_properties={"amount": 7}))
@@ -74,6 +76,13 @@ def test_batch_that_does_not_fit_is_refused_whole(sdk, client, broker):
     with client.get_queue_sender("small") as sender, pytest.raises(sdk.exceptions.ServiceBusQuotaExceededError):
         sender.send_messages([sdk.ServiceBusMessage(body) for body in "abc"])
     assert broker.queue("small").depth == 0
+
+
+def test_send_to_a_full_queue(sdk, client, broker):
+    broker.declare_queue("small", max_messages=1)
+    fill(broker.url, jmsish.Queue("small"), ["first"])
+    with client.get_queue_sender("small") as sender, pytest.raises(sdk.exceptions.ServiceBusQuotaExceededError):
+        sender.send_messages(sdk.ServiceBusMessage("second"))
 
 
 def test_abandon_and_dead_letter(client, broker):

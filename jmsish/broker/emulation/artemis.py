@@ -8,23 +8,21 @@ from jmsish.broker.common.errors import (
     UNAUTHORIZED_ACCESS,
     Refusal,
 )
-from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.emulation.profiles import Emulation
+from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.filters import DEFAULT_KEYS
 from jmsish.broker.nodes.registry import QUEUE, Topic
-from jmsish.broker.nodes.subscriptions import NodeHost
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 
 
 class ArtemisNodes(EmulatedNodes):
-    """Maps a multicast queue to a queue bound to the topic, and an anycast address to an alias of its queue."""
+    """Represents a multicast queue as a queue bound to its topic.
 
-    def __init__(self, config: BrokerConfig, host: NodeHost, emulation: Emulation) -> None:
-        self._anycast_queues: dict[str, Queue] = {}
-        super().__init__(config, host, emulation)
+    An anycast queue is bound to ``amq.direct`` with the key ``address::``. That binding only records which address the
+    queue belongs to, in a form that is stored and deleted with the queue.
+    """
 
     def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
         address, separator, name = address.partition("::")
@@ -33,48 +31,51 @@ class ArtemisNodes(EmulatedNodes):
         if kind == QUEUE and self.is_resolving_source and {"*", "#"} & set(address.split(".")):
             raise self.emulation.unsupported(f"wildcard queues ({address!r})")
         if not separator:
-            alias = None if kind == TOPIC else self._anycast_queues.get(address)
+            alias = None if kind == TOPIC else self._anycast_queue(address)
             return super().resolve(address, kind, grant) if alias is None else alias
         if not (address and name):
             raise Refusal(INVALID_FIELD, f"invalid name {address + separator + name!r}: expected address::queue")
         queue = self.queues.get(name)
         if queue is None:
+            if not (grant.may_bind and grant.sources(address)):
+                raise Refusal(UNAUTHORIZED_ACCESS, f"adding a queue to {address!r} needs may_bind and sources")
             create = self._create_anycast if kind == QUEUE else self._create_multicast
             return create(address, name, grant)
         topic = self._multicast_address(address)
-        is_anycast = name == address or self._anycast_queues.get(address) is queue
+        is_anycast = name == address or self._anycast_queue(address) is queue
         if not (is_anycast or self._is_bound(queue, topic.exchange, topic.key)):
             raise Refusal(NOT_FOUND, f"Queue: {name!r} does not exist for address {address!r}")
         return queue
 
-    def delete(self, queue: Queue) -> None:
-        super().delete(queue)
-        self._anycast_queues = {address: other for address, other in self._anycast_queues.items() if other is not queue}
+    def _anycast_binding(self, address: str) -> tuple[Exchange, str]:
+        exchange = self.exchanges.get("amq.direct")
+        assert exchange is not None
+        return exchange, f"{address}::"
+
+    def _anycast_queue(self, address: str) -> Queue | None:
+        exchange, key = self._anycast_binding(address)
+        return next((bound.queue for bound in exchange.table if bound.binding.key == key), None)
 
     def _multicast_address(self, address: str) -> Topic:
         return self._topic(address) or Topic(self.exchanges.topic, address)
 
     def _create_anycast(self, address: str, name: str, grant: Grant) -> Queue:
-        if address in self._anycast_queues or address in self.queues:
+        if self._anycast_queue(address) is not None or address in self.queues:
             raise self.emulation.unsupported(f"several anycast queues on one address ({address!r})")
-        queue = self._anycast_queues[address] = self._auto_create(name, grant)
-        return queue
+        return self._create_bound(name, *self._anycast_binding(address), grant)
 
     def _create_multicast(self, address: str, name: str, grant: Grant) -> Queue:
-        if not (grant.may_bind and grant.sources(address)):
-            raise Refusal(UNAUTHORIZED_ACCESS, f"adding a queue to {address!r} is not permitted (may_bind, sources)")
         topic = self._multicast_address(address)
         key = DEFAULT_KEYS[topic.exchange.type] if topic.key is None else topic.key
-        self._check_bindable(topic.exchange, key)
-        queue = self._auto_create(name, grant)
-        self._bind(queue, topic.exchange, key)
-        return queue
+        return self._create_bound(name, topic.exchange, key, grant)
 
-    def _auto_create(self, name: str, grant: Grant) -> Queue:
+    def _create_bound(self, name: str, exchange: Exchange, key: str, grant: Grant) -> Queue:
         # The link was authorised for the qualified name only, but the queue is also reachable by its own name.
         if not (grant.sources(name) or grant.targets(name)):
             raise Refusal(UNAUTHORIZED_ACCESS, f"creating the queue {name!r} is not permitted (sources, targets)")
+        self._check_bindable(exchange, key)
         queue = super().resolve(name, QUEUE, grant)
         if isinstance(queue, Topic):
             raise self.emulation.unsupported(f"a queue with the name of an exchange ({name!r})")
+        self._bind(queue, exchange, key)
         return queue

@@ -48,9 +48,9 @@ class EmulatedBroker(Broker):
     ) -> None:
         self._emulation = emulation
         self._parts = _PARTS.get(emulation.name, _Parts())
-        super().__init__(name, config, **options)
         self.connection_class = self._parts.connection
-        self.settlement = self._parts.settlement()
+        self.settlement_class = self._parts.settlement
+        super().__init__(name, config, **options)
 
     def _create_nodes(self) -> EmulatedNodes:
         return self._parts.nodes(self.config, self, self._emulation)

@@ -29,6 +29,7 @@ from jmsish.broker.management.interfaces import ManagedConnection
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import Topic
+from jmsish.broker.persistence.outgoing import StoredOutgoingLink
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
@@ -38,10 +39,12 @@ from jmsish.codec.message import Header, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.transactions import (
     RELEASED,
+    AmqpError,
     Modified,
     Rejected,
 )
 from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, REPLY_TO
 from jmsish.profiles.shared_access import SAS_TOKEN, WEB_TOKEN, expiry_of
@@ -141,10 +144,18 @@ class _PeekLockLink(OutgoingLink):
         self.link.send(payload, context=entry, tag=uuid4().bytes)
 
 
+class _StoredPeekLockLink(StoredOutgoingLink, _PeekLockLink):
+    """The same for a broker with a message store."""
+
+    __slots__ = ()
+
+
 class ServiceBusConnection(EmulatedConnection):
     """A connection to Service Bus. Sessions, deferral and entity management operations are refused."""
 
-    outgoing_link_class = _PeekLockLink
+    def __init__(self, broker: Broker, *arguments: Any) -> None:
+        super().__init__(broker, *arguments)
+        self.outgoing_link_class = _PeekLockLink if broker.store is None else _StoredPeekLockLink
 
     def request_node(self, address: str | None) -> ManagementNode | None:
         if address == _CBS:
@@ -175,9 +186,14 @@ class ServiceBusConnection(EmulatedConnection):
         return super().read_filters(requested)
 
     def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
-        messages = data_sections(delivery.payload) if delivery.message_format == _BATCH_FORMAT else []
-        if messages:
-            self._post_batch(handler, delivery, messages)
+        batch = data_sections(delivery.payload) if delivery.message_format == _BATCH_FORMAT else []
+        messages, queue = batch or [delivery.payload], handler.queue
+        reason = None if queue is None else queue.capacity_error(len(messages), sum(map(len, messages)))
+        if reason is not None:
+            # The SDK raises IndexError for a rejection that omits the optional info field.
+            handler.reject(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, reason, {}))
+        elif batch:
+            self._post_batch(handler, delivery, batch)
         else:
             handler.posted(delivery)
 
@@ -185,9 +201,6 @@ class ServiceBusConnection(EmulatedConnection):
         """Post the last message with the batch's delivery and the others pre-settled, so a failure closes the link."""
         for payload in messages:
             ReceivedMessage(payload).check()
-        size = sum(map(len, messages))
-        if handler.queue is not None and (reason := handler.queue.capacity_error(len(messages), size)):
-            raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
         delivery.message_format, delivery.payload = 0, messages[-1]
         for payload in messages[:-1]:
             part = copy(delivery)
@@ -198,11 +211,18 @@ class ServiceBusConnection(EmulatedConnection):
         handler.posted(delivery)
 
     def _on_outcome(self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool) -> None:
-        if not (isinstance(state, Modified) and state.undeliverable_here):
+        if isinstance(state, Modified) and state.undeliverable_here:
+            self._refuse_deferral(session, deliveries, settled)
+        elif isinstance(state, Rejected) and not settled:
+            # The outcome is echoed, and the SDK takes an error in the echo to mean that dead-lettering failed.
+            super()._on_outcome(session, deliveries, Rejected(None), settled)
+        else:
             super()._on_outcome(session, deliveries, state, settled)
-            return
+
+    def _refuse_deferral(self, session: EngineSession, deliveries: list[Delivery], settled: bool) -> None:
+        """Requeue the messages and report the error in the settlement, or else by closing the link."""
         error = self.emulation.unsupported("deferral (the outcome modified with undeliverable-here)").error
-        if not settled:  # The SDK waits for this settlement and raises the error in it.
+        if not settled:
             for delivery in deliveries:
                 session.disposition(delivery, Rejected(error), settled=True)
         super()._on_outcome(session, deliveries, RELEASED, True)

@@ -260,10 +260,10 @@ class IncomingLink:
             if memory.headroom < 0:
                 self._check_memory(target, delivery.payload)
         except ValueError as error:
-            self._refuse(delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
+            self.reject(delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
             return
         except Refusal as refusal:
-            self._refuse(delivery, refusal.error, released=isinstance(refusal, Unroutable) and refusal.released)
+            self.reject(delivery, refusal.error, released=isinstance(refusal, Unroutable) and refusal.released)
             return
         except GateClosed as closed:
             self._park(delivery, arrival, closed)
@@ -296,7 +296,7 @@ class IncomingLink:
         if self.over:
             self._link.session.forget(delivery)
         elif error is not None:
-            self._refuse(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, error))
+            self.reject(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, error))
         else:
             if not delivery.remote_settled:
                 self._answer(delivery, ACCEPTED)
@@ -387,7 +387,7 @@ class IncomingLink:
         """Handle a transfer that carries a delivery state. Only a transactional state is valid."""
         state = delivery.remote_state
         if not isinstance(state, TransactionalState):
-            self._refuse(delivery, _INVALID_STATE)
+            self.reject(delivery, _INVALID_STATE)
             return
         transaction = self._transaction_of(state, delivery)
         if transaction is not None:
@@ -428,7 +428,7 @@ class IncomingLink:
         if not delivery.settled:
             transaction.deliveries.append((delivery, outcome))
 
-    def _refuse(
+    def reject(
         self,
         delivery: Delivery,
         error: AmqpError,
@@ -467,12 +467,12 @@ class IncomingLink:
     def _refuse_format(self, delivery: Delivery) -> None:
         """Refuse a delivery that is empty or not in the standard message format."""
         description = f"message-format {delivery.message_format}" if delivery.message_format else "an empty delivery"
-        self._refuse(delivery, AmqpError(NOT_IMPLEMENTED, f"{description} is not supported"), allowed=False)
+        self.reject(delivery, AmqpError(NOT_IMPLEMENTED, f"{description} is not supported"), allowed=False)
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject an oversize message, if the sender can receive that outcome, and close the link.
 
-        The effect on a transaction is as in :meth:`_refuse`. An aborted delivery is not part of one.
+        The effect on a transaction is as in :meth:`reject`. An aborted delivery is not part of one.
         """
         if self._link.max_message_size == self.memory.limit:
             error = replace(error, description=f"{error.description}: limits.max_memory is {self.memory.limit} bytes")
@@ -498,13 +498,13 @@ class IncomingLink:
             try:
                 self._connection.broker.check_memory(len(delivery.payload), stored=False)
             except Refusal as rejection:
-                self._refuse(delivery, rejection.error)
+                self.reject(delivery, rejection.error)
                 return
         state = delivery.remote_state
         transaction = None
         if state is not None:
             if not isinstance(state, TransactionalState):
-                self._refuse(delivery, _INVALID_STATE)
+                self.reject(delivery, _INVALID_STATE)
                 return
             transaction = self._transaction_of(state, delivery)
             if transaction is None:
@@ -537,7 +537,7 @@ class IncomingLink:
         transaction = parked.transaction
         if not self.over:
             released = isinstance(rejection, Unroutable) and rejection.released
-            self._refuse(parked.delivery, rejection.error, released=released, transaction=transaction)
+            self.reject(parked.delivery, rejection.error, released=released, transaction=transaction)
         elif transaction is not None:
             transaction.fail(ROLLBACK, f"a message of the transaction was refused: {rejection.error}")
 

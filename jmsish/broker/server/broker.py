@@ -75,6 +75,7 @@ class Broker:
 
     high_water = HIGH_WATER
     connection_class: type[ServerConnection] = ServerConnection
+    settlement_class: type[Settlement] = Settlement
 
     def __init__(
         self,
@@ -99,7 +100,7 @@ class Broker:
         self.denials = Denials()
         self.log_limiter = LogRateLimiter()
         self.admission = Admission(self.config, self.denials)
-        self.settlement = Settlement()
+        self.settlement = self.settlement_class()
         self._connections: dict[ServerConnection, None] = {}
         self._containers: dict[str, list[ServerConnection]] = {}
         self._dirty: list[Queue] = []

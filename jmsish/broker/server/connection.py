@@ -152,7 +152,6 @@ class ServerConnection(BaseConnection):
 
     broker: Broker
     control_link_class: type[ControlLink] = ControlLink
-    outgoing_link_class: type[OutgoingLink] = OutgoingLink
 
     def __init__(self, broker: Broker, engine: Engine, number: int, identity: str | None, peer: str) -> None:
         super().__init__(engine, number, identity, peer)

@@ -35,6 +35,7 @@ NO_TRANSACTIONS = {*(f"redelivery-{number:03}" for number in range(1, 9)), "roll
 LACKING = {
     "rabbitmq": {*NO_TRANSACTIONS, "browse-001", "selector-text"},
     "rabbitmq-3": {*NO_TRANSACTIONS, "browse-001", "selector-text"},
+    "servicebus": {"browse-001", "selector-text"},
     "solace": NO_TRANSACTIONS,
 }
 
@@ -65,7 +66,7 @@ def test_a_program_for_rabbitmq_hears_early_what_it_cannot_do() -> None:
             message = session.create_consumer(jmsish.Queue("orders")).receive(timeout=30)
             assert message is not None and message.jms_destination == jmsish.Queue("orders")
             with pytest.raises(SendRejectedError, match="released"):
-                session.create_producer(jmsish.Queue("other")).send("m1")
+                session.create_producer().send("m1", destination=jmsish.Queue("other"))
 
 
 def test_without_the_early_word_the_broker_itself_says_no() -> None:

@@ -45,6 +45,23 @@ def test_only_activemq_commits_after_a_refused_presettled_send(profile):
         assert cases.commit_fails_after_refused_presettled_send(broker.url, Queue("missing")) == (profile != "activemq")
 
 
+@pytest.mark.parametrize(
+    ("profile", "target", "source"),
+    [
+        ("artemis", Topic("prices"), Topic("prices::audit")),
+        ("artemis", Queue("orders"), Queue("orders::audit")),
+        ("activemq", Topic("VirtualTopic.prices"), Queue("Consumer.A.VirtualTopic.prices")),
+    ],
+)
+def test_routing_survives_a_restart(tmp_path, profile, target, source):
+    with EmbeddedBroker(profile=profile, store=tmp_path) as broker, jmsish.connect(broker.url) as connection:
+        connection.create_session().create_consumer(source)
+    with EmbeddedBroker(profile=profile, store=tmp_path) as broker, jmsish.connect(broker.url) as connection:
+        session = connection.create_session()
+        session.create_producer(target).send("kept")
+        assert session.create_consumer(source).receive_no_wait().body == "kept"
+
+
 def test_quorum_queue():
     with EmbeddedBroker(profile="rabbitmq") as broker:
         cases.check_quorum_queue(broker.url, broker.declare_queue("orders").name)

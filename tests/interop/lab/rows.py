@@ -88,7 +88,7 @@ def message_types(server: Server) -> str:
     names = [name for name in UNCHANGED if name not in trip.refused]
     rejected = f"; rejected: {', '.join(trip.refused)}" if trip.refused else ""
     arrived = [name for name in names if name in trip.java]
-    outbound = {name for name in arrived if trip.java[name]["came"] == trip.sent[name]}
+    outbound = {name for name in arrived if trip.java[name]["received"] == trip.sent[name]}
     inbound = {name for name in arrived if name in trip.returned and trip.returned[name] == trip.java[name].get("sent")}
     changed = sorted(set(names) - (outbound & inbound))
     if not changed and SERIALISED in trip.returned:

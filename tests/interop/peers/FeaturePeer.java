@@ -1,5 +1,5 @@
-// Qpid JMS as a peer for what is more than queues: FeaturePeer URL SCENARIO... prints for each scenario one line of JSON with its
-// name and what it saw, bodies mostly. `features.py` does the same in Python; the expectations in `test_features.py` are for both.
+// Usage: FeaturePeer URL SCENARIO... Runs JMS feature scenarios with Qpid JMS and prints one line of JSON for each.
+// features.py has the same scenarios for jmsish, and test_features.py the expected results.
 
 import jakarta.jms.Connection;
 import jakarta.jms.Destination;
@@ -28,7 +28,7 @@ import java.util.UUID;
 import org.apache.qpid.jms.JmsConnectionFactory;
 
 public final class FeaturePeer {
-    private static final long PATIENCE = 10_000;
+    private static final long TIMEOUT = 10_000;
 
     private final String url;
     private final String unique = UUID.randomUUID().toString();
@@ -70,7 +70,7 @@ public final class FeaturePeer {
         return seen;
     }
 
-    // ------------------------------------------------------------------------------------------------ subscriptions
+    // --- subscriptions
 
     private void non_durable() throws JMSException {
         publish("a");
@@ -97,7 +97,7 @@ public final class FeaturePeer {
         own.unsubscribe("name");
         publish("d");
         consumer = own.createDurableConsumer(topic, "name");
-        see("anew", drain(consumer));
+        see("recreated", drain(consumer));
         consumer.close();
         own.unsubscribe("name");
     }
@@ -105,12 +105,12 @@ public final class FeaturePeer {
     private void durable_changed() throws JMSException {
         Session own = connect("client-" + unique).createSession();
         own.createDurableConsumer(topic, "name", "weight > 0", false).close();
-        publishWeighed(1, 2);
+        publishWeights(1, 2);
         MessageConsumer consumer = own.createDurableConsumer(topic, "name", "weight > 1", false);
-        publishWeighed(1, 3);
+        publishWeights(1, 3);
         see("other_selector", drain(consumer));
         consumer.close();
-        publishWeighed(4);
+        publishWeights(4);
         Topic other = own.createTopic(topic.getTopicName() + ".other");
         consumer = own.createDurableConsumer(other, "name", "weight > 1", false);
         see("other_topic", drain(consumer));
@@ -146,7 +146,7 @@ public final class FeaturePeer {
         see("left", drain(second));
         second.close();
         publish("f");
-        see("anew", drain(one.createSharedConsumer(topic, name)));
+        see("recreated", drain(one.createSharedConsumer(topic, name)));
     }
 
     private void shared_durable() throws JMSException {
@@ -174,7 +174,7 @@ public final class FeaturePeer {
         session1.unsubscribe(name);
         publish("g");
         again = session2.createSharedDurableConsumer(topic, name);
-        see("anew", drain(again));
+        see("recreated", drain(again));
         again.close();
         session1.unsubscribe(name);
     }
@@ -187,16 +187,16 @@ public final class FeaturePeer {
         see("received", drain(consumer));
     }
 
-    // ------------------------------------------------------------------------------------------------ selectors, browsers
+    // --- selectors, browsers
 
     private void selectors() throws JMSException {
-        fillWeighed(1, 11, 2, 12, 3);
+        fillWeights(1, 11, 2, 12, 3);
         MessageConsumer heavy = session.createConsumer(queue, "colour = 'red' AND weight > 10");
         see("heavy", drain(heavy));
         heavy.close();
         see("light", drain(session.createConsumer(queue)));
         MessageConsumer subscriber = session.createConsumer(topic, "weight BETWEEN 2 AND 3 OR colour LIKE 'bl_e'");
-        publishWeighed(1, 2, 3, 4);
+        publishWeights(1, 2, 3, 4);
         see("published", drain(subscriber));
         try {
             session.createConsumer(queue, "weight >");
@@ -206,14 +206,14 @@ public final class FeaturePeer {
     }
 
     private void browsers() throws JMSException {
-        fillWeighed(1, 11, 2, 12);
+        fillWeights(1, 11, 2, 12);
         see("heavy", browse(session.createBrowser(queue, "weight > 10")));
         see("all", browse(session.createBrowser(queue)));
         see("received", drain(session.createConsumer(queue)));
         see("after", browse(session.createBrowser(queue)));
     }
 
-    // ------------------------------------------------------------------------------------------------ temporary destinations
+    // --- temporary destinations
 
     private void temporary_queue() throws JMSException {
         TemporaryQueue own = session.createTemporaryQueue();
@@ -239,7 +239,7 @@ public final class FeaturePeer {
         see("consumed_when_gone", refused(() -> session.createConsumer(own)));
     }
 
-    // ------------------------------------------------------------------------------------------------ groups, delay
+    // --- groups, delay
 
     private void groups() throws JMSException {
         List<MessageConsumer> consumers = new ArrayList<>();
@@ -283,14 +283,14 @@ public final class FeaturePeer {
         producer.send(session.createTextMessage("now"));
         MessageConsumer consumer = session.createConsumer(queue);
         List<String> bodies = new ArrayList<>();
-        bodies.add(consumer.receive(PATIENCE).getBody(String.class));
-        Message late = consumer.receive(PATIENCE);
+        bodies.add(consumer.receive(TIMEOUT).getBody(String.class));
+        Message late = consumer.receive(TIMEOUT);
         see("early", System.currentTimeMillis() < late.getJMSDeliveryTime());
         bodies.add(late.getBody(String.class));
         see("received", bodies);
     }
 
-    // ------------------------------------------------------------------------------------------------ steps
+    // --- steps
 
     private interface Action {
         void run() throws JMSException;
@@ -323,15 +323,15 @@ public final class FeaturePeer {
         }
     }
 
-    private void publishWeighed(int... weights) throws JMSException {
-        sendWeighed(topic, weights);
+    private void publishWeights(int... weights) throws JMSException {
+        sendWeights(topic, weights);
     }
 
-    private void fillWeighed(int... weights) throws JMSException {
-        sendWeighed(queue, weights);
+    private void fillWeights(int... weights) throws JMSException {
+        sendWeights(queue, weights);
     }
 
-    private void sendWeighed(Destination destination, int... weights) throws JMSException {
+    private void sendWeights(Destination destination, int... weights) throws JMSException {
         try (MessageProducer producer = session.createProducer(destination)) {
             for (int weight : weights) {
                 Message message = session.createTextMessage("w" + weight);
@@ -344,7 +344,7 @@ public final class FeaturePeer {
 
     private static List<String> drain(MessageConsumer consumer) throws JMSException {
         List<String> bodies = new ArrayList<>();
-        // With credit outstanding Qpid JMS drains the link before it says that there is nothing.
+        // If it has credit outstanding, Qpid JMS drains the link before it returns null.
         for (Message message; (message = consumer.receiveNoWait()) != null;) {
             bodies.add(message.getBody(String.class));
         }
@@ -373,13 +373,13 @@ public final class FeaturePeer {
 
     private static String json(Object value) {
         if (value instanceof Map) {
-            StringJoiner shown = new StringJoiner(", ", "{", "}");
-            ((Map<?, ?>) value).forEach((name, item) -> shown.add(json(name) + ": " + json(item)));
-            return shown.toString();
+            StringJoiner description = new StringJoiner(", ", "{", "}");
+            ((Map<?, ?>) value).forEach((name, item) -> description.add(json(name) + ": " + json(item)));
+            return description.toString();
         } else if (value instanceof List) {
-            StringJoiner shown = new StringJoiner(", ", "[", "]");
-            ((List<?>) value).forEach(item -> shown.add(json(item)));
-            return shown.toString();
+            StringJoiner description = new StringJoiner(", ", "[", "]");
+            ((List<?>) value).forEach(item -> description.add(json(item)));
+            return description.toString();
         } else if (value instanceof String) {
             return "\"" + ((String) value).replace("\\", "\\\\").replace("\"", "\\\"").replaceAll("\\s", " ") + "\"";
         }

@@ -1,5 +1,5 @@
-// Qpid JMS as a peer: JmsPeer URL SCENARIO QUEUE prints one line of JSON with what it saw.
-// A message is shown as [body, count]; count is JMSXDeliveryCount - 1, which is the delivery-count on the wire.
+// Usage: JmsPeer URL SCENARIO QUEUE. Runs a scenario with Qpid JMS and prints the result as one line of JSON.
+// A message is [body, count], where count is the AMQP delivery-count (JMSXDeliveryCount - 1).
 
 import jakarta.jms.BytesMessage;
 import jakarta.jms.Connection;
@@ -19,8 +19,8 @@ import java.util.List;
 import org.apache.qpid.jms.JmsConnectionFactory;
 
 public final class JmsPeer {
-    private static final long PATIENCE = 10_000;
-    // What Qpid JMS calls its extension of the acknowledge modes, and the property that chooses the outcome.
+    private static final long TIMEOUT = 10_000;
+    // Qpid JMS extensions: the individual acknowledge mode, and the property that selects an outcome.
     private static final int INDIVIDUAL_ACKNOWLEDGE = 101;
     private static final String ACK_TYPE = "JMS_AMQP_ACK_TYPE";
     private static final int REJECTED = 2;
@@ -115,7 +115,7 @@ public final class JmsPeer {
         see("out_before", drain(plain, queueName + ".out"));
         session.commit();
         see("out_after", drain(plain, queueName + ".out"));
-        // Qpid JMS detaches first and says afterwards that what it had prefetched is released.
+        // Qpid JMS releases its prefetched messages only after the detach.
         consumer.close();
         see("left", drain(plain, queueName));
     }
@@ -144,7 +144,7 @@ public final class JmsPeer {
         message.writeBytes(data);
         Queue queue = session.createQueue(queueName);
         session.createProducer(queue).send(message);
-        byte[] back = session.createConsumer(queue).receive(PATIENCE).getBody(byte[].class);
+        byte[] back = session.createConsumer(queue).receive(TIMEOUT).getBody(byte[].class);
         seen.add("\"equal\": " + Arrays.equals(data, back));
     }
 
@@ -181,18 +181,18 @@ public final class JmsPeer {
         request.setJMSReplyTo(answers);
         client.createProducer(client.createQueue(queueName)).send(request);
         Session server = connection.createSession();
-        Message asked = server.createConsumer(server.createQueue(queueName)).receive(PATIENCE);
+        Message asked = server.createConsumer(server.createQueue(queueName)).receive(TIMEOUT);
         TextMessage answer = server.createTextMessage("answer to " + asked.getBody(String.class));
         answer.setJMSCorrelationID(asked.getJMSMessageID());
-        // A producer without a destination of its own: the anonymous relay.
+        // Uses the anonymous relay.
         server.createProducer(null).send(asked.getJMSReplyTo(), answer);
-        Message answered = client.createConsumer(answers).receive(PATIENCE);
+        Message answered = client.createConsumer(answers).receive(TIMEOUT);
         see("answered", Arrays.asList(answered));
         seen.add("\"correlated\": " + request.getJMSMessageID().equals(answered.getJMSCorrelationID()));
     }
 
-    // A session that ends with work undone. Qpid JMS rolls back, releases what is unread, and ends the session with credit
-    // outstanding: what the broker sends it again in that moment is lost in the End, under the default outcome it asked for.
+    // Closes a session with an open transaction. Qpid JMS rolls back, releases unread messages and ends the session
+    // with credit outstanding, so messages resent in the meantime get the link's default outcome.
     private void drop(Connection connection) throws JMSException {
         Session plain = connection.createSession();
         fill(plain, queueName, "m1", "m2", "m3");
@@ -213,9 +213,9 @@ public final class JmsPeer {
     private static List<Message> take(MessageConsumer consumer, int count) throws JMSException {
         List<Message> messages = new ArrayList<>();
         while (messages.size() < count) {
-            Message message = consumer.receive(PATIENCE);
+            Message message = consumer.receive(TIMEOUT);
             if (message == null) {
-                throw new IllegalStateException("only " + show(messages) + " came");
+                throw new IllegalStateException("received only " + describe(messages));
             }
             messages.add(message);
         }
@@ -225,7 +225,7 @@ public final class JmsPeer {
     private static List<Message> drain(Session session, String name) throws JMSException {
         List<Message> messages = new ArrayList<>();
         try (MessageConsumer consumer = session.createConsumer(session.createQueue(name))) {
-            // With credit outstanding Qpid JMS drains the link before it says that there is nothing.
+            // If it has credit outstanding, Qpid JMS drains the link before it returns null.
             for (Message message; (message = consumer.receiveNoWait()) != null;) {
                 messages.add(message);
             }
@@ -234,18 +234,18 @@ public final class JmsPeer {
     }
 
     private void see(String name, List<Message> messages) throws JMSException {
-        seen.add("\"" + name + "\": " + show(messages));
+        seen.add("\"" + name + "\": " + describe(messages));
     }
 
-    private static String show(List<Message> messages) throws JMSException {
-        List<String> shown = new ArrayList<>();
+    private static String describe(List<Message> messages) throws JMSException {
+        List<String> description = new ArrayList<>();
         for (Message message : messages) {
             int count = message.getIntProperty("JMSXDeliveryCount") - 1;
             if (message.getJMSRedelivered() != (count > 0)) {
                 throw new IllegalStateException("JMSRedelivered and JMSXDeliveryCount disagree on " + message);
             }
-            shown.add("[\"" + message.getBody(String.class) + "\", " + count + "]");
+            description.add("[\"" + message.getBody(String.class) + "\", " + count + "]");
         }
-        return "[" + String.join(", ", shown) + "]";
+        return "[" + String.join(", ", description) + "]";
     }
 }

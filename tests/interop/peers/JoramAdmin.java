@@ -1,5 +1,5 @@
-// What the JORAM conformance tests ask of a provider before and after each test, for Qpid JMS and any AMQP broker: names are
-// bound, nodes come into being when somebody attaches, and a deleted queue is emptied. The URL is the system property jmsish.url.
+// JORAM's administration interface for Qpid JMS and any AMQP broker that creates queues on demand. Creating a
+// destination only binds its JNDI name, and deleting a queue empties it. The URL is the system property jmsish.url.
 
 import java.util.Hashtable;
 import javax.jms.Connection;
@@ -64,7 +64,7 @@ public final class JoramAdmin implements Admin {
         try (Session session = connected().createSession(false, Session.AUTO_ACKNOWLEDGE);
                 MessageConsumer consumer = session.createConsumer(session.createQueue(name))) {
             while (consumer.receiveNoWait() != null) {
-                // Taken off and forgotten.
+                // Discard the message.
             }
         } catch (JMSException error) {
             throw new IllegalStateException(name + " cannot be emptied", error);
@@ -91,7 +91,7 @@ public final class JoramAdmin implements Admin {
         deleteConnectionFactory(name);
     }
 
-    // One for all tests: the process ends with them.
+    // Shared by all tests, and left open until the process exits.
     private static Connection connected() throws JMSException {
         if (connection == null) {
             connection = new JmsConnectionFactory("guest", "guest", URL).createConnection();

@@ -1,6 +1,6 @@
-// Qpid JMS as the far end of the matrix: MatrixPeer URL IN OUT receives from the queue IN until a message says that it is the
-// last, prints one line of JSON for each (the message as it came, and its own copy as it was sent), and sends the copy to OUT.
-// A value is shown as [class, value]: floating point numbers as the octets of a double, octets in hexadecimal.
+// Usage: MatrixPeer URL IN OUT. Receives from IN until the case "last" and sends a copy of each message to OUT.
+// Prints one line of JSON per message, describing it as received and its copy as sent.
+// A value is [class, value]. Bytes, and the bits of floating-point numbers widened to double, are in hexadecimal.
 
 import jakarta.jms.BytesMessage;
 import jakarta.jms.Connection;
@@ -33,10 +33,10 @@ import org.apache.qpid.proton.amqp.Decimal32;
 import org.apache.qpid.proton.amqp.Decimal64;
 
 public final class MatrixPeer {
-    private static final long PATIENCE = 30_000;
+    private static final long TIMEOUT = 30_000;
     private static final String CASE = "case";
     private static final String LAST = "last";
-    // How Qpid JMS is told, and tells, that an object is AMQP's and not serialised.
+    // The Qpid JMS property that selects AMQP encoding instead of Java serialisation.
     private static final String TYPED = "JMS_AMQP_TYPED_ENCODING";
 
     private final Session session;
@@ -58,85 +58,85 @@ public final class MatrixPeer {
     }
 
     private void answer(MessageConsumer consumer) throws JMSException {
-        for (Message came; (came = consumer.receive(PATIENCE)) != null;) {
-            String name = came.getStringProperty(CASE);
+        for (Message received; (received = consumer.receive(TIMEOUT)) != null;) {
+            String name = received.getStringProperty(CASE);
             if (name.equals(LAST)) {
                 return;
             }
             String line = "\"case\": " + text(name);
             try {
-                line += ", \"came\": " + show(came);
-                line += ", \"sent\": " + show(send(came));
+                line += ", \"received\": " + describe(received);
+                line += ", \"sent\": " + describe(send(received));
             } catch (JMSException | RuntimeException error) {
                 line += ", \"error\": " + text(error.toString());
             }
             System.out.println("{" + line + "}");
         }
-        throw new IllegalStateException("the last message did not come");
+        throw new IllegalStateException("the last message did not arrive");
     }
 
-    // ------------------------------------------------------------------------------------------------ the copy
+    // --- copying
 
-    private Message send(Message came) throws JMSException {
-        Message copy = copyOfBody(came);
-        for (Object name : Collections.list(came.getPropertyNames())) {
+    private Message send(Message received) throws JMSException {
+        Message copy = copyOfBody(received);
+        for (Object name : Collections.list(received.getPropertyNames())) {
             String property = (String) name;
             if (!property.equals("JMSXDeliveryCount") && !property.equals(TYPED)) {
-                copy.setObjectProperty(property, came.getObjectProperty(property));
+                copy.setObjectProperty(property, received.getObjectProperty(property));
             }
         }
-        // A message without a correlation id is answered as a request is.
-        String correlation = came.getJMSCorrelationID();
-        copy.setJMSCorrelationID(correlation == null ? came.getJMSMessageID() : correlation);
-        copy.setJMSReplyTo(came.getJMSReplyTo());
-        copy.setJMSType(came.getJMSType());
-        long left = came.getJMSExpiration() == 0 ? 0 : came.getJMSExpiration() - came.getJMSTimestamp();
-        long delay = came.getJMSDeliveryTime() - came.getJMSTimestamp();
+        // Treat a message without a correlation id as a request.
+        String correlation = received.getJMSCorrelationID();
+        copy.setJMSCorrelationID(correlation == null ? received.getJMSMessageID() : correlation);
+        copy.setJMSReplyTo(received.getJMSReplyTo());
+        copy.setJMSType(received.getJMSType());
+        long left = received.getJMSExpiration() == 0 ? 0 : received.getJMSExpiration() - received.getJMSTimestamp();
+        long delay = received.getJMSDeliveryTime() - received.getJMSTimestamp();
         producer.setDeliveryDelay(Math.max(delay, 0));
-        producer.send(copy, came.getJMSDeliveryMode(), came.getJMSPriority(), left);
+        producer.send(copy, received.getJMSDeliveryMode(), received.getJMSPriority(), left);
         return copy;
     }
 
-    private Message copyOfBody(Message came) throws JMSException {
-        if (came instanceof TextMessage) {
-            return session.createTextMessage(((TextMessage) came).getText());
-        } else if (came instanceof BytesMessage) {
+    private Message copyOfBody(Message received) throws JMSException {
+        if (received instanceof TextMessage) {
+            return session.createTextMessage(((TextMessage) received).getText());
+        } else if (received instanceof BytesMessage) {
             BytesMessage copy = session.createBytesMessage();
-            copy.writeBytes(octets((BytesMessage) came));
+            copy.writeBytes(data((BytesMessage) received));
             return copy;
-        } else if (came instanceof MapMessage) {
+        } else if (received instanceof MapMessage) {
             MapMessage copy = session.createMapMessage();
-            for (Object name : Collections.list(((MapMessage) came).getMapNames())) {
-                copy.setObject((String) name, ((MapMessage) came).getObject((String) name));
+            for (Object name : Collections.list(((MapMessage) received).getMapNames())) {
+                copy.setObject((String) name, ((MapMessage) received).getObject((String) name));
             }
             return copy;
-        } else if (came instanceof StreamMessage) {
+        } else if (received instanceof StreamMessage) {
             StreamMessage copy = session.createStreamMessage();
-            for (Object item : items((StreamMessage) came)) {
+            for (Object item : items((StreamMessage) received)) {
                 copy.writeObject(item);
             }
             return copy;
-        } else if (came instanceof ObjectMessage) {
+        } else if (received instanceof ObjectMessage) {
             ObjectMessage copy = session.createObjectMessage();
-            // The case that is about serialised objects has one, whatever came.
-            if (!came.getStringProperty(CASE).startsWith("serialised")) {
+            // The serialisation case always replies with a serialised object.
+            if (!received.getStringProperty(CASE).startsWith("serialised")) {
                 copy.setBooleanProperty(TYPED, true);
             }
-            Serializable object = ((ObjectMessage) came).getObject();
+            Serializable object = ((ObjectMessage) received).getObject();
             boolean taken = object == null || object instanceof String || object instanceof Map || object instanceof List;
-            // Qpid JMS reads any value of AMQP's, but writes others than these inside a list only.
+            // Qpid JMS reads any AMQP value, but can write the other types only inside a list.
             copy.setObject(taken ? object : new ArrayList<>(Collections.singletonList(object)));
             return copy;
         }
         return session.createMessage();
     }
 
-    private static byte[] octets(BytesMessage message) throws JMSException {
-        byte[] octets = new byte[(int) message.getBodyLength()];
+    private static byte[] data(BytesMessage message) throws JMSException {
+        byte[] data = new byte[(int) message.getBodyLength()];
         message.reset();
-        message.readBytes(octets);
+        message.readBytes(data);
         message.reset();
-        return octets;
+        return data;
     }
 
     private static List<Object> items(StreamMessage message) throws JMSException {
@@ -152,32 +152,32 @@ public final class MatrixPeer {
         }
     }
 
-    // ------------------------------------------------------------------------------------------------ what is shown
+    // --- describing
 
-    private static String show(Message message) throws JMSException {
-        StringJoiner shown = new StringJoiner(", ", "{", "}");
-        shown.add("\"type\": " + text(kind(message)));
-        shown.add("\"body\": " + body(message));
+    private static String describe(Message message) throws JMSException {
+        StringJoiner description = new StringJoiner(", ", "{", "}");
+        description.add("\"type\": " + text(kind(message)));
+        description.add("\"body\": " + body(message));
         Map<String, Object> properties = new TreeMap<>();
         for (Object name : Collections.list(message.getPropertyNames())) {
             properties.put((String) name, message.getObjectProperty((String) name));
         }
         properties.remove("JMSXDeliveryCount");
         properties.remove(TYPED);
-        shown.add("\"properties\": " + entries(properties));
-        shown.add("\"message_id\": " + text(message.getJMSMessageID()));
-        shown.add("\"correlation_id\": " + text(message.getJMSCorrelationID()));
-        shown.add("\"correlation_octets\": " + correlationOctets(message));
-        shown.add("\"reply_to\": " + destination(message.getJMSReplyTo()));
-        shown.add("\"destination\": " + destination(message.getJMSDestination()));
-        shown.add("\"delivery_mode\": " + message.getJMSDeliveryMode());
-        shown.add("\"priority\": " + message.getJMSPriority());
-        shown.add("\"jms_type\": " + text(message.getJMSType()));
-        shown.add("\"expiration\": " + message.getJMSExpiration());
-        shown.add("\"timestamp\": " + message.getJMSTimestamp());
-        shown.add("\"delivery_time\": " + message.getJMSDeliveryTime());
-        shown.add("\"redelivered\": " + message.getJMSRedelivered());
-        return shown.toString();
+        description.add("\"properties\": " + entries(properties));
+        description.add("\"message_id\": " + text(message.getJMSMessageID()));
+        description.add("\"correlation_id\": " + text(message.getJMSCorrelationID()));
+        description.add("\"correlation_bytes\": " + correlationBytes(message));
+        description.add("\"reply_to\": " + destination(message.getJMSReplyTo()));
+        description.add("\"destination\": " + destination(message.getJMSDestination()));
+        description.add("\"delivery_mode\": " + message.getJMSDeliveryMode());
+        description.add("\"priority\": " + message.getJMSPriority());
+        description.add("\"jms_type\": " + text(message.getJMSType()));
+        description.add("\"expiration\": " + message.getJMSExpiration());
+        description.add("\"timestamp\": " + message.getJMSTimestamp());
+        description.add("\"delivery_time\": " + message.getJMSDeliveryTime());
+        description.add("\"redelivered\": " + message.getJMSRedelivered());
+        return description.toString();
     }
 
     private static String kind(Message message) {
@@ -194,9 +194,9 @@ public final class MatrixPeer {
         if (message instanceof TextMessage) {
             return value(((TextMessage) message).getText());
         } else if (message instanceof BytesMessage) {
-            // One that has just been written is in its write-only state until it is reset.
+            // A newly written body is write-only until it is reset.
             ((BytesMessage) message).reset();
-            return value(octets((BytesMessage) message));
+            return value(data((BytesMessage) message));
         } else if (message instanceof MapMessage) {
             Map<String, Object> entries = new TreeMap<>();
             for (Object name : Collections.list(((MapMessage) message).getMapNames())) {
@@ -212,10 +212,10 @@ public final class MatrixPeer {
         return "null";
     }
 
-    private static String correlationOctets(Message message) {
+    private static String correlationBytes(Message message) {
         try {
-            byte[] octets = message.getJMSCorrelationIDAsBytes();
-            return octets == null ? "null" : text(hexadecimal(octets));
+            byte[] data = message.getJMSCorrelationIDAsBytes();
+            return data == null ? "null" : text(hexadecimal(data));
         } catch (JMSException error) {
             return "null";
         }
@@ -263,38 +263,38 @@ public final class MatrixPeer {
     }
 
     private static String entries(Map<?, ?> map) {
-        StringJoiner shown = new StringJoiner(", ", "{", "}");
+        StringJoiner description = new StringJoiner(", ", "{", "}");
         for (Map.Entry<?, ?> entry : map.entrySet()) {
-            shown.add(text(entry.getKey().toString()) + ": " + value(entry.getValue()));
+            description.add(text(entry.getKey().toString()) + ": " + value(entry.getValue()));
         }
-        return shown.toString();
+        return description.toString();
     }
 
     private static String list(List<?> items) {
-        StringJoiner shown = new StringJoiner(", ", "[", "]");
+        StringJoiner description = new StringJoiner(", ", "[", "]");
         for (Object item : items) {
-            shown.add(value(item));
+            description.add(value(item));
         }
-        return shown.toString();
+        return description.toString();
     }
 
-    private static String hexadecimal(byte[] octets) {
-        StringBuilder shown = new StringBuilder();
-        for (byte octet : octets) {
-            shown.append(String.format("%02x", octet));
+    private static String hexadecimal(byte[] data) {
+        StringBuilder description = new StringBuilder();
+        for (byte b : data) {
+            description.append(String.format("%02x", b));
         }
-        return shown.toString();
+        return description.toString();
     }
 
     private static String text(String value) {
         if (value == null) {
             return "null";
         }
-        StringBuilder shown = new StringBuilder("\"");
+        StringBuilder description = new StringBuilder("\"");
         for (char unit : value.toCharArray()) {
             boolean plain = unit >= ' ' && unit <= '~' && unit != '"' && unit != '\\';
-            shown.append(plain ? String.valueOf(unit) : String.format("\\u%04x", (int) unit));
+            description.append(plain ? String.valueOf(unit) : String.format("\\u%04x", (int) unit));
         }
-        return shown.append('"').toString();
+        return description.append('"').toString();
     }
 }

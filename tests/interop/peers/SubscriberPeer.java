@@ -1,10 +1,10 @@
-// Qpid JMS as a subscriber: SubscriberPeer URL reads commands, one a line, fields between tabs, and answers each with one line.
+// Usage: SubscriberPeer URL. Reads one tab-separated command per line and runs it with Qpid JMS.
 //
-//   take         client id or -, kind, topic, name, selector or -, how many at least     the bodies between commas
+//   take         client id or -, kind, topic, name, selector or -, minimum count (returns comma-separated bodies)
 //   unsubscribe  client id or -, name
 //   publish      client id or -, topic, body, colour
 //
-// An answer begins with `ok` or with `error` and the class of the exception.
+// Each response is a line starting with "ok", or with "error" and the exception class.
 
 import jakarta.jms.Connection;
 import jakarta.jms.Message;
@@ -70,7 +70,7 @@ public final class SubscriberPeer {
         }
         List<String> bodies = new ArrayList<>();
         while (true) {
-            // What is there is waited for: not every broker has it at hand at once.
+            // Wait for the expected messages, which some brokers make available with a delay.
             Message message = bodies.size() < count ? consumer.receive(30000) : consumer.receiveNoWait();
             if (message == null) {
                 break;

@@ -1,7 +1,6 @@
-"""Proton's BlockingConnection as a peer: `proton_blocking.py URL SCENARIO QUEUE`.
+"""Run a scenario with Proton's BlockingConnection, which has no transactions. Arguments: URL, scenario, queue.
 
-Prints one line of JSON with what it saw; a message is shown as [body, count], where count is the delivery-count of its
-header. BlockingConnection knows no transactions.
+Prints the result as one line of JSON, in which a message is [body, delivery-count].
 """
 
 from __future__ import annotations
@@ -14,49 +13,49 @@ from proton import UNDESCRIBED, Array, Data, Delivery, Endpoint, Message, symbol
 from proton.reactor import LinkOption
 from proton.utils import BlockingConnection, BlockingReceiver
 
-PATIENCE = 10.0
+TIMEOUT = 30.0
 
 
 class QueueNode(LinkOption):
-    """Says `queue` at both ends, for brokers which know topics of the same name."""
+    """Sets the `queue` capability, which distinguishes a queue from a topic of the same name."""
 
     def apply(self, link: Any) -> None:
         node = link.target if link.is_sender else link.source
         node.capabilities.put_object(Array(UNDESCRIBED, Data.SYMBOL, symbol("queue")))
 
 
-def show(messages: list[Message]) -> list[list[Any]]:
+def describe(messages: list[Message]) -> list[list[Any]]:
     return [[message.body, message.delivery_count] for message in messages]
 
 
 def fill(connection: BlockingConnection, queue: str, bodies: list[Any]) -> list[str]:
     sender = connection.create_sender(queue, options=QueueNode())
-    deliveries = [sender.send(Message(body, durable=True), timeout=PATIENCE) for body in bodies]
+    deliveries = [sender.send(Message(body, durable=True), timeout=TIMEOUT) for body in bodies]
     sender.close()
     return ["accepted" if delivery.remote_state == Delivery.ACCEPTED else "other" for delivery in deliveries]
 
 
-def receiver_of(connection: BlockingConnection, queue: str, credit: int) -> BlockingReceiver:
+def open_receiver(connection: BlockingConnection, queue: str, credit: int) -> BlockingReceiver:
     return connection.create_receiver(queue, credit=credit, options=QueueNode())
 
 
-def rest(connection: BlockingConnection, receiver: BlockingReceiver) -> list[Message]:
-    """Everything there is: credit, drain, and the sender's word that no more comes."""
+def drain_link(connection: BlockingConnection, receiver: BlockingReceiver) -> list[Message]:
+    """Drain the link and return all available messages."""
     receiver.link.drain(100)
-    connection.wait(lambda: not (receiver.link.draining() or receiver.link.queued), timeout=PATIENCE, msg="draining")
+    connection.wait(lambda: not (receiver.link.draining() or receiver.link.queued), timeout=TIMEOUT, msg="draining")
     messages = []
     while receiver.fetcher.has_message:
-        messages.append(receiver.receive(timeout=PATIENCE))
+        messages.append(receiver.receive(timeout=TIMEOUT))
     return messages
 
 
-def empty(connection: BlockingConnection, queue: str) -> list[list[Any]]:
-    receiver = receiver_of(connection, queue, 0)
-    messages = rest(connection, receiver)
+def drain_queue(connection: BlockingConnection, queue: str) -> list[list[Any]]:
+    receiver = open_receiver(connection, queue, 0)
+    messages = drain_link(connection, receiver)
     for _ in messages:
         receiver.accept()
     receiver.close()
-    return show(messages)
+    return describe(messages)
 
 
 def send(connection: BlockingConnection, queue: str) -> dict[str, Any]:
@@ -64,47 +63,47 @@ def send(connection: BlockingConnection, queue: str) -> dict[str, Any]:
 
 
 def receive(connection: BlockingConnection, queue: str) -> dict[str, Any]:
-    return {"received": empty(connection, queue)}
+    return {"received": drain_queue(connection, queue)}
 
 
 def outcomes(connection: BlockingConnection, queue: str) -> dict[str, Any]:
     fill(connection, queue, ["m1", "m2", "m3", "m4"])
-    receiver = receiver_of(connection, queue, 10)
-    first = [receiver.receive(timeout=PATIENCE) for _ in range(4)]
+    receiver = open_receiver(connection, queue, 10)
+    first = [receiver.receive(timeout=TIMEOUT) for _ in range(4)]
     receiver.reject()
     receiver.release(delivered=False)
-    # Left alone, proton's MODIFIED says delivery-failed = false.
+    # Proton's MODIFIED defaults to delivery-failed = false.
     receiver.fetcher.unsettled[0].local.failed = True
     receiver.settle(Delivery.MODIFIED)
     receiver.fetcher.unsettled[0].local.failed = True
     receiver.fetcher.unsettled[0].local.undeliverable = True
     receiver.settle(Delivery.MODIFIED)
-    again = [receiver.receive(timeout=PATIENCE) for _ in range(2)]
+    again = [receiver.receive(timeout=TIMEOUT) for _ in range(2)]
     receiver.accept()
     receiver.accept()
-    extra = rest(connection, receiver)
-    elsewhere = BlockingConnection(connection.url, timeout=PATIENCE)
-    other = empty(elsewhere, queue)
+    extra = drain_link(connection, receiver)
+    elsewhere = BlockingConnection(connection.url, timeout=TIMEOUT)
+    other = drain_queue(elsewhere, queue)
     elsewhere.close()
-    return {"first": show(first), "again": show(again), "extra": show(extra), "elsewhere": other}
+    return {"first": describe(first), "again": describe(again), "extra": describe(extra), "elsewhere": other}
 
 
 def large(connection: BlockingConnection, queue: str) -> dict[str, Any]:
     data = bytes(i % 251 for i in range(1 << 20))
     fill(connection, queue, [data])
-    receiver = receiver_of(connection, queue, 1)
-    body = receiver.receive(timeout=PATIENCE).body
+    receiver = open_receiver(connection, queue, 1)
+    body = receiver.receive(timeout=TIMEOUT).body
     receiver.accept()
     return {"equal": bytes(body) == data}
 
 
 def main() -> None:
     url, scenario, queue = sys.argv[1:]
-    connection = BlockingConnection(url, timeout=PATIENCE, allowed_mechs="PLAIN" if "@" in url else "ANONYMOUS")
-    seen = {"send": send, "receive": receive, "outcomes": outcomes, "large": large}[scenario](connection, queue)
+    connection = BlockingConnection(url, timeout=TIMEOUT, allowed_mechs="PLAIN" if "@" in url else "ANONYMOUS")
+    result = {"send": send, "receive": receive, "outcomes": outcomes, "large": large}[scenario](connection, queue)
     assert connection.conn.state & Endpoint.REMOTE_ACTIVE
     connection.close()
-    print(json.dumps(seen))
+    print(json.dumps(result))
 
 
 if __name__ == "__main__":

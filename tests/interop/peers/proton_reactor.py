@@ -1,8 +1,7 @@
-"""Proton's MessagingHandler and reactor.Transaction as a peer: `proton_reactor.py URL SCENARIO QUEUE`.
+"""Run a scenario with Proton's reactor and its transactions. Arguments: URL, scenario, queue.
 
-Prints one line of JSON with what it saw; a message is shown as [body, count], where count is the delivery-count of its
-header. A scenario is a generator which yields what it waits for: a function that is asked again after each event of the
-reactor.
+Prints the result as one line of JSON, in which a message is [body, delivery-count]. A scenario is a generator that
+yields conditions. Each is checked after every reactor event until it holds.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ Script = Generator[Callable[[], bool], None, Any]
 
 
 class QueueNode(LinkOption):
-    """Says `queue` at both ends, for brokers which know topics of the same name."""
+    """Sets the `queue` capability, which distinguishes a queue from a topic of the same name."""
 
     def apply(self, link: Any) -> None:
         node = link.target if link.is_sender else link.source
@@ -34,7 +33,7 @@ class Peer(TransactionalClientHandler):
         super().__init__(prefetch=0, auto_accept=False, peer_close_is_error=True)
         self.url, self.queue = url, queue
         self.script: Script = getattr(self, scenario)()
-        self.seen: dict[str, Any] = {}
+        self.result: dict[str, Any] = {}
         self.error: str | None = None
         self.inbox: dict[str, list[tuple[Message, Delivery]]] = {}
         self.transaction: Any = None
@@ -53,7 +52,7 @@ class Peer(TransactionalClientHandler):
 
     def on_transaction_declared(self, event: Any) -> None:
         self.transaction = event.transaction
-        # A view on memory that proton uses again.
+        # The id is a view of a buffer that Proton reuses.
         self.transaction.id = bytes(self.transaction.id)
         self.step()
 
@@ -98,10 +97,10 @@ class Peer(TransactionalClientHandler):
             while self.error is None and self.condition():
                 self.condition = self.script.send(None)
         except StopIteration as stop:
-            self.seen, self.condition = stop.value, lambda: False
+            self.result, self.condition = stop.value, lambda: False
             self.connection.close()
 
-    # -- verbs -------------------------------------------------------------------------------------------------------
+    # -- steps
 
     def connect(self) -> Any:
         mechanism = "PLAIN" if "@" in self.url else "ANONYMOUS"
@@ -120,7 +119,7 @@ class Peer(TransactionalClientHandler):
         return ["accepted" if delivery.remote_state == Delivery.ACCEPTED else "other" for delivery in deliveries]
 
     def receiver(self, queue: str, connection: Any = None) -> Any:
-        # A name of its own: proton calls all links to one address alike.
+        # Proton would give all links to one address the same name.
         name = f"receiver-{len(self.inbox)}"
         receiver = self.container.create_receiver(connection or self.connection, queue, name=name, options=QueueNode())
         self.inbox[receiver.name] = []
@@ -133,22 +132,22 @@ class Peer(TransactionalClientHandler):
         del inbox[:count]
         return taken
 
-    def rest(self, receiver: Any) -> Script:
-        """Everything there is: credit, drain, and the sender's word that no more comes."""
+    def drain_link(self, receiver: Any) -> Script:
+        """Drain the link and return all available messages."""
         receiver.drain(100)
-        # Proton takes in a whole read before its handlers see the first event of it.
+        # Proton processes a whole read before it dispatches the first event.
         yield lambda: not (receiver.draining() or receiver.queued)
         taken = self.inbox[receiver.name][:]
         self.inbox[receiver.name].clear()
         return taken
 
-    def empty(self, queue: str, connection: Any = None) -> Script:
+    def drain_queue(self, queue: str, connection: Any = None) -> Script:
         receiver = self.receiver(queue, connection)
-        taken = yield from self.rest(receiver)
+        taken = yield from self.drain_link(receiver)
         for _, delivery in taken:
             self.accept(delivery)
         receiver.close()
-        return show(taken)
+        return describe(taken)
 
     def begin(self, settle_before_discharge: bool) -> Script:
         self.container.declare_transaction(self.connection, self, settle_before_discharge)
@@ -166,7 +165,7 @@ class Peer(TransactionalClientHandler):
         return {"outcomes": (yield from self.fill(self.queue, ["m1", "m2", "m3"]))}
 
     def receive(self) -> Script:
-        return {"received": (yield from self.empty(self.queue))}
+        return {"received": (yield from self.drain_queue(self.queue))}
 
     def outcomes(self) -> Script:
         yield from self.fill(self.queue, ["m1", "m2", "m3", "m4"])
@@ -176,21 +175,21 @@ class Peer(TransactionalClientHandler):
         bad, back, failed, elsewhere = (delivery for _, delivery in first)
         self.reject(bad)
         self.release(back, delivered=False)
-        # Left alone, proton's MODIFIED says delivery-failed = false.
+        # Proton's MODIFIED defaults to delivery-failed = false.
         failed.local.failed = elsewhere.local.failed = elsewhere.local.undeliverable = True
         self.settle(failed, Delivery.MODIFIED)
         self.settle(elsewhere, Delivery.MODIFIED)
         # Proton writes flows before dispositions; a round trip keeps this credit behind them.
-        yield from self.empty(self.queue + ".none")
+        yield from self.drain_queue(self.queue + ".none")
         receiver.flow(6)
         again = yield from self.take(receiver, 2)
         for _, delivery in again:
             self.accept(delivery)
-        extra = yield from self.rest(receiver)
+        extra = yield from self.drain_link(receiver)
         connection = self.connect()
-        other = yield from self.empty(self.queue, connection)
+        other = yield from self.drain_queue(self.queue, connection)
         connection.close()
-        return {"first": show(first), "again": show(again), "extra": show(extra), "elsewhere": other}
+        return {"first": describe(first), "again": describe(again), "extra": describe(extra), "elsewhere": other}
 
     def commit(self) -> Script:
         yield from self.fill(self.queue, ["m1", "m2", "m3", "m4"])
@@ -201,19 +200,19 @@ class Peer(TransactionalClientHandler):
         for _, delivery in prefetched[:2]:
             transaction.accept(delivery)
         yield from self.fill(self.queue + ".out", ["a", "b"], transaction)
-        before = yield from self.empty(self.queue + ".out")
+        before = yield from self.drain_queue(self.queue + ".out")
         yield from self.discharge(transaction, False)
-        after = yield from self.empty(self.queue + ".out")
+        after = yield from self.drain_queue(self.queue + ".out")
         for _, delivery in prefetched[2:]:
             self.release(delivery, delivered=False)
-        left = yield from self.empty(self.queue)
-        return {"received": show(prefetched[:2]), "out_before": before, "out_after": after, "left": left}
+        left = yield from self.drain_queue(self.queue)
+        return {"received": describe(prefetched[:2]), "out_before": before, "out_after": after, "left": left}
 
     def rollback(self) -> Script:
         return (yield from self._rollback(settle_before_discharge=True))
 
     def rollback_unsettled(self) -> Script:
-        """As proton does it when left alone: retired unsettled, and released by the client after the discharge."""
+        """Use Proton's default: retire the deliveries unsettled and release them after the discharge."""
         return (yield from self._rollback(settle_before_discharge=False))
 
     def _rollback(self, settle_before_discharge: bool) -> Script:
@@ -232,9 +231,9 @@ class Peer(TransactionalClientHandler):
         again = yield from self.take(receiver, 5)
         for _, delivery in again:
             self.accept(delivery)
-        out = yield from self.empty(self.queue + ".out")
-        left = yield from self.empty(self.queue)
-        return {"received": show(prefetched[:2]), "again": show(again), "out": out, "left": left}
+        out = yield from self.drain_queue(self.queue + ".out")
+        left = yield from self.drain_queue(self.queue)
+        return {"received": describe(prefetched[:2]), "again": describe(again), "out": out, "left": left}
 
     def large(self) -> Script:
         data = bytes(i % 251 for i in range(1 << 20))
@@ -246,16 +245,16 @@ class Peer(TransactionalClientHandler):
         return {"equal": bytes(message.body) == data}
 
 
-def show(taken: list[tuple[Message, Delivery]]) -> list[list[Any]]:
+def describe(taken: list[tuple[Message, Delivery]]) -> list[list[Any]]:
     return [[message.body, message.delivery_count] for message, _ in taken]
 
 
 def main() -> None:
     peer = Peer(*sys.argv[1:])
     Container(peer).run()
-    if peer.error is not None or not peer.seen:
+    if peer.error is not None or not peer.result:
         sys.exit(f"proton_reactor: {peer.error or 'the scenario did not end'}")
-    print(json.dumps(peer.seen))
+    print(json.dumps(peer.result))
 
 
 if __name__ == "__main__":

@@ -1,28 +1,28 @@
-// rhea as a peer: node rhea_peer.js URL SCENARIO QUEUE prints one line of JSON with what it saw.
-// A message is shown as [body, count]; count is the delivery-count of its header.
+// Usage: node rhea_peer.js URL SCENARIO QUEUE. Runs a scenario with rhea and prints the result as one line of JSON.
+// A message is [body, delivery-count].
 //
-// rhea speaks AMQP 1.0 without knowing transactions, but lets its user say everything that the standard needs for them:
-// a target of any type, described values, and the state of a delivery.
+// rhea has no transaction API, so this file builds one from a coordinator target, described values and
+// delivery states.
 'use strict';
 
 const rhea = require('rhea');
 const { types, message: codec } = rhea;
 
 const COORDINATOR = 0x30, DECLARE = 0x31, DISCHARGE = 0x32, DECLARED = 0x33, TRANSACTIONAL_STATE = 0x34;
-const STATE_OF_TRANSFER = 7; // its place in the list of the performative's fields
+const STATE_OF_TRANSFER = 7; // the index of the state field in the transfer performative
 
 const described = (code, ...fields) => types.described(types.wrap_ulong(code), types.wrap_list(fields));
-const show = (contexts) => contexts.map((c) => [c.message.body, c.message.delivery_count || 0]);
+const describe = (contexts) => contexts.map((c) => [c.message.body, c.message.delivery_count || 0]);
 const once = (emitter, name) => new Promise((resolve) => emitter.once(name, resolve));
 
 const turn = () => new Promise((resolve) => setImmediate(resolve));
 
-// `queue` tells brokers which know both that an anycast node is meant.
+// The `queue` capability distinguishes a queue from a topic of the same name.
 const node = (address) => ({ address, capabilities: ['queue'] });
 
 function connect(url) {
     const { hostname, port, username, password } = new URL(url);
-    // Without a name rhea goes in as ANONYMOUS, with one and a password as PLAIN.
+    // rhea uses PLAIN if it has a user name and password, otherwise ANONYMOUS.
     const credentials = username ? { username, password } : { username: 'anyone' };
     const container = rhea.create_container();
     const place = url.startsWith('amqpws')
@@ -58,7 +58,7 @@ async function openSender(session, address) {
     return sender;
 }
 
-/** Sends one message and waits for the outcome, which is its result. */
+/** Sends one message and resolves to its outcome. */
 async function send(sender, body, state) {
     const delivery = sender.send({ durable: true, body });
     if (state) sender.session.transfer_states.set(delivery.id, state);
@@ -73,7 +73,7 @@ async function send(sender, body, state) {
     return delivery.remote_state;
 }
 
-/** A receiver that never accepts by itself and has no more credit than it is given. */
+/** Opens a receiver with manual credit and manual settlement. */
 async function openReceiver(session, address) {
     const receiver = session.open_receiver({ source: node(address), credit_window: 0, autoaccept: false });
     receiver.inbox = [];
@@ -87,7 +87,7 @@ async function take(receiver, count) {
     return receiver.inbox.splice(0, count);
 }
 
-/** Everything there is: credit, drain, and the sender's word that no more comes. */
+/** Drains the link and resolves to all available messages. */
 async function rest(receiver) {
     receiver.add_credit(100);
     receiver.drain_credit();
@@ -102,7 +102,7 @@ async function empty(session, address) {
     contexts.forEach((c) => c.delivery.accept());
     receiver.close();
     await once(receiver, 'receiver_close');
-    return show(contexts);
+    return describe(contexts);
 }
 
 async function fill(session, address, bodies) {
@@ -123,7 +123,7 @@ class Transaction {
         const state = await transaction.control(described(DECLARE));
         if (Number(state.descriptor.value) !== DECLARED) throw new Error('not declared: ' + JSON.stringify(state));
         transaction.id = state.value[0].value;
-        // rhea has no argument for the state of a transfer, so it is put in where the session hands its frames over.
+        // rhea cannot set the state of a transfer, so patch it into the outgoing frames.
         const output = session.output;
         session.output = function (frame, payload) {
             const state = frame.delivery_id !== undefined && this.transfer_states.get(Number(frame.delivery_id));
@@ -147,11 +147,11 @@ class Transaction {
     }
 
     async control(body) {
-        // An amqp-value section around a described list; rhea's own encoder would put one descriptor in place of the other.
+        // Encode the amqp-value section by hand, because rhea would replace the list's descriptor.
         const writer = new types.Writer();
         writer.write(body);
         const delivery = this.link.send(Buffer.concat([Buffer.from([0x00, 0x53, 0x77]), writer.toBuffer()]), undefined, 0);
-        // rhea does not know the outcome `declared`, says so on standard error, and hands it over as it came.
+        // rhea warns about the unknown outcome `declared` and passes it on undecoded.
         while (!delivery.remote_settled) await once(this.link, 'settled');
         return delivery.remote_state;
     }
@@ -180,7 +180,7 @@ const scenarios = {
         ];
         for (const [i, outcome] of outcomes.entries()) {
             outcome(first[i].delivery);
-            // rhea merges neighbours settled in one turn of its loop into one range, whatever their states are.
+            // rhea merges adjacent deliveries settled in the same tick into one range, even if their states differ.
             await turn();
         }
         const again = await take(receiver, 2);
@@ -189,7 +189,7 @@ const scenarios = {
         const elsewhere = await connect(url);
         const other = await empty(openSession(elsewhere), queue);
         await close(elsewhere);
-        return { first: show(first), again: show(again), extra: show(extra), elsewhere: other };
+        return { first: describe(first), again: describe(again), extra: describe(extra), elsewhere: other };
     },
 
     async commit(connection, queue) {
@@ -206,7 +206,7 @@ const scenarios = {
         await transaction.discharge(false);
         const after = await empty(session, queue + '.out');
         for (const c of prefetched.slice(2)) { c.delivery.release(); await turn(); }
-        return { received: show(prefetched.slice(0, 2)), out_before: before, out_after: after, left: await empty(session, queue) };
+        return { received: describe(prefetched.slice(0, 2)), out_before: before, out_after: after, left: await empty(session, queue) };
     },
 
     async rollback(connection, queue) {
@@ -224,7 +224,7 @@ const scenarios = {
         receiver.add_credit(5);
         const again = await take(receiver, 5);
         again.forEach((c) => c.delivery.accept());
-        return { received: show(prefetched.slice(0, 2)), again: show(again), out: await empty(session, queue + '.out'), left: await empty(session, queue) };
+        return { received: describe(prefetched.slice(0, 2)), again: describe(again), out: await empty(session, queue + '.out'), left: await empty(session, queue) };
     },
 
     async large(connection, queue) {

@@ -1,5 +1,5 @@
-// A server of AMQP over WebSocket that is not ours: node rhea_websocket_server.js prints its port, then whatever is sent to
-// an address goes to who receives from it, in order.
+// A minimal AMQP-over-WebSocket server built on rhea. Prints its port, then forwards the messages sent to each
+// address to its receiver, in order.
 'use strict';
 
 const rhea = require('rhea');

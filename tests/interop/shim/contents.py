@@ -1,4 +1,4 @@
-"""Large bodies that sender and receiver can each make for themselves, out of a seed."""
+"""Large bodies that sender and receiver both generate from a seed."""
 
 from __future__ import annotations
 
@@ -7,43 +7,43 @@ from typing import Any
 from jmsish.types import Array, Described, Symbol
 
 _STRING = 0xB1
-_TEXT = bytes(32 + octet % 95 for octet in range(256))
+_TEXT = bytes(32 + byte % 95 for byte in range(256))
 
 
-def octets(seed: int, size: int) -> bytes:
-    """Octets of the linear congruential generator that the interop test prescribes."""
+def random_bytes(seed: int, size: int) -> bytes:
+    """Generate bytes with the linear congruential generator that the interoperability test prescribes."""
     state = seed & 0x7FFFFFFF
-    made = bytearray(size)
-    for place in range(size):
+    data = bytearray(size)
+    for index in range(size):
         state = (state * 1103515245 + 12345) & 0x7FFFFFFF
-        made[place] = state >> 16 & 0xFF
-    return bytes(made)
+        data[index] = state >> 16 & 0xFF
+    return bytes(data)
 
 
 def text(seed: int, size: int) -> str:
-    """The same as printable characters."""
-    return octets(seed, size).translate(_TEXT).decode("ascii")
+    """Generate printable text."""
+    return random_bytes(seed, size).translate(_TEXT).decode("ascii")
 
 
 def items(seed: int, count: int, size: int) -> list[str]:
-    """A text in `count` pieces of `size` characters."""
+    """Generate `count` strings of `size` characters."""
     whole = text(seed, count * size)
     return [whole[start : start + size] for start in range(0, count * size, size)]
 
 
-def body(kind: str, pieces: list[str]) -> Any:
-    """The collection of that kind that holds the pieces."""
+def body(kind: str, elements: list[str]) -> Any:
+    """Wrap the strings in the given kind of collection."""
     if kind == "array":
-        return Array(pieces, _STRING)
+        return Array(elements, _STRING)
     if kind == "map":
-        return {f"key_{number:04d}": piece for number, piece in enumerate(pieces)}
+        return {f"key_{number:04d}": element for number, element in enumerate(elements)}
     if kind == "described":
-        return Described(Symbol("test.large.described"), pieces)
-    return pieces
+        return Described(Symbol("test.large.described"), elements)
+    return elements
 
 
-def pieces_of(kind: str, value: Any) -> list[Any]:
-    """What a collection holds, in order."""
+def elements_of(kind: str, value: Any) -> list[Any]:
+    """Return the elements of a collection in order."""
     if kind == "map":
         return [value.get(f"key_{number:04d}") for number in range(len(value))]
     if kind == "described" and isinstance(value, Described):
@@ -52,8 +52,8 @@ def pieces_of(kind: str, value: Any) -> list[Any]:
 
 
 def first_difference(one: Any, other: Any) -> int | None:
-    """The first place where two sequences differ; None if they are equal."""
+    """Return the index of the first difference, or None if the sequences are equal."""
     if one == other:
         return None
     pairs = zip(one, other, strict=False)
-    return next((place for place, (left, right) in enumerate(pairs) if left != right), min(len(one), len(other)))
+    return next((index for index, (left, right) in enumerate(pairs) if left != right), min(len(one), len(other)))

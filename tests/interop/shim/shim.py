@@ -1,7 +1,7 @@
-"""jmsish for the Apache Qpid interoperability test: `shim.py send|receive --broker URL --queue NAME …`.
+"""The jmsish shim for the Apache Qpid interoperability test: `shim.py send|receive --broker URL --queue NAME …`.
 
-With `--jms-mode` everything goes through the public API. Without it a message is bare AMQP, without the annotations of
-the JMS mapping: that is no business of the public API, so its octets are made here and given to the producer's core.
+With `--jms-mode` it uses only the public API. Otherwise it sends plain AMQP messages without JMS annotations. The
+public API cannot do that, so the shim encodes them and passes them to the producer's internals.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from jmsish.message.fields import AMQP_VALUE
 from jmsish.types import Byte, ULong
 
 Json = dict[str, Any]
-PATIENCE = 30.0
+TIMEOUT = 30.0
 COLLECTIONS = ("list", "array", "map", "described")
 MESSAGE_TYPE, REPLY_TO_TYPE = "x-opt-jms-msg-type", "x-opt-jms-reply-to"
 BYTES = 3
-"""The type of a message, by number."""
+"""The value of x-opt-jms-msg-type for a bytes message."""
 
 
 # ---------------------------------------------------------------------------------------------------- sending
@@ -39,14 +39,14 @@ def correlation_of(header: Json) -> Any:
 
 
 def send_bare(producer: jmsish.MessageProducer, arguments: argparse.Namespace, value: Any, index: int) -> None:
-    headers, wanted = arguments.headers, arguments.message_header
+    headers, requested = arguments.headers, arguments.message_header
     reply_to = headers.get("JMSReplyTo")
-    octets = encode_message(
+    data = encode_message(
         header=Header(
-            durable=wanted.get("durable", False),
-            priority=int(wanted.get("priority", 4)),
-            ttl=wanted.get("ttl"),
-            first_acquirer=wanted.get("first_acquirer", False),
+            durable=requested.get("durable", False),
+            priority=int(requested.get("priority", 4)),
+            ttl=requested.get("ttl"),
+            first_acquirer=requested.get("first_acquirer", False),
         ),
         annotations=reply_to and {REPLY_TO_TYPE: Byte(reply_to["type"] == "topic")},
         properties=(
@@ -60,18 +60,18 @@ def send_bare(producer: jmsish.MessageProducer, arguments: argparse.Namespace, v
         application_properties=properties_of(arguments),
         body=(AMQP_VALUE, value),
     )
-    post(producer, octets)
+    post(producer, data)
 
 
-def post(producer: Any, octets: bytes) -> None:
-    """What `producer.send` does with a message once it has its octets."""
+def post(producer: Any, data: bytes) -> None:
+    """Send an encoded message and wait for its outcome."""
     core, driver = producer._core, producer._session._driver
     outcome: Future[Any] = Future()
-    if not driver.step(core.post, octets, outcome):
-        driver.run(core.send(octets, outcome))
-    refused = error_for_outcome(driver.wait(outcome, core.session.connection.send_deadline()))
-    if refused is not None:
-        raise refused
+    if not driver.step(core.post, data, outcome):
+        driver.run(core.send(data, outcome))
+    error = error_for_outcome(driver.wait(outcome, core.session.connection.send_deadline()))
+    if error is not None:
+        raise error
 
 
 def message_of(session: jmsish.Session, kind: str, value: Any) -> jmsish.Message:
@@ -87,7 +87,7 @@ def message_of(session: jmsish.Session, kind: str, value: Any) -> jmsish.Message
 
 
 def send_jms(producer: jmsish.MessageProducer, message: jmsish.Message, arguments: argparse.Namespace) -> None:
-    headers, wanted = arguments.headers, arguments.message_header
+    headers, requested = arguments.headers, arguments.message_header
     if "JMSCorrelationID" in headers:
         correlation = correlation_of(headers["JMSCorrelationID"])
         if isinstance(correlation, bytes):
@@ -100,17 +100,17 @@ def send_jms(producer: jmsish.MessageProducer, message: jmsish.Message, argument
     if "JMSType" in headers:
         message.jms_type = headers["JMSType"]["value"]
     message.properties.update(properties_of(arguments))
-    durable = wanted.get("durable", True)
+    durable = requested.get("durable", True)
     producer.send(
         message,
         delivery_mode=jmsish.DeliveryMode.PERSISTENT if durable else jmsish.DeliveryMode.NON_PERSISTENT,
-        priority=int(wanted.get("priority", 4)),
-        time_to_live=wanted.get("ttl", 0) / 1000,
+        priority=int(requested.get("priority", 4)),
+        time_to_live=requested.get("ttl", 0) / 1000,
     )
 
 
 def properties_of(arguments: argparse.Namespace) -> Json:
-    return {name: typed.property_of(it["type"], it["value"]) for name, it in arguments.properties.items()}
+    return {name: typed.property_of(item["type"], item["value"]) for name, item in arguments.properties.items()}
 
 
 def send(session: jmsish.Session, producer: jmsish.MessageProducer, arguments: argparse.Namespace) -> Json:
@@ -130,7 +130,7 @@ def send(session: jmsish.Session, producer: jmsish.MessageProducer, arguments: a
 
 
 def send_large(session: jmsish.Session, producer: jmsish.MessageProducer, arguments: argparse.Namespace) -> Json:
-    kind, value = arguments.large_content, made(arguments)
+    kind, value = arguments.large_content, large_body(arguments)
     if arguments.jms_mode and kind not in ("array", "described"):
         send_jms(producer, message_of(session, kind, value), arguments)
     else:
@@ -140,12 +140,12 @@ def send_large(session: jmsish.Session, producer: jmsish.MessageProducer, argume
     return {"sent": True, "size": arguments.size}
 
 
-def made(arguments: argparse.Namespace) -> Any:
-    """The large body that the arguments ask for."""
+def large_body(arguments: argparse.Namespace) -> Any:
+    """Generate the large body described by the arguments."""
     kind, seed = arguments.large_content, arguments.seed
     if kind in COLLECTIONS:
         return contents.body(kind, contents.items(seed, arguments.elements, arguments.element_size))
-    return (contents.octets if kind == "binary" else contents.text)(seed, arguments.size)
+    return (contents.random_bytes if kind == "binary" else contents.text)(seed, arguments.size)
 
 
 # ---------------------------------------------------------------------------------------------------- receiving
@@ -153,35 +153,35 @@ def made(arguments: argparse.Namespace) -> Any:
 
 def messages_from(consumer: jmsish.MessageConsumer, count: int, timeout: float) -> list[jmsish.Message]:
     messages: list[jmsish.Message] = []
-    end = time.monotonic() + timeout
+    deadline = time.monotonic() + timeout
     while len(messages) < count:
-        message = consumer.receive(timeout=max(end - time.monotonic(), 0))
+        message = consumer.receive(timeout=max(deadline - time.monotonic(), 0))
         if message is None:
             break
         messages.append(message)
     return messages
 
 
-def shown(message: jmsish.Message, place: int) -> Json:
-    name, written = body_of(message)
-    found = {"index": index_of(message, place), "type": name, "value": written}
-    for key, part in (("headers", headers_of(message)), ("properties", shown_properties(message))):
+def describe(message: jmsish.Message, position: int) -> Json:
+    name, json_value = body_of(message)
+    result = {"index": index_of(message, position), "type": name, "value": json_value}
+    for key, part in (("headers", headers_of(message)), ("properties", describe_properties(message))):
         if part:
-            found[key] = part
-    found["message_header"] = message_header(message)
-    return found
+            result[key] = part
+    result["message_header"] = message_header(message)
+    return result
 
 
-def index_of(message: jmsish.Message, place: int) -> int:
+def index_of(message: jmsish.Message, position: int) -> int:
     encoded = (message.jms_message_id or "").rpartition(":")[2]
-    return int(encoded) if message.jms_message_id == f"ID:AMQP_ULONG:{encoded}" else place
+    return int(encoded) if message.jms_message_id == f"ID:AMQP_ULONG:{encoded}" else position
 
 
 def body_of(message: jmsish.Message) -> typed.Pair:
-    """Type and value; of a map or a stream message, those of its first item."""
+    """Return the type and value of the body, or of the first item of a map or stream message."""
     assert message._source is not None
     if not message._source.body_section():
-        # To JMS a message without a body is a bytes message, if nothing is said about it.
+        # JMS would report an unannotated message without a body as a bytes message.
         return ["bytes", ""] if message.annotations.get(MESSAGE_TYPE) == BYTES else ["null", None]
     body = message.body
     if MESSAGE_TYPE not in message.annotations or isinstance(message, jmsish.ObjectMessage):
@@ -197,27 +197,29 @@ def body_of(message: jmsish.Message) -> typed.Pair:
 
 
 def headers_of(message: jmsish.Message) -> Json:
-    found: Json = {}
+    result: Json = {}
     correlation = message.jms_correlation_id
     if correlation is not None and correlation.startswith("ID:AMQP_BINARY:"):
-        octets = message.jms_correlation_id_bytes or b""
-        found["JMSCorrelationID"] = {"type": "bytes", "value": octets.hex()}
+        data = message.jms_correlation_id_bytes or b""
+        result["JMSCorrelationID"] = {"type": "bytes", "value": data.hex()}
     elif correlation is not None:
-        found["JMSCorrelationID"] = correlation
+        result["JMSCorrelationID"] = correlation
     if reply_to := message.jms_reply_to:
-        found["JMSReplyTo"] = {"type": "topic" if reply_to.is_topic else "queue", "value": reply_to.name}
+        result["JMSReplyTo"] = {"type": "topic" if reply_to.is_topic else "queue", "value": reply_to.name}
     if message.jms_type is not None:
-        found["JMSType"] = message.jms_type
-    return found
+        result["JMSType"] = message.jms_type
+    return result
 
 
-def shown_properties(message: jmsish.Message) -> Json:
-    pairs = {name: typed.property_pair_of(it) for name, it in message.properties.items() if not name.startswith("JMSX")}
-    return {name: {"type": kind, "value": written} for name, (kind, written) in pairs.items()}
+def describe_properties(message: jmsish.Message) -> Json:
+    pairs = {
+        name: typed.property_pair_of(item) for name, item in message.properties.items() if not name.startswith("JMSX")
+    }
+    return {name: {"type": kind, "value": json_value} for name, (kind, json_value) in pairs.items()}
 
 
 def message_header(message: jmsish.Message) -> Json:
-    """The header section; what JMS has no word for is read from what came."""
+    """Describe the header section, including the fields that JMS does not expose."""
     assert message._source is not None
     header = message._source.prefix.header
     return {
@@ -231,32 +233,32 @@ def message_header(message: jmsish.Message) -> Json:
 
 def receive(consumer: jmsish.MessageConsumer, arguments: argparse.Namespace) -> Json:
     messages = messages_from(consumer, arguments.count, arguments.timeout)
-    found = [shown(message, place) for place, message in enumerate(messages)]
-    return {"messages": found, "stats": {"received": len(found)}}
+    result = [describe(message, position) for position, message in enumerate(messages)]
+    return {"messages": result, "stats": {"received": len(result)}}
 
 
 def receive_large(consumer: jmsish.MessageConsumer, arguments: argparse.Namespace) -> Json:
     messages = messages_from(consumer, 1, arguments.timeout)
     if not messages:
-        return {"match": False, "error": "no message came"}
-    kind, body, expected = arguments.large_content, messages[0].body, made(arguments)
+        return {"match": False, "error": "no message received"}
+    kind, body, expected = arguments.large_content, messages[0].body, large_body(arguments)
     if kind not in COLLECTIONS:
-        place = contents.first_difference(body, expected)
-        found = {"match": place is None, "size": len(body), "expected_size": len(expected)}
-        return found if place is None else {**found, "first_mismatch_offset": place}
-    pieces, wanted = contents.pieces_of(kind, body), contents.pieces_of(kind, expected)
-    place = contents.first_difference(pieces, wanted)
-    found = {"match": place is None, "elements": len(pieces), "element_size": arguments.element_size}
-    if place is not None and place < min(len(pieces), len(wanted)):
-        found["first_mismatch_element"] = place
-        found["first_mismatch_offset"] = contents.first_difference(pieces[place], wanted[place])
-    return found
+        position = contents.first_difference(body, expected)
+        result = {"match": position is None, "size": len(body), "expected_size": len(expected)}
+        return result if position is None else {**result, "first_mismatch_offset": position}
+    elements, requested = contents.elements_of(kind, body), contents.elements_of(kind, expected)
+    position = contents.first_difference(elements, requested)
+    result = {"match": position is None, "elements": len(elements), "element_size": arguments.element_size}
+    if position is not None and position < min(len(elements), len(requested)):
+        result["first_mismatch_element"] = position
+        result["first_mismatch_offset"] = contents.first_difference(elements[position], requested[position])
+    return result
 
 
 # ---------------------------------------------------------------------------------------------------- command line
 
 
-def parse(line: list[str]) -> argparse.Namespace:
+def parse(argv: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     sending, receiving = commands.add_parser("send"), commands.add_parser("receive")
@@ -273,25 +275,25 @@ def parse(line: list[str]) -> argparse.Namespace:
     for name in ("--headers", "--properties", "--message-header"):
         sending.add_argument(name, type=json.loads, default={})
     receiving.add_argument("--count", type=int, default=1)
-    receiving.add_argument("--timeout", type=float, default=PATIENCE)
-    return parser.parse_args(line)
+    receiving.add_argument("--timeout", type=float, default=TIMEOUT)
+    return parser.parse_args(argv)
 
 
-def main(line: list[str]) -> int:
-    arguments = parse(line)
+def main(argv: list[str]) -> int:
+    arguments = parse(argv)
     url = arguments.broker if "://" in arguments.broker else f"amqp://{arguments.broker}"
-    with jmsish.connect(url, send_timeout=PATIENCE) as connection:
+    with jmsish.connect(url, send_timeout=TIMEOUT) as connection:
         session = connection.create_session()
         queue = session.create_queue(arguments.queue)
         if arguments.command == "send":
             producer = session.create_producer(queue)
             producer.disable_message_id = True
-            found = (send_large if arguments.large_content else send)(session, producer, arguments)
+            result = (send_large if arguments.large_content else send)(session, producer, arguments)
         else:
             consumer = session.create_consumer(queue, prefetch=arguments.count)
-            found = (receive_large if arguments.large_content else receive)(consumer, arguments)
-    print(json.dumps(found))
-    return 0 if found.get("match", True) else 1
+            result = (receive_large if arguments.large_content else receive)(consumer, arguments)
+    print(json.dumps(result))
+    return 0 if result.get("match", True) else 1
 
 
 if __name__ == "__main__":

@@ -1,3 +1,3 @@
 #!/bin/sh
-# JMSISH_PYTHON is a Python that has jmsish, where python3 is not one.
+# Set JMSISH_PYTHON if jmsish is not installed for python3.
 exec "${JMSISH_PYTHON:-python3}" "$(dirname "$0")/shim.py" "$@"

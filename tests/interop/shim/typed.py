@@ -1,7 +1,7 @@
-"""Values of AMQP as the interop test writes them in JSON: a pair of the name of a type and what stands for the value.
+"""Convert between AMQP values and the interoperability test's JSON form, a [type name, value] pair.
 
-Floating point numbers and decimals are written as their bits in hexadecimal, octets in hexadecimal, characters as code
-points. A list is a list of such pairs, a map a list of pairs of them, an array one name and what stands for the items.
+Bytes and the bits of floats and decimals are hexadecimal, and characters are code points. Lists and maps contain
+pairs; an array has one type name for all its elements.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ from jmsish.types import (
 
 Pair = list[Any]
 
-# ---------------------------------------------------------------------------------------------------- what is sent
+# JSON to AMQP
 
 
-def _whole(kind: Callable[[int], Any]) -> Callable[[Any], Any]:
+def _integer(kind: Callable[[int], Any]) -> Callable[[Any], Any]:
     return lambda text: kind(int(text, 0) if isinstance(text, str) else text)
 
 
 def _bits(text: Any, size: int) -> bytes:
     number = int(text, 16) if isinstance(text, str) else text
-    octets: bytes = number.to_bytes(size, "big")
-    return octets
+    data: bytes = number.to_bytes(size, "big")
+    return data
 
 
 def _character(text: Any) -> Char:
@@ -58,21 +58,21 @@ def _character(text: Any) -> Char:
 _SCALARS: dict[str, Callable[[Any], Any]] = {
     "null": lambda text: None,
     "boolean": lambda text: text if isinstance(text, bool) else text == "True",
-    "ubyte": _whole(UByte),
-    "ushort": _whole(UShort),
-    "uint": _whole(UInt),
-    "ulong": _whole(ULong),
-    "byte": _whole(Byte),
-    "short": _whole(Short),
-    "int": _whole(Int),
-    "long": _whole(Long),
+    "ubyte": _integer(UByte),
+    "ushort": _integer(UShort),
+    "uint": _integer(UInt),
+    "ulong": _integer(ULong),
+    "byte": _integer(Byte),
+    "short": _integer(Short),
+    "int": _integer(Int),
+    "long": _integer(Long),
     "float": lambda text: Float(struct.unpack(">f", _bits(text, 4))[0]),
     "double": lambda text: Double(struct.unpack(">d", _bits(text, 8))[0]),
     "decimal32": lambda text: Decimal32(_bits(text, 4)),
     "decimal64": lambda text: Decimal64(_bits(text, 8)),
     "decimal128": lambda text: Decimal128(_bits(text, 16)),
     "char": _character,
-    "timestamp": _whole(Timestamp),
+    "timestamp": _integer(Timestamp),
     "uuid": UUID,
     "binary": bytes.fromhex,
     "string": str,
@@ -88,29 +88,29 @@ _CODES = {
 """The format code of the elements of an array, by their type."""
 
 
-def value_of(name: str, written: Any) -> Any:
-    """The value of the type `name` that `written` stands for."""
+def value_of(name: str, json_value: Any) -> Any:
+    """Convert a JSON value to the AMQP type `name`."""
     if name == "list":
-        return [value_of(*item) for item in written]
+        return [value_of(*item) for item in json_value]
     if name == "map":
-        return {value_of(*key): value_of(*item) for key, item in written}
+        return {value_of(*key): value_of(*item) for key, item in json_value}
     if name == "array":
-        element = written["element_type"]
-        return Array([value_of(element, item) for item in written.get("elements", ())], _CODES[element])
+        element = json_value["element_type"]
+        return Array([value_of(element, item) for item in json_value.get("elements", ())], _CODES[element])
     if name == "described":
-        return Described(value_of(*written["descriptor"]), value_of(*written["value"]))
-    return _SCALARS[name](written)
+        return Described(value_of(*json_value["descriptor"]), value_of(*json_value["value"]))
+    return _SCALARS[name](json_value)
 
 
-def property_of(name: str, written: Any) -> Any:
-    """The same for a property, whose whole numbers are written as bits too, negative ones as two's complement."""
+def property_of(name: str, json_value: Any) -> Any:
+    """Convert a property value. Its integers may be hexadecimal in two's complement."""
     width = {"byte": 1, "short": 2, "int": 4, "long": 8}.get(name)
-    if width is not None and isinstance(written, str) and not written.startswith("-"):
-        written = int.from_bytes(_bits(written, width), "big", signed=True)
-    return value_of(name, written)
+    if width is not None and isinstance(json_value, str) and not json_value.startswith("-"):
+        json_value = int.from_bytes(_bits(json_value, width), "big", signed=True)
+    return value_of(name, json_value)
 
 
-# ---------------------------------------------------------------------------------------------------- what was received
+# AMQP to JSON
 
 _NAMES: dict[type, str] = {
     type(None): "null",
@@ -143,7 +143,7 @@ _NAMES: dict[type, str] = {
 }
 
 _ELEMENTS = {code: name for name, code in _CODES.items()}
-# The same types in their shorter and special forms.
+# The compact encodings of the same types.
 _ELEMENTS |= {
     0x41: "boolean", 0x42: "boolean", 0x43: "uint", 0x52: "uint", 0x44: "ulong", 0x53: "ulong", 0x54: "int",
     0x55: "long", 0xA0: "binary", 0xA1: "string", 0xA3: "symbol", 0x45: "list", 0xC0: "list", 0xC1: "map",
@@ -152,7 +152,7 @@ _ELEMENTS |= {
 
 
 def pair_of(value: Any) -> Pair:
-    """The name of the type of a value, and what stands for it."""
+    """Convert an AMQP value to a [type name, JSON value] pair."""
     name = _NAMES[type(value)]
     if name == "list":
         return [name, [pair_of(item) for item in value]]
@@ -183,9 +183,9 @@ def _scalar(name: str, value: Any) -> Any:
 
 
 def property_pair_of(value: Any) -> Pair:
-    """The same for a property: whole numbers as bits, in the width of their type."""
-    name, written = pair_of(value)
+    """Convert a property value, writing integers in fixed-width hexadecimal."""
+    name, json_value = pair_of(value)
     width = {"byte": 1, "short": 2, "int": 4, "long": 8}.get(name)
     if width is not None:
-        written = "0x" + int(written).to_bytes(width, "big", signed=True).hex()
-    return [name, written]
+        json_value = "0x" + int(json_value).to_bytes(width, "big", signed=True).hex()
+    return [name, json_value]
