@@ -1,9 +1,7 @@
-"""``python -m tests.fuzz``: the fuzzers, for longer than a test may take.
+"""Run the fuzzers for longer than the test suite does.
 
-``conversations`` plays mutated conversations with a broker in memory, ``sockets`` some over TCP, ``brokers`` lets our
-client meet mutated answers, ``parsers`` feeds octets to one parser after the other (``guided.py`` does so by atheris),
-``replay`` does again what a find has written down. A find is told at once, made small, and written into ``--finds``;
-the status is 1 then.
+Findings are printed as they occur and saved in the folder given by --finds. The exit status is 1 if there are any.
+For coverage-guided fuzzing of the parsers, see tests.fuzz.guided.
 """
 
 from __future__ import annotations
@@ -14,98 +12,106 @@ import logging
 import sys
 import traceback
 from pathlib import Path
-from time import monotonic, process_time
 
-from tests.fuzz.arena import where
-from tests.fuzz.blind import feed
-from tests.fuzz.campaign import Campaign, Report, replayed
-from tests.fuzz.hostile import meet
+from wall_seconds import monotonic, process_time
+
+from tests.fuzz.arena import signature_of
+from tests.fuzz.campaign import Campaign, Report, replay_steps
+from tests.fuzz.client import fuzz_client
 from tests.fuzz.parsers import TARGETS
 from tests.fuzz.sockets import campaign
 from tests.fuzz.transcript import load
+from tests.fuzz.unguided import feed
 
 
-def summary(report: Report, work: float, time: float) -> dict[str, object]:
-    """The figures of a campaign."""
-    times, alone = sorted(report.times), sorted(report.alone)
+def summary(report: Report, cpu_seconds: float, wall_seconds: float) -> dict[str, object]:
+    """Summarise a campaign for the JSON report."""
+    times, baseline = sorted(report.times), sorted(report.baseline)
 
-    def at(values: list[float], share: float) -> float:
-        return round(values[min(int(len(values) * share), len(values) - 1)] * 1e6) if values else 0
+    def percentile(values: list[float], fraction: float) -> float:
+        return round(values[min(int(len(values) * fraction), len(values) - 1)] * 1e6) if values else 0
 
     return {
         "conversations": report.conversations,
-        "octets sent": report.octets,
-        "seconds of work": round(work),
-        "seconds": round(time),
-        "conversations a second of work": round(report.conversations / work) if work else 0,
-        "finds": dict(report.finds),
-        "memory (conversations, octets, objects)": report.memory,
+        "bytes sent": report.bytes_sent,
+        "CPU seconds": round(cpu_seconds),
+        "seconds": round(wall_seconds),
+        "conversations per CPU second": round(report.conversations / cpu_seconds) if cpu_seconds else 0,
+        "findings": dict(report.findings),
+        "memory (conversations, bytes, objects)": report.memory,
         "longest step (ms)": round(report.longest * 1000, 1),
-        "client's turn, alone: median, 99 % (µs)": [at(alone, 0.5), at(alone, 0.99)],
-        "client's turn, attacked: median, 99 %, longest (µs)": [at(times, 0.5), at(times, 0.99), at(times, 1)],
+        "bystander round, baseline: median, 99 % (µs)": [percentile(baseline, 0.5), percentile(baseline, 0.99)],
+        "bystander round, fuzzing: median, 99 %, longest (µs)": [
+            percentile(times, 0.5),
+            percentile(times, 0.99),
+            percentile(times, 1),
+        ],
         "how conversations ended": dict(report.ended.most_common()),
     }
 
 
 def conversations(arguments: argparse.Namespace) -> int:
-    began, worked = monotonic(), process_time()
+    started, cpu_started = monotonic(), process_time()
     campaign = Campaign(arguments.seed, arguments.finds)
-    told = 0
+    last_saved = 0
 
-    def tell(report: Report) -> None:
-        nonlocal told
-        if report.conversations >= told + 10_000:
-            told = report.conversations
+    def on_progress(report: Report) -> None:
+        nonlocal last_saved
+        if report.conversations >= last_saved + 10_000:
+            last_saved = report.conversations
             save(report)
 
     def save(report: Report) -> dict[str, object]:
-        figures = summary(report, process_time() - worked, monotonic() - began)
+        figures = summary(report, process_time() - cpu_started, monotonic() - started)
         if arguments.report is not None:
             arguments.report.write_text(json.dumps(figures, indent=1, ensure_ascii=False) + "\n")
         return figures
 
-    report = campaign.run(arguments.number, tell)
+    report = campaign.run(arguments.number, on_progress)
     print(json.dumps(save(report), indent=1, ensure_ascii=False))
-    return 1 if report.finds else 0
+    return 1 if report.findings else 0
 
 
 def parsers(arguments: argparse.Namespace) -> int:
     found = 0
     for name in arguments.targets or TARGETS:
-        began = process_time()
-        places = feed(name, arguments.number, arguments.seed, arguments.finds)
-        print(f"{name}: {arguments.number} inputs, {process_time() - began:.1f} s, {len(places)} finds", flush=True)
-        for place in places:
-            print(f"  {place}")
-        found += len(places)
+        started = process_time()
+        signatures = feed(name, arguments.number, arguments.seed, arguments.finds)
+        print(
+            f"{name}: {arguments.number} inputs, {process_time() - started:.1f} s, {len(signatures)} findings",
+            flush=True,
+        )
+        for signature in signatures:
+            print(f"  {signature}")
+        found += len(signatures)
     return 1 if found else 0
 
 
 def brokers(arguments: argparse.Namespace) -> int:
-    places: dict[str, int] = {}
+    signatures: dict[str, int] = {}
 
     def found(number: int, error: BaseException) -> None:
-        if where(error) not in places:
-            print(f"FOUND in meeting {number} of seed {arguments.seed}: {where(error)}", flush=True)
+        if signature_of(error) not in signatures:
+            print(f"FOUND in run {number} of seed {arguments.seed}: {signature_of(error)}", flush=True)
             traceback.print_exception(error)
-        places[where(error)] = number
+        signatures[signature_of(error)] = number
 
-    print(dict(meet(arguments.number, arguments.seed, found).most_common()))
-    return 1 if places else 0
+    print(dict(fuzz_client(arguments.number, arguments.seed, found).most_common()))
+    return 1 if signatures else 0
 
 
 def sockets(arguments: argparse.Namespace) -> int:
-    faults = campaign(arguments.number, arguments.seed)
-    print(f"{arguments.number} conversations over TCP, {len(faults)} faults", *faults, sep="\n")
-    return 1 if faults else 0
+    errors = campaign(arguments.number, arguments.seed)
+    print(f"{arguments.number} conversations over TCP, {len(errors)} errors", *errors, sep="\n")
+    return 1 if errors else 0
 
 
 def replay(arguments: argparse.Namespace) -> int:
     found = 0
     for path in arguments.files:
-        place = replayed(load(path))
-        print(f"{path}: {place or 'nothing is found any more'}")
-        found += place is not None
+        signature = replay_steps(load(path))
+        print(f"{path}: {signature or 'passes'}")
+        found += signature is not None
     return 1 if found else 0
 
 
@@ -115,22 +121,22 @@ def main() -> int:
     command = commands.add_parser("conversations", help="mutated conversations with a broker in memory")
     command.add_argument("--number", type=int, default=100_000)
     command.add_argument("--seed", type=int, default=0)
-    command.add_argument("--report", type=Path, help="a file for the figures, written again and again")
-    command.add_argument("--finds", type=Path, help="a folder for what was found")
+    command.add_argument("--report", type=Path, help="JSON file for statistics, updated periodically")
+    command.add_argument("--finds", type=Path, help="folder in which to save failing inputs")
     command.set_defaults(run=conversations)
-    command = commands.add_parser("parsers", help="spoiled octets for each parser; for a guided search see guided.py")
-    command.add_argument("targets", nargs="*", metavar="target", help=f"some of {', '.join(TARGETS)}; else all")
+    command = commands.add_parser("parsers", help="corrupted input for each parser")
+    command.add_argument("targets", nargs="*", metavar="target", help=f"any of {', '.join(TARGETS)} (default: all)")
     command.add_argument("--number", type=int, default=20_000)
     command.add_argument("--seed", type=int, default=0)
-    command.add_argument("--finds", type=Path, help="a folder for what was found")
+    command.add_argument("--finds", type=Path, help="folder in which to save failing inputs")
     command.set_defaults(run=parsers)
     for name, run, number in (("brokers", brokers, 10_000), ("sockets", sockets, 2_000)):
-        text = "our client and changed answers" if run is brokers else "mutated conversations over TCP"
+        text = "the client against mutated broker responses" if run is brokers else "mutated conversations over TCP"
         command = commands.add_parser(name, help=text)
         command.add_argument("--number", type=int, default=number)
         command.add_argument("--seed", type=int, default=0)
         command.set_defaults(run=run)
-    command = commands.add_parser("replay", help="what a find has written down")
+    command = commands.add_parser("replay", help="replay saved findings")
     command.add_argument("files", type=Path, nargs="+")
     command.set_defaults(run=replay)
     arguments = parser.parse_args()

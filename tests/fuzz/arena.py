@@ -1,9 +1,7 @@
-"""A broker in memory that anybody may attack, a well-behaved client beside them, and what must hold whatever they do.
+"""An in-memory broker with fuzzed connections and one well-behaved client.
 
-Nothing here waits, and nothing depends on a clock or on chance: the ids that the broker makes up are counted, so the
-same steps have the same effect. A :class:`Find` is what must not be: an exception out of the broker, an error that it
-calls internal, work without end, something that stays when all attackers are gone, or a word of the client's that the
-broker did not keep.
+Runs are deterministic: time is simulated and the broker's random ids are replaced by a counter. A finding is an
+exception or internal error in the broker, a hang, a leaked resource, or any effect on the well-behaved client.
 """
 
 from __future__ import annotations
@@ -22,37 +20,37 @@ from unittest.mock import patch
 from jmsish.codec.conditions import INTERNAL_ERROR
 from jmsish.engine.native import connection as engine_module
 from tests.fuzz.bystander import Bystander
-from tests.fuzz.inspection import Find, configuration, sweep
-from tests.fuzz.said import Known
+from tests.fuzz.frame_specs import IssuedIds
+from tests.fuzz.inspection import Finding, configuration, sweep
 from tests.fuzz.transcript import Step
 from tests.support.broker.world import World
 
-HANG = 30.0
-"""Seconds after which one step is taken to have no end."""
-SIZES = 512
+HANG_SECONDS = 30.0
+"""CPU seconds after which a step counts as hung."""
+MIN_MAX_FRAME_SIZE = 512
 DECLARED, LEASE = b"\x00\x53\x33", b"lease-"
 
 
 class Hang(BaseException):
-    """A step that has no end; no handler inside the broker may take it for something else."""
+    """A step hung. This is a BaseException so that the broker's handlers do not catch it."""
 
 
-def where(error: BaseException) -> str:
-    """The exception and the innermost places of ours that it came through: the same for the same fault."""
-    places = []
+def signature_of(error: BaseException) -> str:
+    """Identify a failure by its type and innermost jmsish frames, to group duplicates."""
+    frames = []
     traceback = error.__traceback__
     while traceback is not None:
         code = traceback.tb_frame.f_code
         if "jmsish" in code.co_filename and "/tests/" not in code.co_filename:
-            places.append(f"{code.co_filename.rpartition('jmsish/')[2]}:{code.co_name}")
+            frames.append(f"{code.co_filename.rpartition('jmsish/')[2]}:{code.co_name}")
         traceback = traceback.tb_next
-    said = f"{type(error).__name__}: {error}" if isinstance(error, Find) else type(error).__name__
-    return " < ".join([said, *reversed(places[-4:])])
+    label = f"{type(error).__name__}: {error}" if isinstance(error, Finding) else type(error).__name__
+    return " < ".join([label, *reversed(frames[-4:])])
 
 
 @contextmanager
-def watched() -> Iterator[None]:
-    """Internal errors come out as what they are, a step without end is stopped, ids that are made up are counted."""
+def instrumented() -> Iterator[None]:
+    """Re-raise internal errors, interrupt hung steps and make generated ids deterministic."""
     numbers = count(1)
     fail = engine_module.Engine.fail
 
@@ -61,16 +59,16 @@ def watched() -> Iterator[None]:
             error = sys.exc_info()[1]
             if error is not None:
                 raise error
-            raise Find(description)
+            raise Finding(description)
         fail(engine, condition, description)
 
-    def hanging(number: int, frame: FrameType | None) -> None:
-        raise Hang("no end")
+    def on_hang(number: int, frame: FrameType | None) -> None:
+        raise Hang("the step did not finish")
 
     def token(size: int) -> bytes:
         return next(numbers).to_bytes(size, "big")
 
-    before = signal.signal(signal.SIGVTALRM, hanging)
+    before = signal.signal(signal.SIGVTALRM, on_hang)
     try:
         with (
             patch.object(engine_module.Engine, "fail", failing),
@@ -83,125 +81,127 @@ def watched() -> Iterator[None]:
         signal.signal(signal.SIGVTALRM, before)
 
 
-class Attacker:
-    """One hostile connection, and what it has learned."""
+class FuzzedConnection:
+    """A fuzzed connection and the ids that the broker has issued to it."""
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
-        self.known = Known()
-        self.over = False
-        self.heard = 0
+        self.known = IssuedIds()
+        self.disconnected = False
+        self.bytes_received = 0
 
-    def hear(self, octets: bytes) -> None:
-        """Look for what has to be said again."""
-        self.heard += len(octets)
-        self.measure(octets)
-        at = octets.find(DECLARED)
-        while at >= 0:
-            found = octets[at + 3 : at + 60]
+    def inspect_output(self, data: bytes) -> None:
+        """Check the broker's output and collect the transaction and lease ids in it."""
+        self.bytes_received += len(data)
+        self.check_frames(data)
+        offset = data.find(DECLARED)
+        while offset >= 0:
+            found = data[offset + 3 : offset + 60]
             start = found.find(b"\xa0")
             if 0 < start < 8:
                 self.known.txns.append(found[start + 2 : start + 2 + found[start + 1]])
-            at = octets.find(DECLARED, at + 3)
-        at = octets.find(LEASE)
-        while at >= 0:
-            digits = octets[at + 6 : at + 16]
-            end = next((place for place, octet in enumerate(digits) if not 48 <= octet <= 57), len(digits))
+            offset = data.find(DECLARED, offset + 3)
+        offset = data.find(LEASE)
+        while offset >= 0:
+            digits = data[offset + 6 : offset + 16]
+            end = next((index for index, byte in enumerate(digits) if not 48 <= byte <= 57), len(digits))
             self.known.leases.append("lease-" + digits[:end].decode())
-            at = octets.find(LEASE, at + 6)
+            offset = data.find(LEASE, offset + 6)
 
-    def measure(self, octets: bytes) -> None:
-        """Whole frames, none larger than the peer takes."""
-        pos, limit = 0, max(self.connection.engine.max_frame_out, SIZES)
-        while pos < len(octets):
-            if octets[pos : pos + 4] == b"AMQP":
+    def check_frames(self, data: bytes) -> None:
+        """Check that the output consists of complete frames within the peer's size limit."""
+        pos, limit = 0, max(self.connection.engine.max_frame_out, MIN_MAX_FRAME_SIZE)
+        while pos < len(data):
+            if data[pos : pos + 4] == b"AMQP":
                 pos += 8
                 continue
-            size = int.from_bytes(octets[pos : pos + 4], "big")
-            if not 8 <= size <= limit or pos + size > len(octets):
-                raise Find(f"a frame of {size} octets written, where {limit} are the most")
+            size = int.from_bytes(data[pos : pos + 4], "big")
+            if not 8 <= size <= limit or pos + size > len(data):
+                raise Finding(f"invalid frame of {size} bytes (the limit is {limit})")
             pos += size
 
 
 class Arena(World):
-    """The broker, who attacks it, and the client that must not feel it."""
+    """Executes transcript steps against a broker."""
 
     def __init__(self, variant: int = 0) -> None:
-        """``variant`` chooses among the configurations; the same ones come again and again."""
+        """Create a broker with the configuration that ``variant`` selects."""
         super().__init__(configuration(variant))
-        self.attackers: dict[int, Attacker] = {}
+        self.fuzzed_connections: dict[int, FuzzedConnection] = {}
         self.steps: list[Step] = []
-        """What was done since the last sweep."""
+        """The steps since the last sweep."""
         self.longest = 0.0
-        """Seconds of work that the longest step took."""
+        """CPU seconds of the longest step."""
         self.ended: Counter[str] = Counter()
-        """How the connections of the attackers ended, by the condition that the broker said."""
+        """The number of ended connections by error condition."""
         self.bystander = Bystander(self)
 
-    # --- steps
+    # --- Steps
 
     def play(self, step: Step) -> None:
-        """Do it."""
+        """Record and execute a step."""
         self.steps.append(step)
         verb, *parts = step
-        signal.setitimer(signal.ITIMER_VIRTUAL, HANG)
-        began = thread_time()
+        signal.setitimer(signal.ITIMER_VIRTUAL, HANG_SECONDS)
+        started = thread_time()
         getattr(self, "_" + verb)(*parts)
-        self.longest = max(self.longest, thread_time() - began)
+        self.longest = max(self.longest, thread_time() - started)
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
 
     def _accept(self, number: int, trusted: bool) -> None:
-        self.attackers[number] = Attacker(self.broker.accept(trusted=trusted, peer=f"attacker-{number}"))
+        self.fuzzed_connections[number] = FuzzedConnection(
+            self.broker.accept(trusted=trusted, peer=f"attacker-{number}")
+        )
 
-    def _receive(self, number: int, octets: bytes) -> None:
-        attacker = self.attackers.get(number)
-        if attacker is not None and not attacker.over:
-            attacker.connection.receive(octets)
+    def _receive(self, number: int, data: bytes) -> None:
+        fuzzed = self.fuzzed_connections.get(number)
+        if fuzzed is not None and not fuzzed.disconnected:
+            fuzzed.connection.receive(data)
             self.broker.step()
 
     def _take(self, number: int) -> None:
-        attacker = self.attackers.get(number)
-        if attacker is not None and not attacker.over:
+        fuzzed = self.fuzzed_connections.get(number)
+        if fuzzed is not None and not fuzzed.disconnected:
             for _ in range(3):
-                octets = attacker.connection.take_output()
-                attacker.hear(octets)
+                data = fuzzed.connection.take_output()
+                fuzzed.inspect_output(data)
                 self.broker.step()
-                if not octets:
+                if not data:
                     break
-            if attacker.connection.closed:
-                self.lose(number)
+            if fuzzed.connection.closed:
+                self.disconnect(number)
 
-    def lose(self, number: int) -> None:
-        """The socket of an attacker dies."""
-        attacker = self.attackers.pop(number, None)
-        if attacker is not None:
-            attacker.over = True
-            error = attacker.connection.engine.error
+    def disconnect(self, number: int) -> None:
+        """Drop a fuzzed connection."""
+        fuzzed = self.fuzzed_connections.pop(number, None)
+        if fuzzed is not None:
+            fuzzed.disconnected = True
+            error = fuzzed.connection.engine.error
             self.ended["without an error" if error is None else error.condition] += 1
-            attacker.connection.receive_eof()
-            attacker.connection.take_output()
+            fuzzed.connection.receive_eof()
+            fuzzed.connection.take_output()
             self.broker.step()
 
-    _eof = lose
+    _eof = disconnect
 
-    def let_pass(self, seconds: float) -> None:
-        """Time, by both clocks, in pieces that no living peer is silent for."""
+    def advance_time(self, seconds: float) -> None:
+        """Advance both clocks, in increments short enough for heartbeats to keep peers alive."""
         while seconds > 0:
-            piece = min(seconds, 20.0)
-            seconds -= piece
-            self.clock.now += piece
-            self.monotonic += piece
+            increment = min(seconds, 20.0)
+            seconds -= increment
+            self.clock.now += increment
+            self.monotonic += increment
             self.broker.tick(self.clock.now)
             for peer in self.peers:
                 peer.engine.tick(self.monotonic)
             self.run()
-            for attacker in list(self.attackers.values()):
-                attacker.connection.tick(self.monotonic)
+            for fuzzed in list(self.fuzzed_connections.values()):
+                fuzzed.connection.tick(self.monotonic)
             for peer in self.peers:
                 peer.connection.tick(self.monotonic)
             self.run()
 
-    _pass = let_pass
+    _pass = advance_time
 
     def _look(self) -> None:
         self.bystander.work()

@@ -1,4 +1,4 @@
-"""Many mutated conversations with one broker: rounds of a few at once, a sweep after every lot, and a report."""
+"""Run batches of mutated conversations against one broker, checking for leaks after each batch."""
 
 from __future__ import annotations
 
@@ -10,130 +10,129 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from time import monotonic, thread_time
 from typing import TextIO
 
-from tests.fuzz.arena import Arena, Find, Hang, watched, where
-from tests.fuzz.conversations import Speaker
-from tests.fuzz.mutation import Mutator, chunks, spoiled
-from tests.fuzz.said import Said, frame_octets
-from tests.fuzz.transcript import Step, reduced, written
+from tests.fuzz.arena import Arena, Hang, instrumented, signature_of
+from tests.fuzz.conversations import ConversationGenerator
+from tests.fuzz.frame_specs import FrameSpec, encode_frame
+from tests.fuzz.mutation import Mutator, chunks, corrupt
+from tests.fuzz.transcript import Step, format_steps, minimise
 
-LOT = 100
+BATCH_SIZE = 100
 """Conversations between two sweeps."""
 PAGE = 4096
 
 
 @dataclass
 class Report:
-    """What a campaign saw."""
+    """The findings and statistics of a campaign."""
 
     conversations: int = 0
-    octets: int = 0
-    finds: Counter[str] = field(default_factory=Counter)
+    bytes_sent: int = 0
+    findings: Counter[str] = field(default_factory=Counter)
     memory: list[tuple[int, int, int]] = field(default_factory=list)
-    """Conversations, octets resident, objects that the collector knows; each after a sweep."""
+    """Samples of (conversations, resident bytes, objects tracked by the garbage collector)."""
     longest: float = 0.0
     times: list[float] = field(default_factory=list)
-    alone: list[float] = field(default_factory=list)
+    baseline: list[float] = field(default_factory=list)
     ended: Counter[str] = field(default_factory=Counter)
-    """How the connections of the attackers ended, by the condition that the broker said."""
+    """The number of ended connections by error condition."""
 
 
 def resident() -> int:
-    """Octets of this process in memory."""
+    """Return the resident size of this process in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE
 
 
 class Campaign:
-    """Rounds without end; whoever drives it takes as many as are wanted."""
+    """A reproducible sequence of mutated conversations."""
 
-    def __init__(self, seed: int = 0, finds: Path | None = None, log: TextIO = sys.stderr) -> None:
+    def __init__(self, seed: int = 0, findings: Path | None = None, log: TextIO = sys.stderr) -> None:
         self.seed = seed
-        self.folder = finds
+        self.folder = findings
         self.log = log
         self.report = Report()
         self.mutator = Mutator(Random(seed))
         self.number = 0
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self.arena = Arena(self.seed)
         for _ in range(20):
             self.arena.bystander.work()
-        self.report.alone += self.arena.bystander.times
+        self.report.baseline += self.arena.bystander.times
         self.arena.bystander.times.clear()
 
-    def run(self, conversations: int, tell: Callable[[Report], None] = lambda report: None) -> Report:
-        """So many conversations, and a sweep after each lot; ``tell`` hears of each sweep."""
-        with watched():
+    def run(self, conversations: int, on_progress: Callable[[Report], None] = lambda report: None) -> Report:
+        """Run the conversations, calling ``on_progress`` after each batch."""
+        with instrumented():
             while self.report.conversations < conversations:
                 rng = Random(f"{self.seed}/{self.report.conversations}")
                 self.mutator.rng = rng
                 try:
-                    self.lot(rng, min(LOT, conversations - self.report.conversations))
+                    self.run_batch(rng, min(BATCH_SIZE, conversations - self.report.conversations))
                 except (Exception, Hang) as error:
-                    self.found(error)
-                self.gather()
-                tell(self.report)
+                    self.record_finding(error)
+                self.collect_statistics()
+                on_progress(self.report)
         return self.report
 
-    def lot(self, rng: Random, conversations: int) -> None:
+    def run_batch(self, rng: Random, conversations: int) -> None:
         done = 0
         while done < conversations:
-            together = min(rng.choice((1, 1, 2, 3)), conversations - done)
-            self.round(rng, together)
-            done += together
-            self.report.conversations += together
+            concurrent = min(rng.choice((1, 1, 2, 3)), conversations - done)
+            self.run_round(rng, concurrent)
+            done += concurrent
+            self.report.conversations += concurrent
         self.arena.play(("sweep",))
 
-    def round(self, rng: Random, together: int) -> None:
-        """A few conversations at once, a piece of each at a time."""
-        speakers = [self.speaker(rng) for _ in range(together)]
+    def run_round(self, rng: Random, concurrent: int) -> None:
+        """Interleave the steps of several conversations."""
+        active = [self.conversation(rng) for _ in range(concurrent)]
         play = self.arena.play
-        looked = False
-        while speakers:
-            speaker = rng.choice(speakers)
+        checked = False
+        while active:
+            conversation = rng.choice(active)
             try:
-                play(next(speaker))
+                play(next(conversation))
             except StopIteration:
-                speakers.remove(speaker)
-            if not looked and rng.random() < 0.1:
+                active.remove(conversation)
+            if not checked and rng.random() < 0.1:
                 play(("look",))
-                looked = True
+                checked = True
         if rng.random() < 0.3:
             play(("pass", rng.choice((0.5, 1.0, 5.0, 30.0))))
 
-    def speaker(self, rng: Random) -> Iterator[Step]:
-        """The steps of one conversation."""
+    def conversation(self, rng: Random) -> Iterator[Step]:
+        """Yield the steps of one conversation."""
         self.number += 1
         number, trusted = self.number, rng.random() < 0.85
-        frames = Speaker(rng).converse()
+        frames = ConversationGenerator(rng).generate()
         self.mutator.remember(frames)
         frames = self.mutator.mutate(frames)
         yield ("accept", number, trusted)
         reads = rng.random() < 0.85
-        patience = 1 if rng.random() < 0.5 else rng.randint(2, len(frames) + 2)
-        for start in range(0, len(frames), patience):
-            for octets in self.pieces(rng, number, frames[start : start + patience]):
-                self.report.octets += len(octets)
-                yield ("receive", number, octets)
+        burst = 1 if rng.random() < 0.5 else rng.randint(2, len(frames) + 2)
+        for start in range(0, len(frames), burst):
+            for data in self.encode_chunks(rng, number, frames[start : start + burst]):
+                self.report.bytes_sent += len(data)
+                yield ("receive", number, data)
                 if reads:
                     yield ("take", number)
         if rng.random() < 0.9:
             yield ("eof", number)
 
-    def pieces(self, rng: Random, number: int, frames: list[Said]) -> list[bytes]:
-        attacker = self.arena.attackers.get(number)
-        if attacker is None:
+    def encode_chunks(self, rng: Random, number: int, frames: list[FrameSpec]) -> list[bytes]:
+        fuzzed = self.arena.fuzzed_connections.get(number)
+        if fuzzed is None:
             return []
-        octets = [frame_octets(each, attacker.known) for each in frames]
+        data = [encode_frame(item, fuzzed.known) for item in frames]
         if rng.random() < 0.15:
-            at = rng.randrange(len(octets))
-            octets[at] = spoiled(rng, octets[at])
-        return chunks(rng, octets)
+            index = rng.randrange(len(data))
+            data[index] = corrupt(rng, data[index])
+        return chunks(rng, data)
 
-    def gather(self) -> None:
+    def collect_statistics(self) -> None:
         report, arena = self.report, self.arena
         report.longest = max(report.longest, arena.longest)
         report.times += arena.bystander.times
@@ -144,29 +143,29 @@ class Campaign:
             gc.collect()
             report.memory.append((report.conversations, resident(), len(gc.get_objects())))
 
-    # --- finds
+    # --- Findings
 
-    def found(self, error: BaseException) -> None:
-        """Note it, make it small, write it down, and go on with a new broker."""
-        place = where(error)
-        self.report.finds[place] += 1
+    def record_finding(self, error: BaseException) -> None:
+        """Record a finding, save a minimised transcript, and continue with a new broker."""
+        signature = signature_of(error)
+        self.report.findings[signature] += 1
         steps = list(self.arena.steps)
         self.report.conversations += 1
-        if self.report.finds[place] == 1:
-            print(f"FOUND after {self.report.conversations}: {place}", file=self.log, flush=True)
+        if self.report.findings[signature] == 1:
+            print(f"FOUND after {self.report.conversations}: {signature}", file=self.log, flush=True)
             traceback.print_exception(error, file=self.log)
             if self.folder is not None:
-                small = reduced(steps, lambda fewer: replayed(fewer, self.seed) == place, tries=600)
+                small = minimise(steps, lambda fewer: replay_steps(fewer, self.seed) == signature, tries=600)
                 name = f"{self.seed}-{self.report.conversations}.txt"
                 self.folder.mkdir(parents=True, exist_ok=True)
-                (self.folder / name).write_text(f"# {place}\n{written(small)}")
-                print(f"  {len(steps)} steps, {len(small)} are enough: {name}", file=self.log, flush=True)
-        self._begin()
+                (self.folder / name).write_text(f"# {signature}\n{format_steps(small)}")
+                print(f"  {len(steps)} steps, minimised to {len(small)}: {name}", file=self.log, flush=True)
+        self._reset()
 
 
-def replayed(steps: list[Step], variant: int = 0) -> str | None:
-    """The place of the fault that these steps find in a new broker, if they find one."""
-    with watched():
+def replay_steps(steps: list[Step], variant: int = 0) -> str | None:
+    """Replay steps against a new broker. Return the failure signature, or None if they pass."""
+    with instrumented():
         arena = Arena(variant)
         try:
             for step in steps:
@@ -174,15 +173,5 @@ def replayed(steps: list[Step], variant: int = 0) -> str | None:
             if not steps or steps[-1] != ("sweep",):
                 arena.play(("sweep",))
         except (Exception, Hang) as error:
-            return where(error)
+            return signature_of(error)
     return None
-
-
-def timed(conversations: int, seed: int = 0, finds: Path | None = None) -> tuple[Report, float, float]:
-    """A campaign; seconds of work and of time it took."""
-    began, worked = monotonic(), thread_time()
-    report = Campaign(seed, finds).run(conversations)
-    return report, thread_time() - worked, monotonic() - began
-
-
-__all__ = ["Campaign", "Find", "Report", "replayed", "timed"]

@@ -1,11 +1,11 @@
-"""The broker of the arena: how it is set up, what must hold when all attackers have gone, how it is made new again."""
+"""The fuzzed broker's configuration, the leak checks, and the reset between batches."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
 from jmsish.broker.config.bindings import Binding
-from tests.fuzz.bystander import QUIET
+from tests.fuzz.bystander import BYSTANDER_QUEUES
 from tests.fuzz.conversations import PASSWORD, USER
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ QUEUES: dict[str, dict[str, Any]] = {
     "q0": {}, "q1": {"max_delivery_attempts": 2}, "q2": {"redelivery_delay": 1.0, "exclusive_consumer": True},
     "small": {"max_messages": 2}, "drops": {"max_messages": 3, "overflow": "drop-head"},
     "blocks": {"max_messages": 3, "overflow": "block"}, "groups": {"group_key": "b", "expiry_address": "expired"},
-    "DLQ": {}, "expired": {}, **QUIET,
+    "DLQ": {}, "expired": {}, **BYSTANDER_QUEUES,
 }  # fmt: skip
 EXCHANGES: dict[str, dict[str, Any]] = {
     "direct": {"type": "direct"}, "topic": {"type": "topic"}, "fanout": {"type": "fanout"},
@@ -47,66 +47,66 @@ def configuration(variant: int) -> dict[str, Any]:
     }
 
 
-class Find(AssertionError):
-    """What must not be."""
+class Finding(AssertionError):
+    """A violated invariant."""
 
 
 def sweep(arena: Arena) -> None:
-    """All attackers go; then nothing of them may be left but what they were allowed to make, which is removed."""
-    for number in list(arena.attackers):
-        arena.lose(number)
-    arena.let_pass(1.0)
-    arena.let_pass(61.0)
+    """Drop all fuzzed connections, check for leaks, and reset the broker."""
+    for number in list(arena.fuzzed_connections):
+        arena.disconnect(number)
+    arena.advance_time(1.0)
+    arena.advance_time(61.0)
     arena.bystander.work()
-    check_gone(arena)
+    check_disconnected(arena)
     check_queues(arena)
     restore(arena)
-    arena.let_pass(1.0)
+    arena.advance_time(1.0)
     check_restored(arena)
     arena.bystander.work()
 
 
-def must(holds: object, text: str) -> None:
-    if not holds:
-        raise Find(text)
+def require(condition: object, text: str) -> None:
+    if not condition:
+        raise Finding(text)
 
 
-def check_gone(arena: Arena) -> None:
-    """No connection, transaction, freeze or closed gate is left of those who have gone."""
+def check_disconnected(arena: Arena) -> None:
+    """Check that no connection, transaction or freeze outlived its client."""
     broker = arena.broker
-    mine = {peer.connection for peer in arena.peers}
-    must(set(broker._connections) == mine, "connections left")
-    named = {each for same in broker._containers.values() for each in same}
-    must(named <= mine and all(broker._containers.values()), "containers left")
-    must(not broker.transactions(), "transactions left")
-    must(not broker.freezes._by_owner, "freezes left")
-    must(not broker.freezes.unfinished and not broker.unfinished, "work left undone")
+    expected = {peer.connection for peer in arena.peers}
+    require(set(broker._connections) == expected, "connections left")
+    named = {item for same in broker._containers.values() for item in same}
+    require(named <= expected and all(broker._containers.values()), "containers left")
+    require(not broker.transactions(), "transactions left")
+    require(not broker.freezes._by_owner, "freezes left")
+    require(not broker.freezes.unfinished and not broker.unfinished, "work left undone")
     for exchange in broker.nodes.exchanges:
         gate = exchange.gate
-        must(not gate.closed and not gate.waiting, "a gate is closed or has a line")
+        require(not gate.closed and not gate.waiting, "a gate is closed or has waiters")
     for subscription in broker.nodes.subscriptions:
-        must(not subscription.is_active, "a subscription has a consumer left")
+        require(not subscription.is_active, "a subscription has a consumer left")
 
 
 def check_queues(arena: Arena) -> None:
-    """Nobody but the client receives; what the queues count is what they have."""
-    mine = arena.bystander.consumers()
+    """Check that only the bystander is attached, and that the queue counters are consistent."""
+    expected = arena.bystander.consumers()
     for name, queue in arena.broker.nodes.queues.items():
-        must(len(queue.consumers) == mine.get(name, 0), "consumers left on a queue")
-        must(not queue.acquired, "messages are held by nobody")
-        must(bool(queue.producers) is (name in arena.bystander.produces), "producers left on a queue")
-        places = [payload for payload, _ in queue.messages(True)]
+        require(len(queue.consumers) == expected.get(name, 0), "consumers left on a queue")
+        require(not queue.acquired, "messages are still acquired")
+        require(bool(queue.producers) is (name in arena.bystander.produces), "producers left on a queue")
+        payloads = [payload for payload, _ in queue.messages(True)]
         delayed = queue.depth - queue.available
-        must(queue.available == len(places), "a queue counts other messages than it has")
+        require(queue.available == len(payloads), "wrong message count")
         if not delayed:
-            must(queue.size == sum(map(len, places)), "a queue counts other octets than it has")
+            require(queue.size == sum(map(len, payloads)), "wrong byte count")
 
 
 def restore(arena: Arena) -> None:
-    """As it was in the beginning, but for the client's own."""
+    """Restore the initial queues, exchanges and bindings, leaving the bystander's untouched."""
     broker = arena.broker
     for name in list(broker.nodes.queues):
-        if name not in QUIET:
+        if name not in BYSTANDER_QUEUES:
             broker.delete_queue(name)
     for view in broker.exchanges():
         if view.name not in ("", "quiet-topic"):
@@ -117,22 +117,22 @@ def restore(arena: Arena) -> None:
             broker.delete_exchange(view.name)
     broker.step()
     for name, settings in QUEUES.items():
-        if name not in QUIET:
+        if name not in BYSTANDER_QUEUES:
             broker.declare_queue(name, **settings)
-    for name, made in EXCHANGES.items():
+    for name, options in EXCHANGES.items():
         if name != "quiet-topic":
-            broker.declare_exchange(name, made["type"], alternate=made.get("alternate"))
+            broker.declare_exchange(name, options["type"], alternate=options.get("alternate"))
     for binding in BINDINGS[:-1]:
         broker.exchange(binding["exchange"]).rebind(add=[Binding(**binding)])
     broker.step()
 
 
 def check_restored(arena: Arena) -> None:
-    """What is kept beside queues and exchanges is gone with them."""
-    broker, router = arena.broker, arena.broker.nodes
-    must(not list(router.subscriptions), "subscriptions left")
-    must(not router.lifetimes._by_queue and not router.lifetimes._exchanges, "lifetimes of nodes left")
-    must(not broker._unfinished and not broker._dirty, "queues left to be served")
-    must(not broker._timers._targets, f"timers left: {[type(each) for each in broker._timers._targets.values()]}")
-    must(not broker._timers._by_target, "timers left by what asked for them")
-    must(set(router.queues) == set(QUEUES), "other queues than in the beginning")
+    """Check that deleted nodes left no subscriptions, timers or pending work."""
+    broker, nodes = arena.broker, arena.broker.nodes
+    require(not list(nodes.subscriptions), "subscriptions left")
+    require(not nodes.lifetimes._by_queue and not nodes.lifetimes._exchanges, "lifetimes of nodes left")
+    require(not broker._unfinished and not broker._dirty, "queues left to be served")
+    require(not broker._timers._targets, f"timers left: {[type(item) for item in broker._timers._targets.values()]}")
+    require(not broker._timers._by_target, "timer index entries left")
+    require(set(nodes.queues) == set(QUEUES), "the set of queues changed")

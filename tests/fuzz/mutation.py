@@ -1,8 +1,7 @@
-"""What goes wrong with a conversation: its structure first, then its octets, then where it is cut.
+"""Mutate the structure, bytes and chunking of a conversation.
 
-A mutation of structure changes the frames before they are written: a field has another value, is of another type, is
-left out or is one too many; a frame is dropped, said twice, said too early or on another channel. A mutation of octets
-changes what is written. Most conversations get a few of them; some none, for what is valid finds faults too.
+Structural mutations change, drop or add fields, and drop, repeat or move frames. Byte mutations corrupt the encoded
+result. Some conversations stay unchanged, because valid input finds bugs too.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from uuid import UUID
 
 from jmsish.codec import encode
 from jmsish.types import Array, Byte, Char, Described, Float, Long, Short, Symbol, Timestamp, UByte, UInt, ULong, UShort
-from tests.fuzz.said import Asking, Command, Known, Part, Said, Txn, frame_octets
+from tests.fuzz.frame_specs import Command, Composite, FrameSpec, ManagementRequest
 from tests.support.protocol.frames import AMQP_HEADER, COMPOSITES, SASL_HEADER, Raw, wrap
 
 NUMBERS = (0, 1, 2, 4, 5, 127, 128, 255, 256, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFE, 0xFFFFFFFF)
@@ -51,7 +50,7 @@ STRAY = (
 
 
 def odd_value(rng: Random) -> Any:
-    """Any value, of any type."""
+    """Return an unusual value of a random type."""
     kind = rng.randrange(6)
     if kind == 0:
         return rng.choice((UInt, ULong))(rng.choice(NUMBERS))
@@ -63,12 +62,12 @@ def odd_value(rng: Random) -> Any:
     if kind == 3:
         return rng.choice(RAW)
     if kind == 4:
-        return Part(rng.choice(PARTS))
+        return Composite(rng.choice(PARTS))
     return rng.choice(ODD)
 
 
-def fitting_value(rng: Random, kind: Any) -> Any:
-    """A value of the field's own type, but not the expected one."""
+def boundary_value(rng: Random, kind: Any) -> Any:
+    """Return a boundary value of the field's own type."""
     if kind is bool:
         return rng.random() < 0.5
     if kind is UInt:
@@ -85,160 +84,160 @@ def fitting_value(rng: Random, kind: Any) -> Any:
 
 
 class Mutator:
-    """Changes conversations; ``pool`` has frames of others, to be said here."""
+    """Applies structural mutations. ``pool`` holds frames from other conversations for splicing."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
-        self.pool: list[Said] = []
-        self.structure: tuple[Callable[[list[Said]], None], ...] = (
+        self.pool: list[FrameSpec] = []
+        self.structure: tuple[Callable[[list[FrameSpec]], None], ...] = (
             self.change_field, self.change_field, self.change_field, self.change_field, self.drop_field,
-            self.borrow_field, self.add_surplus, self.retype_part, self.drop, self.double, self.swap, self.move,
+            self.borrow_field, self.add_extra_fields, self.retype_part, self.drop, self.duplicate, self.swap, self.move,
             self.rechannel, self.rehandle, self.rename, self.insert, self.stray, self.change_payload,
             self.change_request, self.renumber,
         )  # fmt: skip
 
-    def mutate(self, frames: list[Said]) -> list[Said]:
-        """A changed copy."""
-        frames = [each.copy() for each in frames]
+    def mutate(self, frames: list[FrameSpec]) -> list[FrameSpec]:
+        """Return a mutated copy."""
+        frames = [item.copy() for item in frames]
         for _ in range(self.rng.choice((0, 1, 1, 1, 2, 2, 3, 5, 8))):
             if frames:
                 self.rng.choice(self.structure)(frames)
         return frames
 
-    def remember(self, frames: list[Said]) -> None:
-        """Say some of these in other conversations."""
-        self.pool += [each.copy() for each in self.rng.sample(frames, min(2, len(frames)))]
+    def remember(self, frames: list[FrameSpec]) -> None:
+        """Add a sample of the frames to the pool."""
+        self.pool += [item.copy() for item in self.rng.sample(frames, min(2, len(frames)))]
         if len(self.pool) > 200:
             del self.pool[:100]
 
-    # --- fields
+    # --- Fields
 
-    def part(self, frames: list[Said]) -> Part | None:
-        """Any part of any frame."""
-        said = self.rng.choice(frames)
-        if isinstance(said.payload, Command) and self.rng.random() < 0.5:
-            return said.payload.command
-        return None if said.body is None else self.rng.choice(list(said.body.parts()))
+    def part(self, frames: list[FrameSpec]) -> Composite | None:
+        """Pick a random composite from a random frame."""
+        frame = self.rng.choice(frames)
+        if isinstance(frame.payload, Command) and self.rng.random() < 0.5:
+            return frame.payload.command
+        return None if frame.body is None else self.rng.choice(list(frame.body.parts()))
 
-    def change_field(self, frames: list[Said]) -> None:
+    def change_field(self, frames: list[FrameSpec]) -> None:
         part = self.part(frames)
         if part is not None and (kinds := COMPOSITES[part.name][1]):
             known = list(part.fields)
             name = self.rng.choice(known) if known and self.rng.random() < 0.7 else self.rng.choice(kinds)[0]
             kind = dict(kinds).get(name)
             rng = self.rng
-            part.fields[name] = fitting_value(rng, kind) if rng.random() < 0.6 else odd_value(rng)
+            part.fields[name] = boundary_value(rng, kind) if rng.random() < 0.6 else odd_value(rng)
 
-    def drop_field(self, frames: list[Said]) -> None:
+    def drop_field(self, frames: list[FrameSpec]) -> None:
         part = self.part(frames)
         if part is not None and part.fields:
             del part.fields[self.rng.choice(list(part.fields))]
 
-    def borrow_field(self, frames: list[Said]) -> None:
-        """The value that another part has in some field."""
+    def borrow_field(self, frames: list[FrameSpec]) -> None:
+        """Copy a field value from another composite."""
         part, other = self.part(frames), self.part(frames)
         if part is not None and other is not None and other.fields and (kinds := COMPOSITES[part.name][1]):
             value = self.rng.choice(list(other.fields.values()))
-            part.fields[self.rng.choice(kinds)[0]] = value.copy() if isinstance(value, Part) else value
+            part.fields[self.rng.choice(kinds)[0]] = value.copy() if isinstance(value, Composite) else value
 
-    def add_surplus(self, frames: list[Said]) -> None:
+    def add_extra_fields(self, frames: list[FrameSpec]) -> None:
         part = self.part(frames)
         if part is not None:
-            part.surplus += [odd_value(self.rng) for _ in range(self.rng.choice((1, 1, 3, 40)))]
+            part.extra_fields += [odd_value(self.rng) for _ in range(self.rng.choice((1, 1, 3, 40)))]
 
-    def retype_part(self, frames: list[Said]) -> None:
+    def retype_part(self, frames: list[FrameSpec]) -> None:
         part = self.part(frames)
         if part is not None:
-            inner = [name for name, value in part.fields.items() if isinstance(value, Part)]
+            inner = [name for name, value in part.fields.items() if isinstance(value, Composite)]
             if inner:
                 value = part.fields[self.rng.choice(inner)]
                 value.name = self.rng.choice(PARTS)
 
-    # --- frames
+    # --- Frames
 
-    def index(self, frames: list[Said]) -> int:
+    def index(self, frames: list[FrameSpec]) -> int:
         return self.rng.randrange(len(frames))
 
-    def drop(self, frames: list[Said]) -> None:
+    def drop(self, frames: list[FrameSpec]) -> None:
         del frames[self.index(frames)]
 
-    def double(self, frames: list[Said]) -> None:
-        at = self.index(frames)
+    def duplicate(self, frames: list[FrameSpec]) -> None:
+        pos = self.index(frames)
         times = self.rng.choice((1, 1, 2, 30))
-        frames[at:at] = [frames[at].copy() for _ in range(times)]
+        frames[pos:pos] = [frames[pos].copy() for _ in range(times)]
 
-    def swap(self, frames: list[Said]) -> None:
-        at, other = self.index(frames), self.index(frames)
-        frames[at], frames[other] = frames[other], frames[at]
+    def swap(self, frames: list[FrameSpec]) -> None:
+        pos, other = self.index(frames), self.index(frames)
+        frames[pos], frames[other] = frames[other], frames[pos]
 
-    def move(self, frames: list[Said]) -> None:
+    def move(self, frames: list[FrameSpec]) -> None:
         frames.insert(self.index(frames), frames.pop(self.index(frames)))
 
-    def rechannel(self, frames: list[Said]) -> None:
+    def rechannel(self, frames: list[FrameSpec]) -> None:
         self.rng.choice(frames).channel = self.rng.choice((0, 1, 2, 3, 255, 4095, 4096, 65535))
 
-    def rehandle(self, frames: list[Said]) -> None:
-        handled = [each for each in frames if each.body is not None and "handle" in each.body.fields]
+    def rehandle(self, frames: list[FrameSpec]) -> None:
+        handled = [item for item in frames if item.body is not None and "handle" in item.body.fields]
         if handled:
             body = self.rng.choice(handled).body
             assert body is not None
             body.fields["handle"] = self.rng.choice((0, 1, 2, 3, 4, 255, 4095, 0x7FFFFFFF, 0xFFFFFFFF))
 
-    def rename(self, frames: list[Said]) -> None:
+    def rename(self, frames: list[FrameSpec]) -> None:
         body = self.rng.choice(frames).body
         if body is not None:
             body.name = self.rng.choice(NAMES)
 
-    def insert(self, frames: list[Said]) -> None:
+    def insert(self, frames: list[FrameSpec]) -> None:
         if self.pool:
             frames.insert(self.index(frames), self.rng.choice(self.pool).copy())
 
-    def stray(self, frames: list[Said]) -> None:
-        octets = self.rng.choice(STRAY)
+    def stray(self, frames: list[FrameSpec]) -> None:
+        data = self.rng.choice(STRAY)
         if self.rng.random() < 0.3:
-            octets = b"\x00\x00\x00" + bytes([8 + 20]) + b"\x02\x00\x00\x00" + self.rng.randbytes(20)
-        frames.insert(self.index(frames), Said(None, octets=octets))
+            data = b"\x00\x00\x00" + bytes([8 + 20]) + b"\x02\x00\x00\x00" + self.rng.randbytes(20)
+        frames.insert(self.index(frames), FrameSpec(None, data=data))
 
-    def renumber(self, frames: list[Said]) -> None:
-        """Delivery-ids and windows from elsewhere on the circle."""
-        by = self.rng.choice((1, 5, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFF))
-        for said in frames[self.index(frames) :]:
+    def renumber(self, frames: list[FrameSpec]) -> None:
+        """Shift the serial numbers from a random frame onwards."""
+        shift = self.rng.choice((1, 5, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFF))
+        for frame in frames[self.index(frames) :]:
             for name in ("delivery_id", "next_incoming_id", "next_outgoing_id", "delivery_count", "first"):
-                value = None if said.body is None else said.body.fields.get(name)
-                if type(value) is int and said.body is not None:
-                    said.body.fields[name] = (value + by) & 0xFFFFFFFF
+                value = None if frame.body is None else frame.body.fields.get(name)
+                if type(value) is int and frame.body is not None:
+                    frame.body.fields[name] = (value + shift) & 0xFFFFFFFF
 
-    # --- what messages hold
+    # --- Payloads
 
-    def change_payload(self, frames: list[Said]) -> None:
-        carriers = [each for each in frames if isinstance(each.payload, bytes) and each.payload]
-        said = self.rng.choice(carriers or frames)
-        if isinstance(said.payload, bytes):
-            said.payload = spoiled(self.rng, said.payload)
+    def change_payload(self, frames: list[FrameSpec]) -> None:
+        carriers = [item for item in frames if isinstance(item.payload, bytes) and item.payload]
+        frame = self.rng.choice(carriers or frames)
+        if isinstance(frame.payload, bytes):
+            frame.payload = corrupt(self.rng, frame.payload)
 
-    def change_request(self, frames: list[Said]) -> None:
-        asking = [each for each in frames if isinstance(each.payload, Asking)]
-        if not asking:
+    def change_request(self, frames: list[FrameSpec]) -> None:
+        requests = [item for item in frames if isinstance(item.payload, ManagementRequest)]
+        if not requests:
             return
-        said, rng = self.rng.choice(asking), self.rng
-        assert isinstance(said.payload, Asking)
-        what = rng.choice(("operation", "kind", "body", "inside", "named", "reply_to"))
+        frame, rng = self.rng.choice(requests), self.rng
+        assert isinstance(frame.payload, ManagementRequest)
+        attribute = rng.choice(("operation", "kind", "body", "inside", "named", "reply_to"))
         value = plain_value(rng)
-        if what == "inside" and isinstance(said.payload.body, dict):
-            body = dict(said.payload.body)
+        if attribute == "inside" and isinstance(frame.payload.body, dict):
+            body = dict(frame.payload.body)
             key = rng.choice([*body, "add", "name", "arguments", "exchanges", "timeout"]) if body else "name"
-            said.payload = replace(said.payload, body={**body, key: value})
-        elif what == "named":
+            frame.payload = replace(frame.payload, body={**body, key: value})
+        elif attribute == "named":
             key = rng.choice(("name", "identity", "type", "count", "offset", "index", "key"))
-            said.payload = replace(said.payload, named={**said.payload.named, key: value})
-        elif what != "inside":
-            said.payload = replace(said.payload, **{what: value})
+            frame.payload = replace(frame.payload, named={**frame.payload.named, key: value})
+        elif attribute != "inside":
+            frame.payload = replace(frame.payload, **{attribute: value})
 
 
 def plain_value(rng: Random) -> Any:
     """A value that a message body or property can have."""
     value = odd_value(rng)
-    while isinstance(value, (Part, Raw, Decimal)):
+    while isinstance(value, (Composite, Raw, Decimal)):
         value = odd_value(rng)
     try:
         encode(value)
@@ -247,49 +246,46 @@ def plain_value(rng: Random) -> Any:
     return value
 
 
-def spoiled(rng: Random, octets: bytes) -> bytes:
-    """Octets with something wrong in them."""
+def corrupt(rng: Random, data: bytes) -> bytes:
+    """Apply a few random byte-level corruptions."""
     for _ in range(rng.choice((1, 1, 1, 2, 4))):
-        if not octets:
-            return octets
-        at = rng.randrange(len(octets))
+        if not data:
+            return data
+        pos = rng.randrange(len(data))
         kind = rng.randrange(8)
         if kind == 0:
-            octets = octets[:at] + bytes([octets[at] ^ (1 << rng.randrange(8))]) + octets[at + 1 :]
+            data = data[:pos] + bytes([data[pos] ^ (1 << rng.randrange(8))]) + data[pos + 1 :]
         elif kind == 1:
-            octets = (
-                octets[:at]
+            data = (
+                data[:pos]
                 + bytes([rng.choice((0, 1, 0x40, 0x45, 0x7F, 0x80, 0xC0, 0xD0, 0xF0, 0xFF))])
-                + octets[at + 1 :]
+                + data[pos + 1 :]
             )
         elif kind == 2:
-            octets = octets[:at] + octets[at + rng.randint(1, 8) :]
+            data = data[:pos] + data[pos + rng.randint(1, 8) :]
         elif kind == 3:
-            octets = octets[:at] + rng.randbytes(rng.randint(1, 8)) + octets[at:]
+            data = data[:pos] + rng.randbytes(rng.randint(1, 8)) + data[pos:]
         elif kind == 4:
-            end = at + rng.randint(1, 40)
-            octets = octets[:end] + octets[at:]
+            end = pos + rng.randint(1, 40)
+            data = data[:end] + data[pos:]
         elif kind == 5:
-            octets = octets[:at]
+            data = data[:pos]
         elif kind == 6:
-            octets = octets[:at] + rng.choice(RAW).octets + octets[at:]
+            data = data[:pos] + rng.choice(RAW).octets + data[pos:]
         else:
-            octets = octets[:at] + rng.choice((1, 255, 65536, 2**31, 2**32 - 1)).to_bytes(4, "big") + octets[at + 4 :]
-    return octets
+            data = data[:pos] + rng.choice((1, 255, 65536, 2**31, 2**32 - 1)).to_bytes(4, "big") + data[pos + 4 :]
+    return data
 
 
 def chunks(rng: Random, frames: list[bytes]) -> list[bytes]:
-    """How the octets arrive: frame by frame, all at once, or cut anywhere."""
+    """Split the input into reads: one per frame, a single one, or at random positions."""
     kind = rng.randrange(8)
     if kind < 4:
-        return [octets for octets in frames if octets]
-    whole = b"".join(frames)
-    if kind < 6 or len(whole) < 2:
-        return [whole] if whole else []
-    if kind == 6 and len(whole) < 600:
-        return [whole[at : at + 1] for at in range(len(whole))]
-    cuts = sorted(rng.randrange(1, len(whole)) for _ in range(rng.randint(1, 6)))
-    return [whole[start:end] for start, end in zip([0, *cuts], [*cuts, len(whole)], strict=True) if end > start]
-
-
-__all__ = ["Known", "Mutator", "Txn", "chunks", "frame_octets", "spoiled"]
+        return [data for data in frames if data]
+    encoded = b"".join(frames)
+    if kind < 6 or len(encoded) < 2:
+        return [encoded] if encoded else []
+    if kind == 6 and len(encoded) < 600:
+        return [encoded[pos : pos + 1] for pos in range(len(encoded))]
+    cuts = sorted(rng.randrange(1, len(encoded)) for _ in range(rng.randint(1, 6)))
+    return [encoded[start:end] for start, end in zip([0, *cuts], [*cuts, len(encoded)], strict=True) if end > start]

@@ -1,8 +1,7 @@
-"""Everything that reads octets or text from outside, each as a function of octets that may raise nothing.
+"""A fuzz target for every parser of external input.
 
-A target takes any octets, gives them to its parser, and lets through only the error that the parser is to raise for
-what it cannot read; what else comes out is a find. :data:`TARGETS` names them, with a few valid inputs to begin with.
-Nothing here decides what is fed: `guided` (atheris) and `blind` do.
+A target accepts any bytes and suppresses only the parser's documented error, so any exception is a finding. The
+`guided` and `unguided` modules generate the input.
 """
 
 from __future__ import annotations
@@ -53,17 +52,17 @@ NAMES = {"a": 1, "b": "x", "JMSPriority": 4}
 
 @dataclass(frozen=True)
 class Target:
-    """A parser, and what it reads when all is well."""
+    """A fuzz target and some valid inputs for it."""
 
     run: Callable[[bytes], Any]
     seeds: Sequence[bytes]
 
 
-# --- octets
+# --- Binary formats
 
 
 def values(data: bytes) -> None:
-    """What is decoded can be encoded, and is the same then."""
+    """Check that every decodable value survives a round trip."""
     try:
         decode_plain(data)
     except DecodeError:
@@ -72,14 +71,14 @@ def values(data: bytes) -> None:
         value, _ = decode(data)
     except DecodeError:
         return
-    octets = encode(value)
-    again, end = decode(octets)
-    assert end == len(octets) and encode(again) == octets
+    encoded = encode(value)
+    decoded, end = decode(encoded)
+    assert end == len(encoded) and encode(decoded) == encoded
 
 
 def message(data: bytes) -> None:
-    """Every reader of a message: those of the broker, which read before anybody has looked, and the client's."""
-    for reader in (split_header, bare_offset, address_of, subject_of, lambda octets: read(octets, 0.0)):
+    """Run all message readers, including those that the broker applies to unvalidated input."""
+    for reader in (split_header, bare_offset, address_of, subject_of, lambda encoded: read(encoded, 0.0)):
         try:
             reader(data)
         except DecodeError:
@@ -99,7 +98,7 @@ def message(data: bytes) -> None:
 
 
 def engine(data: bytes) -> None:
-    """The whole engine at either end: the error may be any but an internal one."""
+    """Feed a server and a client engine. Neither may report an internal error."""
     for server in (True, False):
         subject = Engine(server=server, container_id="e", backend=load_backend(None))
         if not server:
@@ -111,13 +110,13 @@ def engine(data: bytes) -> None:
         assert subject.error is None or subject.error.condition != INTERNAL_ERROR, subject.error
 
 
-def sasl_of_server(data: bytes) -> None:
-    SASL_BROKER.login_throttle = LoginThrottle()  # else, after a few failures, all further answers would be held back
+def sasl_server(data: bytes) -> None:
+    SASL_BROKER.login_throttle = LoginThrottle()  # Otherwise repeated failures would delay all further responses.
     connection = SASL_BROKER.accept(trusted=False, peer="127.0.0.1:1")
     connection.receive(data)
     while SASL_BROKER.questions:
-        asking, question = SASL_BROKER.questions.pop()
-        asking.login.resume(question())
+        pending, verify = SASL_BROKER.questions.pop()
+        pending.login.resume(verify())
     SASL_BROKER.step()
     connection.take_output()
     error = connection.engine.error
@@ -125,7 +124,7 @@ def sasl_of_server(data: bytes) -> None:
     connection.receive_eof()
 
 
-def sasl_of_client(data: bytes) -> None:
+def sasl_client(data: bytes) -> None:
     for mechanisms in (None, ["PLAIN"], ["SCRAM-SHA-256"]):
         subject = Engine(server=False, container_id="e", sasl=SaslClient(mechanisms, "alice", "secret"))
         subject.open()
@@ -137,13 +136,13 @@ def sasl_of_client(data: bytes) -> None:
 
 
 def scram(data: bytes) -> None:
-    """Both ends, given the messages that stand in lines."""
+    """Feed each line as a message to both the server and the client."""
     server = ScramServer("SCRAM-SHA-256", lambda mechanism, name: (KEY, "alice"))
     client = ScramSha256Client(Credentials("alice", "secret"))
     client.start()
     for line in data.split(b"\n")[:4]:
-        answer = server.step(line)
-        if not isinstance(answer, bytes):
+        response = server.step(line)
+        if not isinstance(response, bytes):
             break
     try:
         for line in data.split(b"\n")[:3]:
@@ -161,16 +160,16 @@ def bearer(data: bytes) -> None:
 
 
 def websocket(data: bytes) -> None:
-    """Both ends, with the octets cut in two, and once the handshake is done."""
+    """Feed a client, a new server and an upgraded server, splitting the input in two."""
     upgrade = (
         b"GET / HTTP/1.1\r\nHost: h\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
         b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: amqp\r\n\r\n"
     )
-    for make, before in ((ServerWebSocket, b""), (ServerWebSocket, upgrade), (_client_websocket, b"")):
-        subject = make()
+    for create, before in ((ServerWebSocket, b""), (ServerWebSocket, upgrade), (_client_websocket, b"")):
+        subject = create()
         try:
-            for octets in (before, data[: len(data) // 2], data[len(data) // 2 :]):
-                subject.receive(octets)
+            for encoded in (before, data[: len(data) // 2], data[len(data) // 2 :]):
+                subject.receive(encoded)
                 subject.take()
         except WebSocketFailure:
             subject.take()
@@ -186,14 +185,14 @@ def _client_websocket() -> ClientWebSocket:
 def proxy(data: bytes) -> None:
     tunnel = ProxyTunnel(Proxy("h", 1), "broker:5672")
     try:
-        for octets in (data[: len(data) // 2], data[len(data) // 2 :]):
-            tunnel.receive(octets)
+        for encoded in (data[: len(data) // 2], data[len(data) // 2 :]):
+            tunnel.receive(encoded)
     except ProxyFailure:
         pass
 
 
 def management(data: bytes) -> None:
-    """The first octet chooses the operation, the rest is the body."""
+    """Use the first byte to select the operation and the rest as the request body."""
     operations = ("CREATE", "UPDATE", "BIND", "REBIND", "FREEZE", "QUERY", "REDIRECT", "THAW", "DELETE")
     kinds = ("queue", "exchange", "binding", "topic", "subscription", "broker", None)
     chosen = data[0] if data else 0
@@ -211,7 +210,7 @@ def management(data: bytes) -> None:
     broker.step()
 
 
-# --- text
+# --- Text formats
 
 
 def text_of(data: bytes) -> str:
@@ -220,27 +219,27 @@ def text_of(data: bytes) -> str:
 
 def selector(data: bytes) -> None:
     try:
-        found = Selector(text_of(data))
+        parsed = Selector(text_of(data))
     except InvalidSelectorError:
         return
-    assert found.select(NAMES.get) in (True, False)
-    assert predicate(found)(SAMPLE, 0) in (True, False)
+    assert parsed.select(NAMES.get) in (True, False)
+    assert predicate(parsed)(SAMPLE, 0) in (True, False)
 
 
 def pattern(data: bytes) -> None:
-    wanted, _, key = text_of(data).partition("\n")
+    binding_key, _, key = text_of(data).partition("\n")
     try:
-        assert matcher(wanted)(key) in (True, False)
+        assert matcher(binding_key)(key) in (True, False)
     except ValueError:
         pass
 
 
 def url(data: bytes) -> None:
-    """An error shows nothing of a password."""
+    """Check that each URL in a parsed target can be parsed again."""
     text = text_of(data)
     try:
-        for place in parse_url(text).alternatives:
-            parse_url(place.url)
+        for target in parse_url(text).alternatives:
+            parse_url(target.url)
     except ValueError:
         pass
 
@@ -258,17 +257,17 @@ def configuration(data: bytes) -> None:
 
 
 def incoming(data: bytes) -> None:
-    """The client's message over octets. Once it is handed over, no header raises anything."""
+    """Check that no header or property of a delivered message raises."""
     try:
         received = ReceivedMessage(data)
         received.check()
-        found = read_in(received)
+        parsed = read_in(received)
     except (JMSError, DecodeError):
         return
     for name in HEADERS:
-        getattr(found, name)
-    dict(found.properties)
-    repr(found)
+        getattr(parsed, name)
+    dict(parsed.properties)
+    repr(parsed)
 
 
 KEY = ScramKey.derive("SCRAM-SHA-256", "secret", salt=b"salt salt salt")
@@ -313,11 +312,11 @@ TARGETS: dict[str, Target] = {
     "message": Target(message, [SAMPLE]),
     "incoming": Target(incoming, [SAMPLE]),
     "engine": Target(engine, [CONVERSATION]),
-    "sasl-server": Target(sasl_of_server, [
+    "sasl-server": Target(sasl_server, [
         SASL_HEADER + write("sasl-init", mechanism="PLAIN", initial_response=b"\0alice\0secret") + CONVERSATION,
         SASL_HEADER + write("sasl-init", mechanism="SCRAM-SHA-256", initial_response=b"n,,n=alice,r=abc"),
     ]),
-    "sasl-client": Target(sasl_of_client, [
+    "sasl-client": Target(sasl_client, [
         SASL_HEADER + write("sasl-mechanisms", sasl_server_mechanisms=["PLAIN"]) + write("sasl-outcome", code=0),
         SASL_HEADER + write("sasl-mechanisms", sasl_server_mechanisms=["SCRAM-SHA-256"])
         + write("sasl-challenge", challenge=b"r=x,s=c2FsdA==,i=4096"),

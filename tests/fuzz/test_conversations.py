@@ -1,4 +1,4 @@
-"""A bounded piece of what ``python -m tests.fuzz conversations`` does, the same in every run; and what it has found."""
+"""A short, seeded run of ``python -m tests.fuzz conversations``, and its regression corpus."""
 
 from __future__ import annotations
 
@@ -6,31 +6,31 @@ from pathlib import Path
 
 import pytest
 
-from tests.fuzz.campaign import Campaign, replayed
-from tests.fuzz.transcript import load, read, reduced, written
+from tests.fuzz.campaign import Campaign, replay_steps
+from tests.fuzz.transcript import format_steps, load, minimise, read
 
 CORPUS = Path(__file__).parent / "corpus" / "conversations"
 
 
 @pytest.mark.parametrize("seed", range(3), ids=["oversize ends the link", "no limit", "oversize ends the connection"])
-def test_mutated_conversations_do_no_harm(seed: int) -> None:
+def test_broker_survives_mutated_conversations(seed: int) -> None:
     report = Campaign(seed).run(300)
-    assert not report.finds
-    assert report.conversations >= 300 and len(report.ended) > 4, "they end in many ways"
+    assert not report.findings
+    assert report.conversations >= 300 and len(report.ended) > 4, "expected a variety of error conditions"
 
 
 @pytest.mark.parametrize("path", sorted(CORPUS.glob("*.txt")), ids=lambda path: path.stem)
-def test_what_was_found_once_is_found_no_more(path: Path) -> None:
-    assert [replayed(load(path), variant) for variant in range(3)] == [None] * 3
+def test_regression_corpus_passes(path: Path) -> None:
+    assert [replay_steps(load(path), variant) for variant in range(3)] == [None] * 3
 
 
-def test_steps_are_written_and_read() -> None:
+def test_transcript_round_trip() -> None:
     steps = [("accept", 1, True), ("receive", 1, b"AMQP"), ("receive", 1, b""), ("take", 1), ("pass", 0.5), ("look",),
              ("eof", 1), ("sweep",)]  # fmt: skip
-    assert read("# a comment\n" + written(steps)) == steps
+    assert read("# a comment\n" + format_steps(steps)) == steps
 
 
-def test_steps_are_made_fewer_as_long_as_they_fail() -> None:
+def test_minimise_keeps_only_the_failing_steps() -> None:
     steps = [("take", number) for number in range(100)]
-    small = reduced(steps, lambda fewer: {("take", 7), ("take", 60)} <= set(fewer))
+    small = minimise(steps, lambda fewer: {("take", 7), ("take", 60)} <= set(fewer))
     assert small == [("take", 7), ("take", 60)]

@@ -1,25 +1,25 @@
-"""A bounded piece of what ``python -m tests.fuzz parsers`` does, the same in every run; and what was found once."""
+"""A short, seeded run of ``python -m tests.fuzz parsers``, and its regression corpus."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.fuzz.blind import corpus_of, feed, tried
 from tests.fuzz.parsers import TARGETS
+from tests.fuzz.unguided import corpus_of, feed, run_input
 
-NUMBERS = {"websocket": 300, "url": 300, "management": 300}
-"""Inputs of those that take long; of the others there are a thousand."""
-
-
-@pytest.mark.parametrize("name", TARGETS)
-def test_a_parser_refuses_what_it_cannot_read(name: str) -> None:
-    if name == "websocket":
-        pytest.importorskip("wsproto")
-    assert feed(name, NUMBERS.get(name, 1000)) == {}
+INPUT_COUNTS = {"websocket": 300, "url": 300, "management": 300}
+"""Input counts for slow targets. The default is 1000."""
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_valid_input_is_read(name: str) -> None:
+def test_parser_survives_corrupted_input(name: str) -> None:
     if name == "websocket":
         pytest.importorskip("wsproto")
-    assert [tried(TARGETS[name], octets) for octets in corpus_of(name)] == [None] * len(corpus_of(name))
+    assert feed(name, INPUT_COUNTS.get(name, 1000)) == {}
+
+
+@pytest.mark.parametrize("name", TARGETS)
+def test_corpus_passes(name: str) -> None:
+    if name == "websocket":
+        pytest.importorskip("wsproto")
+    assert [run_input(TARGETS[name], data) for data in corpus_of(name)] == [None] * len(corpus_of(name))

@@ -1,9 +1,9 @@
-"""A few mutated conversations over TCP, beside a client of the public API."""
+"""A short, seeded run of ``python -m tests.fuzz sockets``."""
 
 from __future__ import annotations
 
 from tests.fuzz.sockets import campaign
 
 
-def test_mutated_conversations_over_tcp_do_no_harm() -> None:
+def test_broker_survives_mutated_conversations_over_tcp() -> None:
     assert campaign(60) == []

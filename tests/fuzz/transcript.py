@@ -1,8 +1,14 @@
-"""What was done to a broker, step by step, so that it can be done again; and how little of it is enough.
+"""Save, load and minimise the steps of a fuzzing run.
 
-A step is a tuple: ``("accept", number, trusted)``, ``("receive", number, octets)``, ``("take", number)``,
-``("eof", number)``, ``("pass", seconds)``, ``("look",)`` for a turn of the well-behaved client, ``("sweep",)`` for the
-whole inspection. As text it is one step a line, octets in hexadecimal.
+A step is one of these tuples. The text form has one step per line, with bytes in hexadecimal::
+
+    ("accept", connection, trusted)   open a connection
+    ("receive", connection, data)     feed bytes to the broker
+    ("take", connection)              read the broker's output
+    ("eof", connection)               drop the connection
+    ("pass", seconds)                 advance the clocks
+    ("look",)                         run a round of the well-behaved client
+    ("sweep",)                        check for leaks and reset the broker
 """
 
 from __future__ import annotations
@@ -14,8 +20,8 @@ from typing import Any
 Step = tuple[Any, ...]
 
 
-def written(steps: Sequence[Step]) -> str:
-    """The steps as text."""
+def format_steps(steps: Sequence[Step]) -> str:
+    """Format steps as text."""
     lines = []
     for step in steps:
         lines.append(" ".join(part.hex() if isinstance(part, bytes) else str(part) for part in step))
@@ -23,7 +29,7 @@ def written(steps: Sequence[Step]) -> str:
 
 
 def read(text: str) -> list[Step]:
-    """The steps of a text; lines that begin with # are for the reader."""
+    """Parse steps from text, skipping lines that start with #."""
     steps: list[Step] = []
     for line in text.splitlines():
         if not line or line.startswith("#"):
@@ -44,19 +50,19 @@ def load(path: Path) -> list[Step]:
     return read(path.read_text())
 
 
-def reduced(steps: list[Step], fails: Callable[[list[Step]], bool], tries: int = 2000) -> list[Step]:
-    """Fewer steps that fail as well: parts are left out, large ones first."""
+def minimise(steps: list[Step], fails: Callable[[list[Step]], bool], tries: int = 2000) -> list[Step]:
+    """Remove ever smaller runs of steps for as long as the rest still fails."""
     if not fails(steps):
         return steps
     size = len(steps) // 2
     while size and tries > 0:
-        at = 0
-        while at < len(steps) and tries > 0:
-            fewer = steps[:at] + steps[at + size :]
+        start = 0
+        while start < len(steps) and tries > 0:
+            fewer = steps[:start] + steps[start + size :]
             tries -= 1
             if fails(fewer):
                 steps = fewer
             else:
-                at += size
+                start += size
         size //= 2
     return steps

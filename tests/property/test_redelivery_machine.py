@@ -1,9 +1,7 @@
-"""Random consumers, sends, receives, commits, rollbacks, recovers, closes and cuts, against a model of what JMS allows.
+"""Random sends, receives, commits, rollbacks, closes and disconnects, checked against a model of JMS.
 
-The real client, engine and broker run in this process, joined by the in-memory pipe, on one virtual clock. After every
-step the broker has heard everything (a round trip on each connection), and its queues are compared with the model:
-nothing lost, nothing doubled, in order. Every frame is read along (`wiretap`): at most one outcome a delivery, credit
-never overdrawn.
+The real client and broker run in memory on a virtual clock. After each step, a round trip flushes every connection
+and the queues are compared with the model. A `Wiretap` checks settlement and credit on every frame.
 """
 
 from __future__ import annotations
@@ -22,7 +20,16 @@ import jmsish
 from jmsish import AcknowledgeMode
 from jmsish.drivers.server.registry import connect_vm
 from jmsish.testing import VirtualClock
-from tests.property.model import DEAD, LIMIT, LIMITED, Line, Model, Reader, Seat, Sent
+from tests.property.redelivery_model import (
+    DEAD,
+    LIMIT,
+    LIMITED,
+    ConnectionModel,
+    ConsumerModel,
+    MessageModel,
+    Model,
+    SessionModel,
+)
 from tests.property.wiretap import Wiretap
 from tests.support.effort import in_the_gate
 from tests.support.jms.cut import cut_in_memory
@@ -36,7 +43,7 @@ MODES: dict[str, dict[str, Any]] = {
     "dups_ok": {"acknowledge_mode": AcknowledgeMode.DUPS_OK},
 }
 PREFETCH = [1000, 3, 1, 0]
-MOST = 3
+MAX_CONNECTIONS = 3
 index = st.integers(min_value=0, max_value=63)
 
 
@@ -51,17 +58,17 @@ class Redelivery(RuleBasedStateMachine):
         self.model = Model()
         self.taps: list[Wiretap] = []
 
-    def dial(self) -> Line:
-        """A connection whose every frame is read along."""
+    def tapped_connection(self) -> ConnectionModel:
+        """Open a connection with a wiretap."""
 
         def tapped(name: str) -> Any:
             self.taps.append(Wiretap(connect_vm(name)))
             return self.taps[-1]
 
         with mock.patch("jmsish.sync.connection.connect_vm", tapped):
-            return Line(jmsish.connect(self.broker.url, clock=self.clock))
+            return ConnectionModel(jmsish.connect(self.broker.url, clock=self.clock))
 
-    # -- opening
+    # --- Opening
 
     @initialize(
         modes=st.lists(st.sampled_from(list(MODES)), min_size=1, max_size=4),
@@ -69,29 +76,29 @@ class Redelivery(RuleBasedStateMachine):
         count=st.integers(1, 4),
         prefetch=st.sampled_from(PREFETCH),
     )
-    def set_the_stage(self, modes: list[str], queue: str, count: int, prefetch: int) -> None:
+    def set_up(self, modes: list[str], queue: str, count: int, prefetch: int) -> None:
         """One connection, some sessions, messages, and a consumer in each session."""
         self.connect()
         for mode in modes:
             self.open_session(0, mode)
-            self.open_consumer(len(self.model.seats) - 1, queue, prefetch, None)
+            self.open_consumer(len(self.model.sessions) - 1, queue, prefetch, None)
         for _ in range(3):
             self.send(0, queue, count, 4, 0, None, "red")
         self.commit(0)
 
-    @precondition(lambda self: len(self.model.lines) < MOST)
+    @precondition(lambda self: len(self.model.connections) < MAX_CONNECTIONS)
     @rule()
     def connect(self) -> None:
-        self.model.lines.append(self.dial())
-        self.open_session(len(self.model.lines) - 1, "transacted")
+        self.model.connections.append(self.tapped_connection())
+        self.open_session(len(self.model.connections) - 1, "transacted")
 
-    @precondition(lambda self: self.model.lines and len(self.model.seats) < 2 * MOST)
+    @precondition(lambda self: self.model.connections and len(self.model.sessions) < 2 * MAX_CONNECTIONS)
     @rule(which=index, mode=st.sampled_from(list(MODES)))
     def open_session(self, which: int, mode: str) -> None:
-        line = self.model.lines[which % len(self.model.lines)]
-        line.seats.append(Seat(line.real.create_session(**MODES[mode]), line, mode))
+        connection = self.model.connections[which % len(self.model.connections)]
+        connection.sessions.append(SessionModel(connection.real.create_session(**MODES[mode]), connection, mode))
 
-    @precondition(lambda self: self.model.seats and len(self.model.readers) < 2 * MOST)
+    @precondition(lambda self: self.model.sessions and len(self.model.consumers) < 2 * MAX_CONNECTIONS)
     @rule(
         which=index,
         queue=st.sampled_from(QUEUES),
@@ -99,15 +106,15 @@ class Redelivery(RuleBasedStateMachine):
         colour=st.sampled_from([None, None, "red", "blue"]),
     )
     def open_consumer(self, which: int, queue: str, prefetch: int, colour: str | None) -> None:
-        seat = self.model.seats[which % len(self.model.seats)]
+        session = self.model.sessions[which % len(self.model.sessions)]
         selector = f"colour = '{colour}'" if colour else None
-        consumer = seat.real.create_consumer(seat.real.create_queue(queue), selector, prefetch=prefetch)
-        seat.readers.append(Reader(consumer, seat, queue, colour))
-        self.model.put_back()  # unread buffers of the session's other consumers went back (D1)
+        real_consumer = session.real.create_consumer(session.real.create_queue(queue), selector, prefetch=prefetch)
+        session.consumers.append(ConsumerModel(real_consumer, session, queue, colour))
+        self.model.note_requeue()  # The session's other consumers release their prefetched messages.
 
-    # -- working
+    # --- Sending and receiving
 
-    @precondition(lambda self: self.model.seats)
+    @precondition(lambda self: self.model.sessions)
     @rule(
         which=index,
         queue=st.sampled_from(QUEUES),
@@ -120,159 +127,160 @@ class Redelivery(RuleBasedStateMachine):
     def send(
         self, which: int, queue: str, count: int, priority: int, lifetime: int, group: str | None, colour: str
     ) -> None:
-        seat = self.model.seats[which % len(self.model.seats)]
-        producer = seat.real.create_producer(seat.real.create_queue(queue))
+        session = self.model.sessions[which % len(self.model.sessions)]
+        producer = session.real.create_producer(session.real.create_queue(queue))
         for _ in range(count):
-            # Without a lifetime on the limited queue: whether expiry or the limit comes first is not for JMS to say.
+            # No expiry on the limited queue: JMS does not define whether expiry or the limit applies first.
             seconds = 0 if queue == LIMITED else lifetime
             expires = self.clock() + seconds if seconds else None
-            message = self.model.sends(seat, queue, priority, expires, group, colour)
+            message = self.model.send(session, queue, priority, expires, group, colour)
             properties = {"colour": colour, **({"JMSXGroupID": group} if group else {})}
             producer.send(message.body, priority=priority, time_to_live=seconds, properties=properties)
         producer.close()
 
-    @precondition(lambda self: self.model.readers)
+    @precondition(lambda self: self.model.consumers)
     @rule(which=index, count=st.integers(1, 5))
     def receive(self, which: int, count: int) -> None:
-        reader = self.model.readers[which % len(self.model.readers)]
+        consumer = self.model.consumers[which % len(self.model.consumers)]
         for _ in range(count):
-            message = reader.real.receive_no_wait()
+            message = consumer.real.receive_no_wait()
             if message is None:
-                if reader.seat.line.started:
-                    self.nothing_was_there(reader)
+                if consumer.session.connection.started:
+                    self.check_nothing_available(consumer)
                 return
-            assert reader.seat.line.started, "a stopped connection delivered"
-            self.model.receives(reader, message, self.clock())
+            assert consumer.session.connection.started, "a stopped connection delivered"
+            self.model.receive(consumer, message, self.clock())
 
-    def nothing_was_there(self, reader: Reader) -> None:
-        """A receive that asked the broker and got nothing: then nothing is ready for it but what has expired.
-
-        Whose a group is, is not known here: its messages may be for others.
-        """
-        for message in self.broker.queue(reader.queue).messages():
+    def check_nothing_available(self, consumer: ConsumerModel) -> None:
+        """Check that an empty receive was justified. Grouped messages may belong to another consumer."""
+        for message in self.broker.queue(consumer.queue).messages():
             sent = self.model.messages[message.body]
-            gone = sent.expires is not None and sent.expires <= self.clock()
-            assert gone or sent.group is not None or not reader.wants(sent), f"{sent} was ready"
+            expired = sent.expires is not None and sent.expires <= self.clock()
+            assert expired or sent.group is not None or not consumer.matches(sent), f"{sent} was ready"
 
-    @precondition(lambda self: self.model.readers)
-    @rule(which=index, first=st.integers(1, 3), then=st.integers(0, 3), good=st.booleans())
-    def work(self, which: int, first: int, then: int, good: bool) -> None:
-        """What applications do: receive, settle or give back, receive on."""
-        seat = self.model.readers[which % len(self.model.readers)].seat
+    @precondition(lambda self: self.model.consumers)
+    @rule(which=index, first=st.integers(1, 3), then=st.integers(0, 3), succeed=st.booleans())
+    def work(self, which: int, first: int, then: int, succeed: bool) -> None:
+        """Receive, then acknowledge or roll back, then receive again."""
+        session = self.model.consumers[which % len(self.model.consumers)].session
         self.receive(which, first)
-        if not good:
-            self.give_back(self.model.seats.index(seat))
-        elif seat.mode == "transacted":
-            seat.real.commit()
-            self.model.commits(seat)
-        elif seat.held:
-            self.model.acknowledges(seat, len(seat.held) - 1).acknowledge()
+        if not succeed:
+            self.roll_back(self.model.sessions.index(session))
+        elif session.mode == "transacted":
+            session.real.commit()
+            self.model.commit(session)
+        elif session.held:
+            self.model.acknowledge(session, len(session.held) - 1).acknowledge()
         self.receive(which, then)
 
-    @precondition(lambda self: any(seat.held and seat.mode in ("client", "individual") for seat in self.model.seats))
+    @precondition(
+        lambda self: any(session.held and session.mode in ("client", "individual") for session in self.model.sessions)
+    )
     @rule(which=index, message=index)
     def acknowledge(self, which: int, message: int) -> None:
-        seats = [seat for seat in self.model.seats if seat.held and seat.mode in ("client", "individual")]
-        seat = seats[which % len(seats)]
-        self.model.acknowledges(seat, message % len(seat.held)).acknowledge()
+        sessions = [
+            session for session in self.model.sessions if session.held and session.mode in ("client", "individual")
+        ]
+        session = sessions[which % len(sessions)]
+        self.model.acknowledge(session, message % len(session.held)).acknowledge()
 
-    @precondition(lambda self: any(seat.mode == "transacted" for seat in self.model.seats))
+    @precondition(lambda self: any(session.mode == "transacted" for session in self.model.sessions))
     @rule(which=index)
     def commit(self, which: int) -> None:
-        seats = [seat for seat in self.model.seats if seat.mode == "transacted"]
-        seat = seats[which % len(seats)]
-        seat.real.commit()
-        self.model.commits(seat)
+        sessions = [session for session in self.model.sessions if session.mode == "transacted"]
+        session = sessions[which % len(sessions)]
+        session.real.commit()
+        self.model.commit(session)
 
-    @precondition(lambda self: self.model.seats)
+    @precondition(lambda self: self.model.sessions)
     @rule(which=index)
-    def give_back(self, which: int) -> None:
-        seat = self.model.seats[which % len(self.model.seats)]
-        if seat.mode == "transacted":
-            seat.real.rollback()
+    def roll_back(self, which: int) -> None:
+        session = self.model.sessions[which % len(self.model.sessions)]
+        if session.mode == "transacted":
+            session.real.rollback()
         else:
-            seat.real.recover()
-        self.model.gives_back(seat)
+            session.real.recover()
+        self.model.roll_back(session)
 
-    @precondition(lambda self: self.model.lines)
-    @rule(which=index, again=st.booleans())
-    def stop(self, which: int, again: bool) -> None:
-        """Stops a connection, which then delivers nothing; starts it again, at once or whenever."""
-        line = self.model.lines[which % len(self.model.lines)]
-        line.started = False
-        line.real.stop()
-        for reader in [reader for seat in line.seats for reader in seat.readers]:
-            assert reader.real.receive_no_wait() is None
-        if again:
+    @precondition(lambda self: self.model.connections)
+    @rule(which=index, restart=st.booleans())
+    def stop(self, which: int, restart: bool) -> None:
+        """Stop a connection, check that it delivers nothing, and optionally restart it."""
+        connection = self.model.connections[which % len(self.model.connections)]
+        connection.started = False
+        connection.real.stop()
+        for consumer in [consumer for session in connection.sessions for consumer in session.consumers]:
+            assert consumer.real.receive_no_wait() is None
+        if restart:
             self.start(which)
 
-    @precondition(lambda self: any(not line.started for line in self.model.lines))
+    @precondition(lambda self: any(not connection.started for connection in self.model.connections))
     @rule(which=index)
     def start(self, which: int) -> None:
-        stopped = [line for line in self.model.lines if not line.started]
-        line = stopped[which % len(stopped)]
-        line.started = True
-        line.real.start()
+        stopped = [connection for connection in self.model.connections if not connection.started]
+        connection = stopped[which % len(stopped)]
+        connection.started = True
+        connection.real.start()
 
     @rule(seconds=st.sampled_from([1, 31]))
-    def time_passes(self, seconds: int) -> None:
+    def advance_time(self, seconds: int) -> None:
         self.clock.advance(seconds)
 
-    # -- ending
+    # --- Closing
 
-    @precondition(lambda self: self.model.readers)
+    @precondition(lambda self: self.model.consumers)
     @rule(which=index)
     def close_consumer(self, which: int) -> None:
-        reader = self.model.readers[which % len(self.model.readers)]
-        reader.real.close()
-        reader.seat.readers.remove(reader)
-        self.model.put_back()
+        consumer = self.model.consumers[which % len(self.model.consumers)]
+        consumer.real.close()
+        consumer.session.consumers.remove(consumer)
+        self.model.note_requeue()
 
-    @precondition(lambda self: len(self.model.seats) > 1)
+    @precondition(lambda self: len(self.model.sessions) > 1)
     @rule(which=index)
     def close_session(self, which: int) -> None:
-        seat = self.model.seats[which % len(self.model.seats)]
-        seat.real.close()
-        seat.line.seats.remove(seat)
-        self.model.gives_back(seat)
+        session = self.model.sessions[which % len(self.model.sessions)]
+        session.real.close()
+        session.connection.sessions.remove(session)
+        self.model.roll_back(session)
 
-    @precondition(lambda self: len(self.model.lines) > 1)
+    @precondition(lambda self: len(self.model.connections) > 1)
     @rule(which=index)
     def close_connection(self, which: int) -> None:
-        line = self.model.lines[which % len(self.model.lines)]
-        line.real.close()
-        self.model.lines.remove(line)
-        for seat in line.seats:
-            self.model.gives_back(seat)
+        connection = self.model.connections[which % len(self.model.connections)]
+        connection.real.close()
+        self.model.connections.remove(connection)
+        for session in connection.sessions:
+            self.model.roll_back(session)
 
-    @precondition(lambda self: len(self.model.lines) > 1)
-    @rule(which=index, receives=st.integers(0, 3), reader=index)
-    def cut(self, which: int, receives: int, reader: int) -> None:
-        """Breaks a wire, at once after some receives whose acknowledgements may not have left."""
-        line = self.model.lines[which % len(self.model.lines)]
-        readers = [reader for seat in line.seats for reader in seat.readers]
-        if readers and line.started:
-            self.receive(self.model.readers.index(readers[reader % len(readers)]), receives)
-        cut_in_memory(line.real)
-        doubtful = self.model.cut(line)
-        line.real.close()
-        self.resolve(doubtful)
+    @precondition(lambda self: len(self.model.connections) > 1)
+    @rule(which=index, receive=st.integers(0, 3), consumer=index)
+    def cut(self, which: int, receive: int, consumer: int) -> None:
+        """Drop a connection right after some receives, whose acknowledgements may not have been sent."""
+        connection = self.model.connections[which % len(self.model.connections)]
+        consumers = [consumer for session in connection.sessions for consumer in session.consumers]
+        if consumers and connection.started:
+            self.receive(self.model.consumers.index(consumers[consumer % len(consumers)]), receive)
+        cut_in_memory(connection.real)
+        in_doubt = self.model.cut(connection)
+        connection.real.close()
+        self.resolve(in_doubt)
 
-    def resolve(self, doubtful: list[Sent]) -> None:
-        """Asks the broker what nobody else can know: was this acknowledgement heard, was that attempt the last?"""
-        here = {queue: set(self.bodies(queue)) for queue in (*QUEUES, DEAD)}
-        for message in doubtful:
-            if message.body in here[message.queue]:
-                message.comes_back(known=(0, 0))
+    def resolve(self, in_doubt: list[MessageModel]) -> None:
+        """Inspect the broker to resolve lost acknowledgements and uncertain dead-lettering."""
+        contents = {queue: set(self.bodies(queue)) for queue in (*QUEUES, DEAD)}
+        for message in in_doubt:
+            if message.body in contents[message.queue]:
+                message.requeue(attempts=(0, 0))
         for message in self.model.messages.values():
             if message.state == "queued" and message.may_be_dead:
-                if message.body in here[DEAD]:
+                if message.body in contents[DEAD]:
                     message.state = "dead"
-                    message.known_low = LIMIT
+                    message.min_attempts = LIMIT
                 else:
-                    message.known_high = LIMIT - 1
+                    message.max_attempts = LIMIT - 1
 
-    # -- what always holds
+    # --- Invariants
 
     def bodies(self, queue: str) -> list[Any]:
         try:
@@ -281,21 +289,23 @@ class Redelivery(RuleBasedStateMachine):
             return []
 
     @invariant()
-    def the_queues_own_what_they_should(self) -> None:
-        for line in self.model.lines:
-            line.real.create_session().close()
+    def queues_match_model(self) -> None:
+        for connection in self.model.connections:
+            connection.real.create_session().close()
         self.resolve([])
-        for seat in self.model.seats:
-            if not seat.lazy:
-                seat.unsure.clear()
+        for session in self.model.sessions:
+            if not session.lazy:
+                session.unconfirmed.clear()
         for queue in QUEUES:
-            owned, there = self.model.owned(queue, self.clock()), self.bodies(queue)
-            assert [body for body in there if body in set(owned)] == owned, f"{queue} is {there}"
-            assert set(there) - set(owned) <= self.model.tolerated(queue), f"{queue} is {there}, should be {owned}"
-            assert len(there) == len(set(there)), f"{queue} doubles: {there}"
+            required, actual = self.model.required(queue, self.clock()), self.bodies(queue)
+            assert [body for body in actual if body in set(required)] == required, f"{queue} is {actual}"
+            assert set(actual) - set(required) <= self.model.tolerated(queue), (
+                f"{queue} is {actual}, should be {required}"
+            )
+            assert len(actual) == len(set(actual)), f"{queue} has duplicates: {actual}"
             view = self.broker.queue(queue)
-            assert view.depth == view.available + view.acquired == len(there)
-            held = sum(message.queue == queue for seat in self.model.seats for message, _ in seat.held)
+            assert view.depth == view.available + view.acquired == len(actual)
+            held = sum(message.queue == queue for session in self.model.sessions for message, _ in session.held)
             assert held <= view.acquired
         dead = self.bodies(DEAD)
         assert set(dead) == self.model.dead() and len(dead) == len(set(dead)), f"dead letters are {dead}"
@@ -304,43 +314,43 @@ class Redelivery(RuleBasedStateMachine):
     def teardown(self) -> None:
         try:
             if sys.exc_info()[0] is not None:
-                return  # a step failed already: that is the failure to show; or hypothesis gave this example up
-            for line in list(self.model.lines):
-                line.real.close()
-                self.model.lines.remove(line)
-                for seat in line.seats:
-                    self.model.gives_back(seat)
-            self.the_queues_own_what_they_should()
+                return  # Do not mask an earlier failure, or an example that Hypothesis abandoned.
+            for connection in list(self.model.connections):
+                connection.real.close()
+                self.model.connections.remove(connection)
+                for session in connection.sessions:
+                    self.model.roll_back(session)
+            self.queues_match_model()
             self.read_to_the_end()
         finally:
-            for line in self.model.lines:
+            for connection in self.model.connections:
                 with contextlib.suppress(jmsish.JMSError):
-                    line.real.close()
+                    connection.real.close()
             self.broker.stop()
 
     def read_to_the_end(self) -> None:
-        """Everybody is gone: one reader gets all that is left, in the order of the queue, with the right counts."""
-        line = self.dial()
-        self.model.lines.append(line)
-        seat = Seat(line.real.create_session(transacted=True), line, "transacted")
-        line.seats.append(seat)
+        """Drain the queues with one consumer each, checking order and delivery counts."""
+        connection = self.tapped_connection()
+        self.model.connections.append(connection)
+        session = SessionModel(connection.real.create_session(transacted=True), connection, "transacted")
+        connection.sessions.append(session)
         for queue in QUEUES:
-            reader = Reader(seat.real.create_consumer(seat.real.create_queue(queue)), seat, queue)
-            seat.readers.append(reader)
-            expected, got = self.model.owned(queue, self.clock()), []
-            while (message := reader.real.receive_no_wait()) is not None:
-                self.model.receives(reader, message, self.clock())
-                got.append(message.body)
-            assert got == expected
-        seat.real.commit()
-        self.model.commits(seat)
+            consumer = ConsumerModel(session.real.create_consumer(session.real.create_queue(queue)), session, queue)
+            session.consumers.append(consumer)
+            expected, received = self.model.required(queue, self.clock()), []
+            while (message := consumer.real.receive_no_wait()) is not None:
+                self.model.receive(consumer, message, self.clock())
+                received.append(message.body)
+            assert received == expected
+        session.real.commit()
+        self.model.commit(session)
         for queue in QUEUES:
             assert self.bodies(queue) == []
-        line.real.close()
+        connection.real.close()
         assert not list(self.broker.transactions())
 
 
 TestRedelivery = Redelivery.TestCase
 TestRedelivery.settings = settings(settings.default, stateful_step_count=40, max_examples=in_the_gate(100))
-# A busy machine takes minutes for it, and JMSISH_HYPOTHESIS=explore on any.
+# Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

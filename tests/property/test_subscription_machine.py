@@ -1,8 +1,7 @@
-"""Random subscribing, publishing, receiving, settling, closing and unsubscribing, against a model of the rules.
+"""Random subscription operations, checked against a model of JMS 3.1, section 8.3.
 
-Whatever is done in whatever order: who may join is let in and who may not is refused (jms rules 127 to 137), each
-subscription collects what its topic, selector and no-local let through (rules 123 to 126, 140), in order, and what was
-seen and given back is marked, nothing else. Everything runs in this process over the in-memory pipe.
+The model decides which consumers are refused and which messages each subscription collects. Messages must arrive in
+order, marked as redelivered only if the application has received them before.
 """
 
 from __future__ import annotations
@@ -18,48 +17,48 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 import jmsish
 from jmsish import AcknowledgeMode
 
-OWNERS: list[str | None] = ["alice", None, None]
-"""The client ids of the clients that there may be, one connection each."""
+CLIENT_IDS: list[str | None] = ["alice", None, None]
+"""The client id of each connection."""
 KINDS = ("plain", "shared", "durable", "shared durable")
 RED = "colour = 'red'"
 MODES: list[dict[str, Any]] = [{"transacted": True}, {"acknowledge_mode": AcknowledgeMode.CLIENT}]
 index = st.integers(0, 5)
-often, seldom = st.sampled_from([False, False, False, True]), st.sampled_from([False] * 9 + [True])
+sometimes, seldom = st.sampled_from([False, False, False, True]), st.sampled_from([False] * 9 + [True])
 
 
 @dataclass(eq=False)
-class Sub:
-    """A subscription: what it wants, and what it has, by sequence."""
+class SubscriptionModel:
+    """The model of a subscription. `definition` is (topic, selector, no_local)."""
 
     kind: str
     owner: str | None
-    wants: tuple[str, str | None, bool]
-    maker: Client
+    definition: tuple[str, str | None, bool]
+    creator: Client
     waiting: dict[int, int] = field(default_factory=dict)
-    """Numbers of messages, with how often each was seen and given back."""
+    """The redelivery count of each waiting message, by message number."""
     readers: set[Client] = field(default_factory=set)
-    """Who ever read it: with one reader, what comes next is certain."""
+    """All clients that ever consumed from it. With only one, the next message is predictable."""
 
-    def takes(self, publisher: Client, topic: str, colour: str) -> bool:
-        wanted, selector, no_local = self.wants
-        local = publisher is self.maker if self.kind == "plain" else publisher.owner == self.owner
-        return topic == wanted and (selector is None or colour == "red") and not (no_local and local)
+    def matches(self, publisher: Client, topic: str, colour: str) -> bool:
+        expected, selector, no_local = self.definition
+        local = publisher is self.creator if self.kind == "plain" else publisher.owner == self.owner
+        return topic == expected and (selector is None or colour == "red") and not (no_local and local)
 
 
 @dataclass(eq=False)
-class Seat:
-    """A consumer: open, or closed and still attached for what it handed over."""
+class Subscriber:
+    """A consumer. After closing, it stays attached while it has unacknowledged messages."""
 
     client: Client
-    sub: Sub
+    sub: SubscriptionModel
     consumer: Any
     name: str
     open: bool = True
-    in_hand: dict[int, int] = field(default_factory=dict)
+    unacknowledged: dict[int, int] = field(default_factory=dict)
 
     @property
     def attached(self) -> bool:
-        return self.open or bool(self.in_hand)
+        return self.open or bool(self.unacknowledged)
 
 
 class Client:
@@ -76,103 +75,117 @@ class Subscribing(RuleBasedStateMachine):
         super().__init__()
         self.broker = jmsish.EmbeddedBroker()
         self.broker.start()
-        self.clients: list[Client | None] = [None] * len(OWNERS)
-        self.subs: dict[tuple[str, str | None, str], Sub] = {}
-        """The named ones, by space of names, owner and name."""
-        self.seats: list[Seat] = []
+        self.clients: list[Client | None] = [None] * len(CLIENT_IDS)
+        self.subs: dict[tuple[str, str | None, str], SubscriptionModel] = {}
+        """Named subscriptions by (namespace, client id, name)."""
+        self.subscribers: list[Subscriber] = []
         self.published = 0
 
-    # -- clients
+    # --- Clients
 
     def client(self, number: int) -> Client:
-        at = number % len(OWNERS)
-        found = self.clients[at]
+        slot = number % len(CLIENT_IDS)
+        found = self.clients[slot]
         if found is None:
-            found = self.clients[at] = Client(self.broker.url, OWNERS[at], MODES[number % len(MODES)])
+            found = self.clients[slot] = Client(self.broker.url, CLIENT_IDS[slot], MODES[number % len(MODES)])
         return found
 
     @initialize(
         kinds=st.lists(st.sampled_from(KINDS[1:]), min_size=1, max_size=4), prefetch=st.sampled_from([0, 3]), mode=index
     )
-    def set_the_stage(self, kinds: list[str], prefetch: int, mode: int) -> None:
-        """Some subscriptions with messages in them, some consumers that have seen one."""
+    def set_up(self, kinds: list[str], prefetch: int, mode: int) -> None:
+        """Create some subscriptions, publish, and receive one message on each."""
         for number, kind in enumerate(kinds):
             self.subscribe(number * 3 * (mode % 2), kind, False, False, False, False, prefetch)
         self.publish(mode, False, "red", 5)
         for number in range(len(kinds)):
             self.receive(number, 1)
 
-    @rule(number=index, really=often)
-    def close_client(self, number: int, really: bool) -> None:
-        """What it had in hand goes back, marked; what it had not seen goes back unmarked."""
-        if really:
+    @rule(number=index, enabled=sometimes)
+    def close_client(self, number: int, enabled: bool) -> None:
+        """Occasionally close a connection. Only its unacknowledged messages count as redelivered."""
+        if enabled:
             self.end(number)
 
     def end(self, number: int) -> None:
-        at = number % len(OWNERS)
-        client, self.clients[at] = self.clients[at], None
+        slot = number % len(CLIENT_IDS)
+        client, self.clients[slot] = self.clients[slot], None
         if client is not None:
             client.connection.close()
-            self.put_back(client)
-            for seat in [seat for seat in self.seats if seat.client is client]:
-                seat.open = False
-                self.leave(seat)
+            self.requeue(client)
+            for subscriber in [subscriber for subscriber in self.subscribers if subscriber.client is client]:
+                subscriber.open = False
+                self.leave(subscriber)
 
-    def put_back(self, client: Client) -> None:
-        for seat in [seat for seat in self.seats if seat.client is client]:
-            for number, count in seat.in_hand.items():
-                seat.sub.waiting[number] = count + 1
-            seat.in_hand.clear()
-            self.leave(seat)
+    def requeue(self, client: Client) -> None:
+        for subscriber in [subscriber for subscriber in self.subscribers if subscriber.client is client]:
+            for number, count in subscriber.unacknowledged.items():
+                subscriber.sub.waiting[number] = count + 1
+            subscriber.unacknowledged.clear()
+            self.leave(subscriber)
 
-    def leave(self, seat: Seat) -> None:
-        """A link that is gone; the last one takes what is not durable along."""
-        if seat.attached or seat not in self.seats:
+    def leave(self, subscriber: Subscriber) -> None:
+        """Remove a detached consumer. A non-durable subscription ends with its last consumer."""
+        if subscriber.attached or subscriber not in self.subscribers:
             return
-        self.seats.remove(seat)
-        if seat.sub.kind == "shared" and not self.attached(seat.sub):
-            self.subs = {key: sub for key, sub in self.subs.items() if sub is not seat.sub}
+        self.subscribers.remove(subscriber)
+        if subscriber.sub.kind == "shared" and not self.attached(subscriber.sub):
+            self.subs = {key: sub for key, sub in self.subs.items() if sub is not subscriber.sub}
 
-    def attached(self, sub: Sub) -> list[Seat]:
-        return [seat for seat in self.seats if seat.sub is sub and seat.attached]
+    def attached(self, sub: SubscriptionModel) -> list[Subscriber]:
+        return [subscriber for subscriber in self.subscribers if subscriber.sub is sub and subscriber.attached]
 
-    # -- subscribing
+    # --- Subscribing
 
     @rule(
-        number=index, kind=st.sampled_from(KINDS), second=often, elsewhere=seldom, choosy=often, deaf=often,
+        number=index,
+        kind=st.sampled_from(KINDS),
+        other_name=sometimes,
+        other_topic=seldom,
+        with_selector=sometimes,
+        ignore_own=sometimes,
         prefetch=st.sampled_from([0, 1, 3, 1000]),
-    )  # fmt: skip
+    )
     def subscribe(
-        self, number: int, kind: str, second: bool, elsewhere: bool, choosy: bool, deaf: bool, prefetch: int
+        self,
+        number: int,
+        kind: str,
+        other_name: bool,
+        other_topic: bool,
+        with_selector: bool,
+        ignore_own: bool,
+        prefetch: int,
     ) -> None:
-        name, topic, selector = "b" if second else "a", "u" if elsewhere else "t", RED if choosy else None
+        name, topic, selector = "b" if other_name else "a", "u" if other_topic else "t", RED if with_selector else None
         client = self.client(number)
-        no_local = deaf and not kind.startswith("shared")
-        wants = (topic, selector, no_local)
-        refused = self.refusal(client, kind, name, wants)
+        no_local = ignore_own and not kind.startswith("shared")
+        definition = (topic, selector, no_local)
+        refused = self.refusal_reason(client, kind, name, definition)
         try:
-            consumer = self.call(client, kind, name, wants, prefetch)
+            consumer = self.create_consumer(client, kind, name, definition, prefetch)
         except jmsish.JMSError as error:
-            assert refused, f"{kind} {name} {wants} by {client.owner} was refused: {error}"
+            assert refused, f"{kind} {name} {definition} by {client.owner} was refused: {error}"
             return
-        assert not refused, f"{kind} {name} {wants} by {client.owner} should be refused: {refused}"
-        sub = self.joined(client, kind, name, wants)
+        assert not refused, f"{kind} {name} {definition} by {client.owner} should be refused: {refused}"
+        sub = self.find_or_create(client, kind, name, definition)
         sub.readers.add(client)
-        self.seats.append(Seat(client, sub, consumer, name))
+        self.subscribers.append(Subscriber(client, sub, consumer, name))
 
-    def call(self, client: Client, kind: str, name: str, wants: tuple[str, str | None, bool], prefetch: int) -> Any:
-        session, (topic, selector, no_local) = client.session, wants
-        place = session.create_topic(topic)
+    def create_consumer(
+        self, client: Client, kind: str, name: str, definition: tuple[str, str | None, bool], prefetch: int
+    ) -> Any:
+        session, (topic, selector, no_local) = client.session, definition
+        destination = session.create_topic(topic)
         if kind == "plain":
-            return session.create_consumer(place, selector, no_local=no_local, prefetch=prefetch)
+            return session.create_consumer(destination, selector, no_local=no_local, prefetch=prefetch)
         if kind == "shared":
-            return session.create_shared_consumer(place, name, selector, prefetch=prefetch)
+            return session.create_shared_consumer(destination, name, selector, prefetch=prefetch)
         if kind == "durable":
-            return session.create_durable_consumer(place, name, selector, no_local=no_local, prefetch=prefetch)
-        return session.create_shared_durable_consumer(place, name, selector, prefetch=prefetch)
+            return session.create_durable_consumer(destination, name, selector, no_local=no_local, prefetch=prefetch)
+        return session.create_shared_durable_consumer(destination, name, selector, prefetch=prefetch)
 
-    def refusal(self, client: Client, kind: str, name: str, wants: tuple[str, str | None, bool]) -> str:
-        """Why a subscriber is not let in; empty where he is. Some refusals make the client let go of old links."""
+    def refusal_reason(self, client: Client, kind: str, name: str, definition: tuple[str, str | None, bool]) -> str:
+        """Return why the consumer must be refused, or an empty string. Some refusals also detach old links."""
         if kind == "plain":
             return ""
         if kind == "durable" and client.owner is None:
@@ -180,72 +193,82 @@ class Subscribing(RuleBasedStateMachine):
         sub = self.subs.get(self.key(client, kind, name))
         if sub is None:
             return ""
-        active = [seat for seat in self.attached(sub) if seat.open]
+        active = [subscriber for subscriber in self.attached(sub) if subscriber.open]
         if sub.kind != kind:
             if not active:
-                for seat in self.attached(sub):
-                    self.let_go(seat)
+                for subscriber in self.attached(sub):
+                    self.detach(subscriber)
             return f"it is {sub.kind}"
         if kind == "durable":
             return "it has a consumer" if active else ""
-        return "it is in use otherwise" if self.attached(sub) and sub.wants != wants else ""
+        return "it is in use with other settings" if self.attached(sub) and sub.definition != definition else ""
 
-    def let_go(self, seat: Seat) -> None:
-        """Its link is detached, what it handed over stays in hand: from now on it is not attached for it."""
-        seat.sub, shadow = Sub(seat.sub.kind, seat.sub.owner, seat.sub.wants, seat.sub.maker), seat.sub
-        seat.sub.waiting = shadow.waiting  # what is put back is there all the same
+    def detach(self, subscriber: Subscriber) -> None:
+        """Detach a closed consumer from its subscription while it keeps its unacknowledged messages."""
+        subscriber.sub, shadow = (
+            SubscriptionModel(
+                subscriber.sub.kind, subscriber.sub.owner, subscriber.sub.definition, subscriber.sub.creator
+            ),
+            subscriber.sub,
+        )
+        subscriber.sub.waiting = shadow.waiting  # Requeued messages still return to the subscription.
 
     def key(self, client: Client, kind: str, name: str) -> tuple[str, str | None, str]:
         return ("durable" if "durable" in kind else "shared", client.owner, name)
 
-    def joined(self, client: Client, kind: str, name: str, wants: tuple[str, str | None, bool]) -> Sub:
+    def find_or_create(
+        self, client: Client, kind: str, name: str, definition: tuple[str, str | None, bool]
+    ) -> SubscriptionModel:
         if kind == "plain":
-            return Sub(kind, client.owner, wants, client)
+            return SubscriptionModel(kind, client.owner, definition, client)
         key = self.key(client, kind, name)
         sub = self.subs.get(key)
         if sub is not None and kind == "durable":
-            for seat in self.attached(sub):
-                self.let_go(seat)
-        if sub is None or sub.wants != wants:
-            sub = self.subs[key] = Sub(kind, client.owner, wants, client)
+            for subscriber in self.attached(sub):
+                self.detach(subscriber)
+        if sub is None or sub.definition != definition:
+            sub = self.subs[key] = SubscriptionModel(kind, client.owner, definition, client)
         return sub
 
-    # -- messages
+    # --- Messages
 
-    @rule(number=index, elsewhere=seldom, colour=st.sampled_from(["red", "blue"]), count=st.integers(1, 4))
-    def publish(self, number: int, elsewhere: bool, colour: str, count: int) -> None:
-        topic = "u" if elsewhere else "t"
+    @rule(number=index, other_topic=seldom, colour=st.sampled_from(["red", "blue"]), count=st.integers(1, 4))
+    def publish(self, number: int, other_topic: bool, colour: str, count: int) -> None:
+        topic = "u" if other_topic else "t"
         client = self.client(number)
         producer = client.publishing.create_producer(client.publishing.create_topic(topic))
         for _ in range(count):
             self.published += 1
             producer.send(f"m{self.published}", properties={"colour": colour})
-            for sub in {*self.subs.values(), *(seat.sub for seat in self.seats if seat.sub.kind == "plain")}:
-                if sub.takes(client, topic, colour):
+            for sub in {
+                *self.subs.values(),
+                *(subscriber.sub for subscriber in self.subscribers if subscriber.sub.kind == "plain"),
+            }:
+                if sub.matches(client, topic, colour):
                     sub.waiting[self.published] = 0
         producer.close()
 
-    @precondition(lambda self: any(seat.open for seat in self.seats))
+    @precondition(lambda self: any(subscriber.open for subscriber in self.subscribers))
     @rule(number=index, count=st.integers(1, 5))
     def receive(self, number: int, count: int) -> None:
-        readers = [seat for seat in self.seats if seat.open]
+        readers = [subscriber for subscriber in self.subscribers if subscriber.open]
         if not readers:
             return
-        seat = readers[number % len(readers)]
+        subscriber = readers[number % len(readers)]
         for _ in range(count):
-            message = seat.consumer.receive(timeout=0)
+            message = subscriber.consumer.receive(timeout=0)
             if message is None:
-                if len(seat.sub.readers) == 1:
-                    assert not seat.sub.waiting, f"{seat.sub} has more"
+                if len(subscriber.sub.readers) == 1:
+                    assert not subscriber.sub.waiting, f"{subscriber.sub} has more"
                 return
-            got = int(message.body[1:])
-            assert got in seat.sub.waiting, f"{got} is not in {seat.sub}"
-            if len(seat.sub.readers) == 1:
-                assert got == min(seat.sub.waiting), f"{got} comes before {min(seat.sub.waiting)}"
-            seen = seat.sub.waiting.pop(got)
+            received = int(message.body[1:])
+            assert received in subscriber.sub.waiting, f"{received} is not in {subscriber.sub}"
+            if len(subscriber.sub.readers) == 1:
+                assert received == min(subscriber.sub.waiting), f"{received} comes before {min(subscriber.sub.waiting)}"
+            seen = subscriber.sub.waiting.pop(received)
             assert message.delivery_count == seen + 1 and message.jms_redelivered == (seen > 0)
-            seat.in_hand[got] = seen
-            seat.client.last = message
+            subscriber.unacknowledged[received] = seen
+            subscriber.client.last = message
 
     @rule(number=index)
     def settle(self, number: int) -> None:
@@ -254,61 +277,62 @@ class Subscribing(RuleBasedStateMachine):
             client.session.commit()
         elif client.last is not None:
             client.last.acknowledge()
-        for seat in [seat for seat in self.seats if seat.client is client]:
-            seat.in_hand.clear()
-            self.leave(seat)
+        for subscriber in [subscriber for subscriber in self.subscribers if subscriber.client is client]:
+            subscriber.unacknowledged.clear()
+            self.leave(subscriber)
 
     @rule(number=index)
-    def give_back(self, number: int) -> None:
+    def roll_back(self, number: int) -> None:
         client = self.client(number)
         if client.session.transacted:
             client.session.rollback()
         else:
             client.session.recover()
-        self.put_back(client)
+        self.requeue(client)
 
-    # -- ends
+    # --- Closing
 
-    @precondition(lambda self: any(seat.open for seat in self.seats))
+    @precondition(lambda self: any(subscriber.open for subscriber in self.subscribers))
     @rule(number=index)
     def close_consumer(self, number: int) -> None:
-        readers = [seat for seat in self.seats if seat.open]
-        seat = readers[number % len(readers)]
-        seat.consumer.close()
-        seat.open = False
-        self.leave(seat)
+        readers = [subscriber for subscriber in self.subscribers if subscriber.open]
+        subscriber = readers[number % len(readers)]
+        subscriber.consumer.close()
+        subscriber.open = False
+        self.leave(subscriber)
 
     @rule(number=index, name=st.sampled_from("aaabc"))
     def unsubscribe(self, number: int, name: str) -> None:
         client = self.client(number)
         key = ("durable", client.owner, name)
         sub = self.subs.get(key)
-        held = sub is not None and any(seat.attached for seat in self.seats if seat.sub.waiting is sub.waiting)
+        held = sub is not None and any(
+            subscriber.attached for subscriber in self.subscribers if subscriber.sub.waiting is sub.waiting
+        )
         try:
             client.session.unsubscribe(name)
         except jmsish.InvalidDestinationError:
             assert sub is None
         except jmsish.JMSError as error:
-            assert held, f"{error}, though nobody holds it"
+            assert held, f"unsubscribe of an unused subscription failed: {error}"
         else:
             assert sub is not None and not held
             del self.subs[key]
 
     @invariant()
-    def the_broker_has_what_is_subscribed(self) -> None:
-        """No subscription too many, none missing."""
+    def subscription_count_matches(self) -> None:
         queues = {binding.queue for binding in self.broker.exchange("amq.topic").bindings()}
-        plain = {id(seat.sub) for seat in self.seats if seat.sub.kind == "plain"}
+        plain = {id(subscriber.sub) for subscriber in self.subscribers if subscriber.sub.kind == "plain"}
         assert len(queues) == len(self.subs) + len(plain)
 
     def teardown(self) -> None:
-        """All go; who comes then finds in the durable ones exactly what is left, in order."""
+        """Close all clients, then check the remaining messages of each durable subscription."""
         try:
-            for at in range(len(OWNERS)):
-                self.end(at)
+            for slot in range(len(CLIENT_IDS)):
+                self.end(slot)
             for (_, owner, name), sub in self.subs.items():
                 client = Client(self.broker.url, owner, MODES[0])
-                consumer = self.call(client, sub.kind, name, sub.wants, 1000)
+                consumer = self.create_consumer(client, sub.kind, name, sub.definition, 1000)
                 for number, count in sorted(sub.waiting.items()):
                     message = consumer.receive(timeout=5)
                     assert message is not None and (message.body, message.delivery_count) == (f"m{number}", count + 1)
@@ -327,5 +351,5 @@ class Subscribing(RuleBasedStateMachine):
 
 TestSubscribing = Subscribing.TestCase
 TestSubscribing.settings = settings(settings.default, stateful_step_count=30)
-# A busy machine takes minutes for it, and JMSISH_HYPOTHESIS=explore on any.
+# Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

@@ -1,8 +1,8 @@
-"""Reads the frames of a connection in memory along, and checks what must hold on any wire.
+"""A transport wrapper that checks protocol invariants on every frame.
 
-* A delivery gets at most one final outcome, and no word after it, in either direction.
-* A sender never sends beyond the credit it was given.
-* A disposition speaks of deliveries that were made.
+* A delivery gets no further outcome once it is settled.
+* A sender never exceeds its credit.
+* A disposition refers only to deliveries that were sent.
 """
 
 from __future__ import annotations
@@ -17,30 +17,30 @@ CLIENT, BROKER = 0, 1
 
 
 class Stream:
-    """One direction: octets in, frames out."""
+    """Splits one direction of a connection into frames."""
 
-    def __init__(self, seen: Callable[[int, int, list[Any]], None]) -> None:
-        self._seen = seen
-        self._octets = b""
+    def __init__(self, on_frame: Callable[[int, int, list[Any]], None]) -> None:
+        self._on_frame = on_frame
+        self._buffer = b""
 
-    def feed(self, octets: bytes) -> None:
-        self._octets += octets
-        while len(self._octets) >= 8:
-            if self._octets[:4] == b"AMQP":
-                self._octets = self._octets[8:]
+    def feed(self, data: bytes) -> None:
+        self._buffer += data
+        while len(self._buffer) >= 8:
+            if self._buffer[:4] == b"AMQP":
+                self._buffer = self._buffer[8:]
                 continue
-            size = int.from_bytes(self._octets[:4], "big")
-            if len(self._octets) < size:
+            size = int.from_bytes(self._buffer[:4], "big")
+            if len(self._buffer) < size:
                 return
-            frame, self._octets = self._octets[:size], self._octets[size:]
+            frame, self._buffer = self._buffer[:size], self._buffer[size:]
             begin = frame[4] * 4
             if frame[5] == 0 and begin < size:
                 described, _ = decode(frame, begin)
-                self._seen(int(described.descriptor), int.from_bytes(frame[6:8], "big"), list(described.value))
+                self._on_frame(int(described.descriptor), int.from_bytes(frame[6:8], "big"), list(described.value))
 
 
 class Link:
-    """A link in one direction of flow: what its sender may send."""
+    """The credit state of a link."""
 
     def __init__(self, sender: int) -> None:
         self.sender = sender
@@ -55,22 +55,22 @@ class Channel:
     def __init__(self) -> None:
         self.links: dict[str, Link] = {}
         self.handles: tuple[dict[int, Link], dict[int, Link]] = ({}, {})
-        self.made: tuple[set[int], set[int]] = (set(), set())
+        self.sent: tuple[set[int], set[int]] = (set(), set())
         self.settled: tuple[set[int], set[int]] = (set(), set())
         self.last = [0, 0]
 
 
 class Wiretap:
-    """A transport that reads along."""
+    """Wraps a transport and collects violations in `problems`."""
 
     def __init__(self, transport: Any) -> None:
         self.transport = transport
         self.problems: list[str] = []
         self._sent = Stream(lambda code, channel, fields: self._frame(CLIENT, code, channel, fields))
-        self._came = Stream(lambda code, channel, fields: self._frame(BROKER, code, channel, fields))
+        self._received = Stream(lambda code, channel, fields: self._frame(BROKER, code, channel, fields))
         self._channels: tuple[dict[int, Channel], dict[int, Channel]] = ({}, {})
 
-    # -- a transport
+    # --- Transport interface
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.transport, name)
@@ -81,81 +81,81 @@ class Wiretap:
 
     def recv(self, timeout: float | None = None) -> bytes:
         data: bytes = self.transport.recv(timeout)
-        self._came.feed(data)
+        self._received.feed(data)
         return data
 
     def recv_nowait(self) -> bytes | None:
         data: bytes | None = self.transport.recv_nowait()
-        self._came.feed(data or b"")
+        self._received.feed(data or b"")
         return data
 
-    # -- a witness
+    # --- Checks
 
-    def _frame(self, by: int, code: int, number: int, fields: list[Any]) -> None:
+    def _frame(self, side: int, code: int, number: int, fields: list[Any]) -> None:
         def field(index: int) -> Any:
             return fields[index] if index < len(fields) else None
 
         if code == BEGIN:
             remote = field(0)
-            self._channels[by][number] = Channel() if remote is None else self._channels[1 - by][int(remote)]
-        channel = self._channels[by].get(number)
+            self._channels[side][number] = Channel() if remote is None else self._channels[1 - side][int(remote)]
+        channel = self._channels[side].get(number)
         if channel is None:
             return
         if code == ATTACH:
-            self._attach(channel, by, field)
+            self._attach(channel, side, field)
         elif code == FLOW and field(4) is not None:
-            self._flow(channel.handles[by][int(field(4))], by, field)
+            self._flow(channel.handles[side][int(field(4))], side, field)
         elif code == TRANSFER:
-            self._transfer(channel, by, field)
+            self._transfer(channel, side, field)
         elif code == DISPOSITION:
-            self._disposition(channel, by, field)
+            self._disposition(channel, side, field)
         elif code == DETACH:
-            link = channel.handles[by].pop(int(field(0)))
+            link = channel.handles[side].pop(int(field(0)))
             for name in [name for name, known in channel.links.items() if known is link]:
                 del channel.links[name]
         elif code == END:
-            del self._channels[by][number]
+            del self._channels[side][number]
 
-    def _attach(self, channel: Channel, by: int, field: Callable[[int], Any]) -> None:
+    def _attach(self, channel: Channel, side: int, field: Callable[[int], Any]) -> None:
         name, is_receiver = str(field(0)), bool(field(2))
-        link = channel.links.setdefault(name, Link(1 - by if is_receiver else by))
-        channel.handles[by][int(field(1))] = link
+        link = channel.links.setdefault(name, Link(1 - side if is_receiver else side))
+        channel.handles[side][int(field(1))] = link
         if not is_receiver:
             link.count = int(field(9) or 0)
             link.limit = max(link.limit, link.count)
 
-    def _flow(self, link: Link, by: int, field: Callable[[int], Any]) -> None:
+    def _flow(self, link: Link, side: int, field: Callable[[int], Any]) -> None:
         count = link.count if field(5) is None else int(field(5))
-        if by == link.sender:
+        if side == link.sender:
             link.count = count
-            self._within(link)
+            self._check_credit(link)
         else:
             link.limit = max(link.limit, count + int(field(6) or 0))
 
-    def _transfer(self, channel: Channel, by: int, field: Callable[[int], Any]) -> None:
-        link = channel.handles[by][int(field(0))]
+    def _transfer(self, channel: Channel, side: int, field: Callable[[int], Any]) -> None:
+        link = channel.handles[side][int(field(0))]
         if not link.partial:
             link.count += 1
-            self._within(link)
-            channel.last[by] = int(field(1))
-            if channel.last[by] in channel.made[by]:
-                self.problems.append(f"delivery-id {channel.last[by]} is used twice")
-            channel.made[by].add(channel.last[by])
+            self._check_credit(link)
+            channel.last[side] = int(field(1))
+            if channel.last[side] in channel.sent[side]:
+                self.problems.append(f"delivery-id {channel.last[side]} is used twice")
+            channel.sent[side].add(channel.last[side])
         link.partial = bool(field(5)) and not field(9)
         if field(4):
-            channel.settled[by].add(channel.last[by])
+            channel.settled[side].add(channel.last[side])
 
-    def _within(self, link: Link) -> None:
+    def _check_credit(self, link: Link) -> None:
         if link.count > link.limit:
             self.problems.append(f"credit is {link.limit - link.count}")
 
-    def _disposition(self, channel: Channel, by: int, field: Callable[[int], Any]) -> None:
-        maker = 1 - by if field(0) else by
+    def _disposition(self, channel: Channel, side: int, field: Callable[[int], Any]) -> None:
+        sender = 1 - side if field(0) else side
         first = int(field(1))
         for number in range(first, int(first if field(2) is None else field(2)) + 1):
-            if number not in channel.made[maker]:
-                self.problems.append(f"a disposition for delivery {number}, which was never made")
-            if by != maker and number in channel.settled[maker]:
+            if number not in channel.sent[sender]:
+                self.problems.append(f"a disposition for delivery {number}, which was never sent")
+            if side != sender and number in channel.settled[sender]:
                 self.problems.append(f"a second outcome for delivery {number}: {field(4)!r}")
             if field(3):
-                channel.settled[maker].add(number)
+                channel.settled[sender].add(number)

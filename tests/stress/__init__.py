@@ -1,1 +1,1 @@
-"""Long runs that look for hangs and lost messages; not part of the suite: `python -m tests.stress.threads --help`."""
+"""Long-running commands that look for hangs and lost messages. Try `python -m tests.stress.threads --help`."""

@@ -1,8 +1,8 @@
-"""Ctrl-C at random moments: the main thread works and is interrupted, a second one works on beside it.
+"""Raise KeyboardInterrupt at random points while a second thread uses the same connection.
 
     python -m tests.stress.interrupts --at tcp --seconds 20
 
-After an interrupt the session works on, or says clearly that it does not; nobody hangs. Prints how it went.
+After an interrupt, the session must either keep working or raise a JMSError. No thread may hang.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from typing import Any
 
 import jmsish
 
-HUNG = 30
+HANG_SECONDS = 30
 
 
-def beside(connection: jmsish.Connection, stop: threading.Event, outcomes: Counter[str]) -> None:
+def background_work(connection: jmsish.Connection, stop: threading.Event, outcomes: Counter[str]) -> None:
     try:
         session = connection.create_session()
-        queue = session.create_queue("beside")
+        queue = session.create_queue("background")
         producer, consumer = session.create_producer(queue), session.create_consumer(queue)
         while not stop.is_set():
             producer.send("x")
-            assert consumer.receive(timeout=HUNG / 2) is not None or stop.is_set()  # a close ends it
-            outcomes["beside: round trips"] += 1
+            assert consumer.receive(timeout=HANG_SECONDS / 2) is not None or stop.is_set()  # Closing returns None.
+            outcomes["background: round trips"] += 1
     except jmsish.JMSError as error:
-        outcomes[f"beside: {type(error).__name__}"] += 1
+        outcomes[f"background: {type(error).__name__}"] += 1
 
 
 def work(session: Any, producer: Any, consumer: Any) -> None:
@@ -45,21 +45,22 @@ def work(session: Any, producer: Any, consumer: Any) -> None:
             session.rollback()
 
 
-def interrupted(connection: jmsish.Connection, chance: random.Random, outcomes: Counter[str]) -> bool:
-    """One session, interrupted; whether the connection can be used on."""
+def interrupt_session(connection: jmsish.Connection, rng: random.Random, outcomes: Counter[str]) -> bool:
+    """Interrupt one session. Return whether the connection is still usable."""
     try:
-        session = connection.create_session(transacted=chance.random() < 0.5)
+        session = connection.create_session(transacted=rng.random() < 0.5)
         queue = session.create_queue("main")
         producer, consumer = session.create_producer(queue), session.create_consumer(queue)
         try:
-            signal.setitimer(signal.ITIMER_REAL, chance.random() * 0.01 + 1e-5, 5)  # Python drops some, in callbacks
+            # The timer repeats because Python ignores exceptions in some callbacks.
+            signal.setitimer(signal.ITIMER_REAL, rng.random() * 0.01 + 1e-5, 5)
             work(session, producer, consumer)
         except KeyboardInterrupt:
             outcomes["interrupts"] += 1
         producer.send("n")
         consumer.receive(timeout=0.01)
         session.close()
-        outcomes["session went on"] += 1
+        outcomes["session survived"] += 1
         return True
     except jmsish.JMSError as error:
         outcomes[f"{type(error).__name__}: {str(error)[:90]}"] += 1
@@ -73,27 +74,27 @@ def main() -> None:
     parser.add_argument("--at", choices=["vm", "tcp"], default="tcp")
     parser.add_argument("--seconds", type=float, default=20)
     parser.add_argument("--seed", type=int, default=1)
-    given = parser.parse_args()
+    args = parser.parse_args()
     signal.signal(signal.SIGALRM, signal.default_int_handler)
-    chance = random.Random(given.seed)
+    rng = random.Random(args.seed)
     outcomes: Counter[str] = Counter()
-    until = time.monotonic() + given.seconds
+    deadline = time.monotonic() + args.seconds
     with jmsish.EmbeddedBroker() as broker:
-        url = broker.url if given.at == "vm" else f"amqp://127.0.0.1:{broker.listen().port}"
-        while time.monotonic() < until:
+        url = broker.url if args.at == "vm" else f"amqp://127.0.0.1:{broker.listen().port}"
+        while time.monotonic() < deadline:
             connection = jmsish.connect(url)
             stop = threading.Event()
-            other = threading.Thread(target=beside, args=(connection, stop, outcomes))
+            other = threading.Thread(target=background_work, args=(connection, stop, outcomes))
             other.start()
-            faulthandler.dump_traceback_later(HUNG, exit=True)
-            while interrupted(connection, chance, outcomes) and time.monotonic() < until:
-                faulthandler.dump_traceback_later(HUNG, exit=True)
+            faulthandler.dump_traceback_later(HANG_SECONDS, exit=True)
+            while interrupt_session(connection, rng, outcomes) and time.monotonic() < deadline:
+                faulthandler.dump_traceback_later(HANG_SECONDS, exit=True)
             stop.set()
             connection.close()
             other.join()
             outcomes["connections"] += 1
-    for what, count in sorted(outcomes.items()):
-        print(f"{count:8} {what}")
+    for outcome, count in sorted(outcomes.items()):
+        print(f"{count:8} {outcome}")
 
 
 if __name__ == "__main__":

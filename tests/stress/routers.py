@@ -1,14 +1,11 @@
-"""A network of routers, killed and revived at random under load for as long as it takes; then each message is counted.
+"""Kill and restart routers at random under load, then account for every message.
 
     python -m tests.stress.routers --at vm --seeds 1:20 [--kills 50] [--routes] [--gigabyte]
 
-It plays `tests.integration.router.test_chaos`, whose runs in the suite are short: a message is accepted only if
-somebody received
-it, each is heard of once, and the network is whole again after each revival, within two seconds if the machine has
-nothing else to do. With `--routes` it plays `tests.integration.router.test_chaos_routes`: of transactions at a broker
-behind the
-routers all that was committed is there once. With `--gigabyte` a message of that size is sent to an edge whose interior
-takes a megabyte, and what the process grows by is told.
+This is a long version of the router chaos tests. Each send must get one outcome, each accepted message must have
+been received, and the network must recover after each restart. `--routes` checks that every transaction committed
+through link routes takes effect once. `--gigabyte` sends 1 GiB to an edge router whose interior router allows about
+1 MB, and reports the memory growth.
 """
 
 from __future__ import annotations
@@ -21,34 +18,34 @@ from tests.integration.router.test_memory import BOUND, LIMIT, grown
 
 
 def seeds_of(text: str) -> range:
-    """``5`` is one, ``1:20`` are twenty."""
+    """Parse a single seed, or an inclusive range such as ``1:20``."""
     first, _, last = text.partition(":")
     return range(int(first), int(last or first) + 1)
 
 
-def pour(transport: str) -> None:
-    octets, sent, said, closed, _ = grown(transport, LIMIT, 1 << 30)
-    print(f"{transport}: {sent >> 20} MB sent, {said}, grew by {octets >> 10} kB", flush=True)
-    assert said == "rejected" and closed == "False" and octets < BOUND
+def send_gigabyte(transport: str) -> None:
+    growth, sent, outcome, closed, _ = grown(transport, LIMIT, 1 << 30)
+    print(f"{transport}: {sent >> 20} MB sent, {outcome}, grew by {growth >> 10} kB", flush=True)
+    assert outcome == "rejected" and closed == "False" and growth < BOUND
 
 
 def main() -> None:
-    arguments = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    arguments.add_argument("--at", default="vm", choices=("vm", "tcp"), help="in memory, or over sockets")
-    arguments.add_argument("--seeds", type=seeds_of, default=range(1, 6), metavar="FIRST:LAST")
-    arguments.add_argument("--kills", type=int, default=50, help="how many routers are killed in a run")
-    arguments.add_argument("--heals-within", type=float, default=30.0, metavar="SECONDS", help="as the machine allows")
-    arguments.add_argument("--routes", action="store_true", help="transactions at a broker behind the routers")
-    arguments.add_argument("--gigabyte", action="store_true", help="only send a message of that size")
-    said = arguments.parse_args()
-    if said.gigabyte:
-        pour(said.at)
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--at", default="vm", choices=("vm", "tcp"), help="in memory, or over sockets")
+    parser.add_argument("--seeds", type=seeds_of, default=range(1, 6), metavar="FIRST:LAST")
+    parser.add_argument("--kills", type=int, default=50, help="how many routers are killed in a run")
+    parser.add_argument("--heals-within", type=float, default=30.0, metavar="SECONDS", help="recovery time limit")
+    parser.add_argument("--routes", action="store_true", help="transactions at a broker behind the routers")
+    parser.add_argument("--gigabyte", action="store_true", help="only send a message of that size")
+    args = parser.parse_args()
+    if args.gigabyte:
+        send_gigabyte(args.at)
         return
-    play = test_chaos_routes.play if said.routes else test_chaos.play
-    for seed in said.seeds:
-        began = time.monotonic()
-        play(said.at, seed, said.kills, said.heals_within)
-        print(f"seed {seed} at {said.at}: {said.kills} kills, {time.monotonic() - began:.1f} s", flush=True)
+    play = test_chaos_routes.play if args.routes else test_chaos.play
+    for seed in args.seeds:
+        started = time.monotonic()
+        play(args.at, seed, args.kills, args.heals_within)
+        print(f"seed {seed} at {args.at}: {args.kills} kills, {time.monotonic() - started:.1f} s", flush=True)
 
 
 if __name__ == "__main__":

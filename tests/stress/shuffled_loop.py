@@ -1,9 +1,7 @@
-"""An event loop that runs what is ready in another order than it came, and puts some of it off for a few turns.
+"""An event loop that runs ready tasks in random order and delays some for a few iterations.
 
-asyncio promises little about that order: what one transport tells its protocol comes in its order, and so do callbacks
-of one future. Who is ready of several tasks goes first by the age of their being so, which no program should need: here
-it is by the dice. What is neither a task's step nor a future's callback (sockets, pipes, timers, `call_soon`) keeps its
-own order.
+Correct programs do not depend on which ready task runs first. The orders that asyncio does guarantee are kept: the
+callbacks of one future, and all socket, pipe, timer and plain `call_soon` callbacks.
 """
 
 from __future__ import annotations
@@ -17,18 +15,17 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-LONGEST = 4
-"""Turns for which something is put off at most; it may be put off again."""
+MAX_DELAY = 4
+"""The longest delay of one step, in loop iterations."""
 
 
 class ShuffledLoop(asyncio.SelectorEventLoop):
-    """By a seed, the same programs without sockets and threads run the same way."""
+    """The schedule depends only on the seed, unless the program uses sockets or threads."""
 
-    def __init__(self, seed: object, put_off: float = 0.25) -> None:
+    def __init__(self, seed: object, delay_probability: float = 0.25) -> None:
         super().__init__()
-        self.dice = random.Random(f"{seed}")
-        self.put_off = put_off
-        """How likely it is that a step is put off."""
+        self.rng = random.Random(f"{seed}")
+        self.delay_probability = delay_probability
         self._queued = {}
 
     def call_soon(self, callback, *args, context=None):
@@ -36,9 +33,9 @@ class ShuffledLoop(asyncio.SelectorEventLoop):
         if owner is None:
             return super().call_soon(callback, *args, context=context)
         self._queued.setdefault(owner, deque()).append((copy_context() if context is None else context, callback, args))
-        delay = self.dice.randint(1, LONGEST) if self.dice.random() < self.put_off else 0
+        delay = self.rng.randint(1, MAX_DELAY) if self.rng.random() < self.delay_probability else 0
         # The extra hop moves a callback behind others that became ready at the same time.
-        return super().call_soon(self._run_next, owner, delay + self.dice.randint(0, 1))
+        return super().call_soon(self._run_next, owner, delay + self.rng.randint(0, 1))
 
     def _run_next(self, owner, delay):
         """Run the owner's oldest callback after ``delay`` more iterations."""
@@ -56,33 +53,33 @@ def owner_of(callback, args):
     owner = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.AbstractEventLoop):
         return None
-    if args and asyncio.isfuture(args[0]):  # all that one future wakes goes by its order
+    if args and asyncio.isfuture(args[0]):  # The callbacks of one future keep their order.
         return id(args[0])
     if isinstance(owner, asyncio.Task):
         return id(owner)
     return None
 
 
-def run_shuffled(seed: object, work: Callable[[], Coroutine[Any, Any, T]], put_off: float = 0.25) -> T:
-    """As `asyncio.run`; a complaint to the loop (an exception nobody retrieved) is an error."""
-    complaints: list[str] = []
-    loop = ShuffledLoop(seed, put_off)
-    loop.set_exception_handler(lambda _, context: complaints.append(f"{context}"))
+def run_shuffled(seed: object, work: Callable[[], Coroutine[Any, Any, T]], delay_probability: float = 0.25) -> T:
+    """Run like `asyncio.run`, but fail if anything reaches the loop's exception handler."""
+    errors: list[str] = []
+    loop = ShuffledLoop(seed, delay_probability)
+    loop.set_exception_handler(lambda _, context: errors.append(f"{context}"))
     try:
         result = loop.run_until_complete(work())
-        loop.run_until_complete(_rest(loop))
+        loop.run_until_complete(_shut_down(loop))
     finally:
         loop.close()
-    if complaints:
-        raise AssertionError("\n".join(complaints))
+    if errors:
+        raise AssertionError("\n".join(errors))
     return result
 
 
-async def _rest(loop: ShuffledLoop) -> None:
-    """What `asyncio.run` does at its end."""
-    left = asyncio.all_tasks(loop) - {asyncio.current_task()}
-    for task in left:
+async def _shut_down(loop: ShuffledLoop) -> None:
+    """Clean up as `asyncio.run` does."""
+    pending = asyncio.all_tasks(loop) - {asyncio.current_task()}
+    for task in pending:
         task.cancel()
-    await asyncio.gather(*left, return_exceptions=True)
+    await asyncio.gather(*pending, return_exceptions=True)
     await loop.shutdown_asyncgens()
     await loop.shutdown_default_executor()

@@ -1,11 +1,10 @@
-"""Threads that share one connection, each with sessions of its own, doing everything at random; then the count.
+"""Run random operations on threads that share a connection, then account for every message.
 
     python -m tests.stress.threads --at vm --seeds 1:50 [--threads 8] [--steps 150] [--cut]
 
-A message is known by its text. What was committed, or sent and acknowledged, must be received exactly once or still be
-there at the end; what was rolled back must not be anywhere. With `--cut` the connection is broken in the middle, every
-call must come back, and messages whose outcome nobody knows are left out of the count. A run that does not end prints
-the stacks of all threads.
+A committed or confirmed message must be received exactly once or still be queued. A rolled-back message must not
+appear. With `--cut`, the connection breaks midway: every call must return, and messages with an unknown outcome are
+excluded. A run that hangs prints the stacks of all threads.
 """
 
 from __future__ import annotations
@@ -25,33 +24,35 @@ import jmsish
 from jmsish.testing import cut
 
 QUEUES = ("q0", "q1", "q2")
-HUNG = 60
+HANG_SECONDS = 60
 
 
-class Books:
-    """What must be found in the end."""
+class MessageTracker:
+    """The sends, receives and errors of all workers."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.sent: set[str] = set()
-        self.maybe: set[str] = set()
+        self.in_doubt: set[str] = set()
         self.received: Counter[str] = Counter()
         self.maybe_received: set[str] = set()
         self.errors: list[BaseException] = []
 
 
-class Player:
-    """One thread: transacted or not, one producer and up to two consumers for each queue it likes."""
+class Worker:
+    """A thread that runs random operations in a series of its own sessions."""
 
-    def __init__(self, connection: jmsish.Connection, books: Books, seed: str, steps: int, lossy: bool) -> None:
+    def __init__(
+        self, connection: jmsish.Connection, tracker: MessageTracker, seed: str, steps: int, lossy: bool
+    ) -> None:
         self.random = random.Random(seed)
         self.connection = connection
-        self.books = books
+        self.tracker = tracker
         self.seed = seed
         self.steps = steps
         self.lossy = lossy
         self.number = 0
-        self.thread = threading.Thread(target=self.run, name=f"player {seed}")
+        self.thread = threading.Thread(target=self.run, name=f"worker {seed}")
 
     def run(self) -> None:
         try:
@@ -59,9 +60,9 @@ class Player:
                 self.session(self.random.random() < 0.6)
         except jmsish.JMSError as error:
             if not self.lossy:
-                self.books.errors.append(error)
+                self.tracker.errors.append(error)
         except BaseException as error:
-            self.books.errors.append(error)
+            self.tracker.errors.append(error)
 
     def session(self, transacted: bool) -> None:
         self.posted: list[str] = []
@@ -80,7 +81,7 @@ class Player:
             if transacted and self.random.random() < 0.5:
                 self.commit(session)
             for _ in range(self.async_sent):
-                assert done.acquire(timeout=HUNG / 2), "a completion never came"
+                assert done.acquire(timeout=HANG_SECONDS / 2), "a completion never came"
         finally:
             with contextlib.suppress(jmsish.JMSError) if self.lossy else contextlib.nullcontext():
                 session.close()
@@ -107,8 +108,8 @@ class Player:
             producer.send(text)
             self.posted.append(text)
             return
-        with self.books.lock:
-            self.books.maybe.add(text)
+        with self.tracker.lock:
+            self.tracker.in_doubt.add(text)
         if self.random.random() < 0.5:
             self.async_sent += 1
             producer.send(text, on_completion=lambda message, error: self.sent(text, error))
@@ -116,14 +117,14 @@ class Player:
             producer.send(text)
             self.sent(text, None, False)
 
-    def sent(self, text: str, error: Any, told: bool = True) -> None:
-        with self.books.lock:
+    def sent(self, text: str, error: Any, is_async: bool = True) -> None:
+        with self.tracker.lock:
             if error is None:
-                self.books.maybe.discard(text)
-                self.books.sent.add(text)
+                self.tracker.in_doubt.discard(text)
+                self.tracker.sent.add(text)
             elif not self.lossy:
-                self.books.errors.append(error)
-        if told:
+                self.tracker.errors.append(error)
+        if is_async:
             self.completed.release()
 
     def receive(self, session: Any) -> None:
@@ -137,43 +138,43 @@ class Player:
         if self.transacted:
             self.taken.append(message.text)
         else:
-            with self.books.lock:
-                self.books.received[message.text] += 1
-                self.books.maybe_received.add(message.text)
+            with self.tracker.lock:
+                self.tracker.received[message.text] += 1
+                self.tracker.maybe_received.add(message.text)
 
     def commit(self, session: Any) -> None:
-        with self.books.lock:
-            self.books.maybe.update(self.posted)
-            self.books.maybe_received.update(self.taken)
+        with self.tracker.lock:
+            self.tracker.in_doubt.update(self.posted)
+            self.tracker.maybe_received.update(self.taken)
         session.commit()
-        with self.books.lock:
-            self.books.maybe.difference_update(self.posted)
-            self.books.sent.update(self.posted)
-            self.books.received.update(self.taken)
+        with self.tracker.lock:
+            self.tracker.in_doubt.difference_update(self.posted)
+            self.tracker.sent.update(self.posted)
+            self.tracker.received.update(self.taken)
         self.posted, self.taken = [], []
 
 
-def left(broker: jmsish.EmbeddedBroker) -> Counter[str]:
-    there: Counter[str] = Counter()
+def queued_messages(broker: jmsish.EmbeddedBroker) -> Counter[str]:
+    queued: Counter[str] = Counter()
     for view in broker.queues():
         if not view.is_temporary:
-            there.update(message.get_body(str) for message in view.messages(acquired=True))
-    return there
+            queued.update(message.get_body(str) for message in view.messages(acquired=True))
+    return queued
 
 
-def audit(books: Books, there: Counter[str], lossy: bool) -> list[str]:
-    found = there + books.received
-    faults = ["".join(traceback.format_exception(error)) for error in books.errors]
+def audit(tracker: MessageTracker, queued: Counter[str], lossy: bool) -> list[str]:
+    found = queued + tracker.received
+    failures = ["".join(traceback.format_exception(error)) for error in tracker.errors]
     if not lossy:
-        faults += [f"{text} lost" for text in books.sent if not found[text]]
-        faults += [f"{text} is there and never was" for text in found if text not in books.sent]
-        faults += [f"{text} {count} times" for text, count in found.items() if count != 1]
-        return faults
-    known = books.sent - books.maybe_received
-    faults += [f"{text} lost" for text in known if not found[text]]
-    faults += [f"{text} is there and never was" for text in found if text not in books.sent | books.maybe]
-    faults += [f"{text} {count} times" for text, count in books.received.items() if count != 1]
-    return faults
+        failures += [f"{text} lost" for text in tracker.sent if not found[text]]
+        failures += [f"{text} appeared but was never sent" for text in found if text not in tracker.sent]
+        failures += [f"{text} {count} times" for text, count in found.items() if count != 1]
+        return failures
+    known = tracker.sent - tracker.maybe_received
+    failures += [f"{text} lost" for text in known if not found[text]]
+    failures += [f"{text} appeared but was never sent" for text in found if text not in tracker.sent | tracker.in_doubt]
+    failures += [f"{text} {count} times" for text, count in tracker.received.items() if count != 1]
+    return failures
 
 
 def play(at: str, seed: int, threads: int, steps: int, lossy: bool) -> list[str]:
@@ -181,20 +182,20 @@ def play(at: str, seed: int, threads: int, steps: int, lossy: bool) -> list[str]
     with jmsish.EmbeddedBroker(config=config) as broker:
         url = broker.url if at == "vm" else f"amqp://127.0.0.1:{broker.listen().port}"
         connection = jmsish.connect(url)
-        books = Books()
-        players = [Player(connection, books, f"{seed}.{i}", steps, lossy) for i in range(threads)]
-        for player in players:
-            player.thread.start()
+        tracker = MessageTracker()
+        workers = [Worker(connection, tracker, f"{seed}.{i}", steps, lossy) for i in range(threads)]
+        for worker in workers:
+            worker.thread.start()
         if lossy:
-            players[0].thread.join(random.Random(seed).random() * 0.5)
+            workers[0].thread.join(random.Random(seed).random() * 0.5)
             cut(connection) if seed % 2 else broker.stop()
-        for player in players:
-            player.thread.join()
+        for worker in workers:
+            worker.thread.join()
         connection.close()
-        until = time.monotonic() + 5
-        while any(view.acquired for view in broker.queues()) and time.monotonic() < until:
-            threading.Event().wait(0.01)  # the broker hears of the end of a wire when it reads it
-        return audit(books, left(broker), lossy)
+        deadline = time.monotonic() + 5
+        while any(view.acquired for view in broker.queues()) and time.monotonic() < deadline:
+            threading.Event().wait(0.01)  # The broker notices the disconnect asynchronously.
+        return audit(tracker, queued_messages(broker), lossy)
 
 
 def main() -> None:
@@ -204,17 +205,17 @@ def main() -> None:
     parser.add_argument("--threads", type=int, default=8)
     parser.add_argument("--steps", type=int, default=150)
     parser.add_argument("--cut", action="store_true")
-    given = parser.parse_args()
-    first, last = map(int, given.seeds.split(":"))
+    args = parser.parse_args()
+    first, last = map(int, args.seeds.split(":"))
     for seed in range(first, last):
-        faulthandler.dump_traceback_later(HUNG, exit=True)
-        begun = time.monotonic()
-        faults = play(given.at, seed, given.threads, given.steps, given.cut)
+        faulthandler.dump_traceback_later(HANG_SECONDS, exit=True)
+        started = time.monotonic()
+        failures = play(args.at, seed, args.threads, args.steps, args.cut)
         alive = [thread.name for thread in threading.enumerate() if thread.name.startswith("jmsish ")]
         files = len(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else 0
-        print(f"seed {seed}: {time.monotonic() - begun:.1f} s, {files} files, {len(alive)} threads {alive[:2]}")
-        if faults:
-            raise SystemExit("\n".join(faults[:20]))
+        print(f"seed {seed}: {time.monotonic() - started:.1f} s, {files} files, {len(alive)} threads {alive[:2]}")
+        if failures:
+            raise SystemExit("\n".join(failures[:20]))
 
 
 if __name__ == "__main__":

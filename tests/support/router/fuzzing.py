@@ -18,9 +18,9 @@ from jmsish.broker.router.link_routes import ROUTE
 from jmsish.broker.router.roles import CAPABILITIES, identity_properties
 from jmsish.codec.transactions import ACCEPTED
 from jmsish.types import Symbol
-from tests.fuzz.conversations import Speaker
-from tests.fuzz.mutation import Mutator, chunks, spoiled
-from tests.fuzz.said import Known, Part, Said, frame_octets, say
+from tests.fuzz.conversations import ConversationGenerator
+from tests.fuzz.frame_specs import Composite, FrameSpec, IssuedIds, encode_frame, frame_spec
+from tests.fuzz.mutation import Mutator, chunks, corrupt
 from tests.support.protocol.frames import AMQP_HEADER
 from tests.support.router.world import Network
 
@@ -31,45 +31,45 @@ KEYS = ("Aq0", "Aq1", "REX", "RINT.X", "RINT.B", "REA1", "Lq\nEX/c", "Lorders\nI
         "Jedge\nEX\nINT.A", "Z", "Zfuture", "A" + "x" * 3000, "A\n", "A$management", "L\n\n\n")  # fmt: skip
 
 
-class Neighbour(Speaker):
+class Neighbour(ConversationGenerator):
     """What a neighbour might say: updates, links with an address, links by a route."""
 
     def __init__(self, rng: Random, mode: str) -> None:
         super().__init__(rng)
         self.mode = mode
 
-    def greet(self) -> None:
+    def handshake(self) -> None:
         role = "edge" if self.mode == "edge" else "inter-router"
         router = self.rng.choice(("EX", "EX", "INT.X", "EA1", "INT.A", "", "a/b"))
-        self.frames.append(Said(None, octets=AMQP_HEADER))
+        self.frames.append(FrameSpec(None, data=AMQP_HEADER))
         self.frames.append(
-            say(
+            frame_spec(
                 "open", container_id=router, max_frame_size=self.rng.choice((None, 512, 4096)),
                 channel_max=self.rng.choice((None, None, 0, 1)), offered_capabilities=[CAPABILITIES[role]],
                 properties=dict(identity_properties(router, self.mode)),
             )
         )  # fmt: skip
 
-    def converse(self) -> list[Said]:
-        self.greet()
+    def generate(self) -> list[FrameSpec]:
+        self.handshake()
         self.begin()
-        self.say(
-            "attach", self.sessions[0], name="control", handle=77, role=False, source=Part("source"),
-            target=Part("target", {"address": CONTROL}), initial_delivery_count=0,
+        self.emit(
+            "attach", self.sessions[0], name="control", handle=77, role=False, source=Composite("source"),
+            target=Composite("target", {"address": CONTROL}), initial_delivery_count=0,
         )  # fmt: skip
         number = 0
         for _ in range(self.rng.randint(1, 12)):
             if self.chance(0.3):
                 add = {key: self.rng.choice((0, 0, 1, 5, 999)) for key in self.rng.sample(KEYS, self.rng.randint(0, 4))}
                 remove = self.rng.sample(KEYS, self.rng.randint(0, 2))
-                self.say(
+                self.emit(
                     "transfer", self.sessions[0], encode_update(Update(number, add, remove)), handle=77,
                     delivery_id=1000 + number, delivery_tag=b"u%d" % number, settled=True,
                 )  # fmt: skip
                 number += self.chance(0.9)
             else:
-                self.act()
-        self.part()
+                self.random_action()
+        self.close()
         for frame in self.frames:
             if frame.name == "attach" and frame.body is not None and self.chance(0.4):
                 route = [self.rng.choice(HOMES), self.rng.choice(("EX/1", "EA1/1", "x")), "link", "container"]
@@ -110,33 +110,33 @@ class Arena:
     def said(self, role: str) -> list[bytes]:
         """The pieces of a conversation."""
         rng = self.rng
-        frames = (Speaker(rng) if role == "client" else Neighbour(rng, role)).converse()
+        frames = (ConversationGenerator(rng) if role == "client" else Neighbour(rng, role)).generate()
         mutator = Mutator(rng)
         if rng.random() < 0.85:
             for _ in range(rng.randint(1, 4)):
                 frames = mutator.mutate(frames)
-        octets = [frame_octets(frame, Known()) for frame in frames]
+        data = [encode_frame(frame, IssuedIds()) for frame in frames]
         if rng.random() < 0.3:
-            octets = [spoiled(rng, each) if rng.random() < 0.2 else each for each in octets]
-        return chunks(rng, octets)
+            data = [corrupt(rng, item) if rng.random() < 0.2 else item for item in data]
+        return chunks(rng, data)
 
-    def talk(self, connection: Any, pieces: list[bytes]) -> None:
+    def talk(self, connection: Any, chunks: list[bytes]) -> None:
         """Say it, whatever is answered, and go."""
-        for piece in pieces:
+        for chunk in chunks:
             if connection.closed:
                 break
             connection.take_output()
-            connection.receive(piece)
+            connection.receive(chunk)
             self.network.named.update(self.network["INT.A"].step())
         connection.receive_eof()
 
     def check(self) -> None:
         """Others are served as ever."""
-        (told,) = self.sender.send("on")
+        (reported,) = self.sender.send("on")
         assert len(self.receiver.arrived) == 1, "a message did not come through"
         self.receiver.accept(self.receiver.take())
         self.receiver.flow(1)
-        assert told == [ACCEPTED]
+        assert reported == [ACCEPTED]
         assert self.post.send("at the broker") == [[ACCEPTED]]
 
     def play(self, rng: Random, role: str) -> None:
@@ -154,10 +154,10 @@ class Arena:
             connection = None
         else:
             connection = self.network["INT.A"].accept(trusted=True, peer="fuzz")
-            for piece in self.said(role):
+            for chunk in self.said(role):
                 if connection.closed:
                     break
-                connection.receive(piece)
+                connection.receive(chunk)
                 self.network.run()
                 connection.take_output()
                 self.network.named.discard(connection)
@@ -177,7 +177,7 @@ class Arena:
             kept = set(node._addresses) - {"others"}
             assert not kept, f"{node.name} keeps {kept}"
             assert set(node.routing_table.keys("R")) == {"EA1", "INT.A", "INT.B"}, node.routing_table.keys("R")
-            assert {way.origin.partition("/")[0] for way in node.link_routes._paths.values()} == {"EA1"}
+            assert {method.origin.partition("/")[0] for method in node.link_routes._paths.values()} == {"EA1"}
             for neighbour in node.neighbours:
                 # those of the control links, that of the mobile link, and that of the link route
                 assert len(neighbour.sessions) <= 4, f"{node.name}: {len(neighbour.sessions)} sessions"

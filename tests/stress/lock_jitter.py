@@ -1,4 +1,4 @@
-"""Threads that are changed as often as can be, and that loiter wherever a lock is taken or let go."""
+"""Provoke races by switching threads very often and pausing at random around lock operations."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import jmsish.sync.consumer
 import jmsish.sync.exclusive
 import jmsish.sync.listeners
 
-WHERE: tuple[ModuleType, ...] = (
+PATCHED_MODULES: tuple[ModuleType, ...] = (
     jmsish.drivers.client.threaded,
     jmsish.drivers.transports.pipe,
     jmsish.drivers.server.driver,
@@ -30,32 +30,32 @@ WHERE: tuple[ModuleType, ...] = (
 _NEVER = threading.Event()
 
 
-class Loiterer:
-    """A lock at which one stays a moment before and behind."""
+class JitteryLock:
+    """A lock that pauses at random before and after each operation."""
 
-    def __init__(self, lock: Any, dice: random.Random) -> None:
-        self._lock, self._dice = lock, dice
+    def __init__(self, lock: Any, rng: random.Random) -> None:
+        self._lock, self._rng = lock, rng
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._lock, name)
 
-    def _loiter(self) -> None:
-        roll = self._dice.random()
+    def _pause(self) -> None:
+        roll = self._rng.random()
         if roll < 0.05:
             _NEVER.wait(roll * 0.01)
         elif roll < 0.4:
             _NEVER.wait(1e-6)
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        self._loiter()
+        self._pause()
         taken: bool = self._lock.acquire(blocking, timeout)
-        self._loiter()
+        self._pause()
         return taken
 
     def release(self) -> None:
-        self._loiter()
+        self._pause()
         self._lock.release()
-        self._loiter()
+        self._pause()
 
     def __enter__(self) -> bool:
         return self.acquire()
@@ -65,28 +65,28 @@ class Loiterer:
 
 
 class _Threading:
-    """The module, with other locks."""
+    """A stand-in for the threading module that creates jittery locks."""
 
-    def __init__(self, dice: random.Random) -> None:
-        self.Lock = lambda: Loiterer(threading.Lock(), dice)
-        self.RLock = lambda: Loiterer(threading.RLock(), dice)
+    def __init__(self, rng: random.Random) -> None:
+        self.Lock = lambda: JitteryLock(threading.Lock(), rng)
+        self.RLock = lambda: JitteryLock(threading.RLock(), rng)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(threading, name)
 
 
 @contextlib.contextmanager
-def loitering(dice: random.Random) -> Iterator[None]:
-    """What is made inside of the block loiters."""
+def lock_jitter(rng: random.Random) -> Iterator[None]:
+    """Add jitter to the locks that jmsish creates inside the block."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
-    proxy = _Threading(random.Random(dice.random()))
-    places = [module for module in WHERE if getattr(module, "threading", None) is threading]
-    for module in places:
+    proxy = _Threading(random.Random(rng.random()))
+    modules = [module for module in PATCHED_MODULES if getattr(module, "threading", None) is threading]
+    for module in modules:
         module.threading = proxy  # type: ignore[attr-defined]
     try:
         yield
     finally:
-        for module in places:
+        for module in modules:
             module.threading = threading  # type: ignore[attr-defined]
         sys.setswitchinterval(before)
