@@ -95,13 +95,13 @@ class BufferedPeer(Peer):
                 effect()
         self.model.ahead.clear()
 
-    def _note(self, event: tuple[Any, ...]) -> None:
+    def _record(self, event: tuple[Any, ...]) -> None:
         if event[0] == events.DELIVERED:
             delivery = event[2]
             delivery.context = []
             self._arrived(event[1].context, delivery)
             return
-        super()._note(event)
+        super()._record(event)
         if event[0] == events.DETACHED and event[1].attached:
             event[1].detach(closed=True)
 
