@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import jmsish
-from tests.support.jms.face import AioFace, Face, Sight, SyncFace
+from tests.support.jms.api import AioApi, Api, QueueObserver, SyncApi
 
 MANAGEMENT = "activemq.management"
 
@@ -63,14 +63,14 @@ class ArtemisBroker:
         return int(value)
 
 
-class PollingQueueObserver(Sight):
+class PollingQueueObserver(QueueObserver):
     """Polls for the expected depth, because a management request can overtake the scenario's own connection."""
 
-    async def holds(self, depth: int, *, acquired: int | None = None) -> None:
-        await self.comes_to(depth, acquired=acquired)
+    async def assert_depth(self, depth: int, *, acquired: int | None = None) -> None:
+        await self.wait_for_depth(depth, acquired=acquired)
 
 
-def create_api(name: str, url: str) -> Face:
-    face: Any = {"sync": SyncFace, "aio": AioFace}[name]("tcp", PollingQueueObserver)
-    face._broker = ArtemisBroker(url)
-    return face  # type: ignore[no-any-return]
+def create_api(name: str, url: str) -> Api:
+    api: Any = {"sync": SyncApi, "aio": AioApi}[name]("tcp", PollingQueueObserver)
+    api._broker = ArtemisBroker(url)
+    return api  # type: ignore[no-any-return]

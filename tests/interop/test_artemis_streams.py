@@ -10,19 +10,19 @@ import pytest
 
 import jmsish
 from tests.interop.artemis_adapter import create_api
-from tests.support.jms.face import Face
-from tests.support.jms.steps import expect, stage
+from tests.support.jms.api import Api
+from tests.support.jms.steps import create_env, expect
 from tests.support.jms.streams import BODY, SMALL, partly_read, read_all
 
 
 @pytest.fixture(params=["sync", "aio"])
-def face(request: pytest.FixtureRequest, artemis: str) -> Iterator[Face]:
+def api(request: pytest.FixtureRequest, artemis: str) -> Iterator[Api]:
     yield create_api(request.param, artemis)
 
 
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
-async def test_file_round_trip(face: Face, mode: str) -> None:
-    setup = await stage(face, mode, stream_threshold=SMALL, queue=f"files-{mode}-{type(face).__name__}")
+async def test_file_round_trip(api: Api, mode: str) -> None:
+    setup = await create_env(api, mode, stream_threshold=SMALL, queue=f"files-{mode}-{type(api).__name__}")
     producer = await setup.session.create_producer(setup.destination)
     await producer.send(stream=io.BytesIO(BODY), properties={"name": "clip"})
     await producer.send("m2")
@@ -37,27 +37,27 @@ async def test_file_round_trip(face: Face, mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", ["client", "transacted"])
-async def test_partly_read_message_is_redelivered_whole(face: Face, mode: str) -> None:
+async def test_partly_read_message_is_redelivered_whole(api: Api, mode: str) -> None:
     """Artemis may already have sent the next message, so the order is not checked."""
-    setup, consumer, (_, body) = await partly_read(face, mode, queue=f"back-{mode}-{type(face).__name__}")
-    await setup.give_back()
+    setup, consumer, (_, body) = await partly_read(api, mode, queue=f"back-{mode}-{type(api).__name__}")
+    await setup.rollback_or_recover()
     with pytest.raises(jmsish.IllegalStateError):
         await body.read(1)
-    seen = set()
+    describe = set()
     for _ in range(2):
         message: Any = await consumer.receive(timeout=30)
         if isinstance(getattr(message, "raw", message), jmsish.BytesMessage):
             assert message.delivery_count == 2 and await read_all(message.open()) == BODY
-            seen.add("large")
+            describe.add("large")
         else:
-            seen.add(message.body)
-    assert seen == {"large", "m2"}
+            describe.add(message.body)
+    assert describe == {"large", "m2"}
     await expect(consumer, "none")
     await setup.settle(message)
 
 
-async def test_failing_source_leaves_no_message(face: Face) -> None:
-    setup = await stage(face, "auto", queue=f"failing-{type(face).__name__}")
+async def test_failing_source_leaves_no_message(api: Api) -> None:
+    setup = await create_env(api, "auto", queue=f"failing-{type(api).__name__}")
     producer = await setup.session.create_producer(setup.destination)
 
     def chunks() -> Iterator[bytes]:
@@ -70,11 +70,11 @@ async def test_failing_source_leaves_no_message(face: Face) -> None:
     await expect(await setup.consumer(), "m2 none")
 
 
-async def test_mixed_send_modes_keep_their_order(face: Face) -> None:
-    setup = await stage(face, "auto", queue=f"ways-{type(face).__name__}")
+async def test_mixed_send_modes_keep_their_order(api: Api) -> None:
+    setup = await create_env(api, "auto", queue=f"ways-{type(api).__name__}")
     producer = await setup.session.create_producer(setup.destination)
     anonymous = await setup.session.create_producer()
-    log = face.log()
+    log = api.log()
     for number in range(0, 40, 4):
         await producer.send(f"m{number}")
         await producer.send(f"m{number + 1}", on_completion=lambda message, error: log.add(f"{message.body} {error}"))
@@ -85,8 +85,8 @@ async def test_mixed_send_modes_keep_their_order(face: Face) -> None:
     assert await log.reach(10) == [f"m{number} None" for number in range(1, 40, 4)]
 
 
-async def test_delivery_delay(face: Face) -> None:
-    setup = await stage(face, "auto", queue=f"later-{type(face).__name__}")
+async def test_delivery_delay(api: Api) -> None:
+    setup = await create_env(api, "auto", queue=f"later-{type(api).__name__}")
     producer = await setup.session.create_producer(setup.destination)
     await producer.send("late", delivery_delay=2.0)
     await producer.send("m1")

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 import jmsish
 from jmsish import AcknowledgeMode, aio
 from tests.support.effort import in_the_gate
-from tests.support.jms.steps import seen
+from tests.support.jms.steps import describe
 
 timeouts = st.sampled_from([None, 0, 0.0, 0.0001, 0.001, 0.002])
 # A busy machine takes minutes for it, and JMSISH_HYPOTHESIS=explore on any.
@@ -70,7 +70,7 @@ class Reading:
             message = None  # its first step came after the close
         self.task = None
         if message is not None:
-            self.got.append(seen(message))
+            self.got.append(describe(message))
             if self.mode == "client":
                 await message.acknowledge()
             elif self.mode == "transacted":
@@ -154,7 +154,7 @@ def test_some_threads(wire: str, readers: list[list[float]], prefetch: int, batc
                     for timeout in patience:
                         message = consumer.receive(timeout=timeout)
                         if message is not None:
-                            into.append(seen(message))
+                            into.append(describe(message))
 
             threads = [threading.Thread(target=read, args=pair) for pair in zip(readers, got, strict=True)]
             for thread in threads:
@@ -172,7 +172,7 @@ def test_some_threads(wire: str, readers: list[list[float]], prefetch: int, batc
             rest: list[str] = []
             consumer = session.create_consumer(queue)
             while (message := consumer.receive_no_wait()) is not None:
-                rest.append(seen(message))
+                rest.append(describe(message))
     every = [body for each in (*got, rest) for body in each]
     assert sorted(every) == sorted(f"m{number}" for number in range(1, total + 1))
     assert rest == sorted(rest, key=lambda body: int(body[1:]))

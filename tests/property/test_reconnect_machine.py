@@ -15,10 +15,9 @@ from jmsish.client.errors import error_for_outcome
 from jmsish.client.operations import StepFuture
 from jmsish.errors import ConnectionLostError, TransactionInDoubtError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
-from tests.support.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig
+from tests.support.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig, bodies, remaining_messages
 from tests.support.client.rig import decode, encode
 from tests.support.effort import examples
-from tests.unit.client.test_every_cut import bodies, left
 
 SENT, UNKNOWN = "sent", "unknown"
 
@@ -110,7 +109,7 @@ class Reconnecting(RuleBasedStateMachine):
         rig.pump()
         assert rig.core.failure is None and not rig.core.offline
         rig.close()
-        here, there = Counter(bodies(left(rig))), Counter(bodies(left(rig, "p")))
+        here, there = Counter(bodies(remaining_messages(rig))), Counter(bodies(remaining_messages(rig, "p")))
         taken, made = Counter(self.done[0]), Counter(self.done[1])
         for doubt_taken, doubt_made in self.doubts:
             was_done = there[doubt_made[0]] == 1 if doubt_made else here[doubt_taken[0]] == 0

@@ -1,1 +1,1 @@
-"""The redelivery scenarios, each written once and run for {blocking, asyncio} x {memory, TCP}."""
+"""JMS behaviour through the public API. Most tests run on the sync and asyncio APIs, in memory and over TCP."""

@@ -1,1 +1,1 @@
-"""Traces and metrics, seen by OpenTelemetry's exporters in memory."""
+"""Traces and metrics, checked with OpenTelemetry's in-memory exporters."""

@@ -1,4 +1,4 @@
-"""Spans by the conventions for messaging systems, on the four faces."""
+"""Spans from the OpenTelemetry messaging conventions."""
 
 from __future__ import annotations
 
@@ -11,49 +11,49 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 import jmsish
 from jmsish import AcknowledgeMode, Queue, otel
-from tests.integration.jms.test_context import opened
-from tests.integration.otel.conftest import Kept
-from tests.support.jms.blocking import undressed
-from tests.support.jms.face import Face
+from tests.support.jms.api import Api
+from tests.support.jms.blocking import unwrap
+from tests.support.jms.steps import open_context
+from tests.support.jms.telemetry import Recorder
 
 ORDERS = Queue("orders")
 
 
-async def watched(face: Face, kept: Kept, **options: Any) -> Any:
-    return await face.connect(tracing=kept.telemetry, **options)
+async def connect_instrumented(api: Api, recorder: Recorder, **options: Any) -> Any:
+    return await api.connect(tracing=recorder.telemetry, **options)
 
 
-async def test_a_send_is_a_producer_span_with_the_attributes_of_the_conventions(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_send_span_attributes(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     await (await session.create_producer(ORDERS)).send("one")
     consumer = await session.create_consumer(ORDERS)
     message = await consumer.receive(30)
-    span = kept.span("send orders")
+    span = recorder.span("send orders")
     assert span.kind is SpanKind.PRODUCER and span.status.status_code is StatusCode.UNSET
-    found = dict(span.attributes or {})
-    assert found.pop("messaging.client.id") == connection._core.engine.container_id
-    assert found.pop("messaging.message.id") == message.jms_message_id
-    place = {"server.address": "127.0.0.1", "server.port": face.listener.port} if face.wire == "tcp" else {
-        "server.address": face.broker.url
+    attributes = dict(span.attributes or {})
+    assert attributes.pop("messaging.client.id") == connection._core.engine.container_id
+    assert attributes.pop("messaging.message.id") == message.jms_message_id
+    server = {"server.address": "127.0.0.1", "server.port": api.listener.port} if api.transport == "tcp" else {
+        "server.address": api.broker.url
     }  # fmt: skip
-    assert found == {
+    assert attributes == {
         "messaging.system": "jms",
         "messaging.operation.name": "send",
         "messaging.operation.type": "send",
         "messaging.destination.name": "orders",
         "network.protocol.name": "amqp",
         "network.protocol.version": "1.0.0",
-        **place,
+        **server,
     }
 
 
-async def test_a_receive_is_linked_to_the_send_and_no_child_of_it(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_receive_span_links_to_send_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     await (await session.create_producer(ORDERS)).send("one")
     message = await (await session.create_consumer(ORDERS)).receive(30)
-    sent, received = kept.span("send orders"), kept.span("receive orders")
+    sent, received = recorder.span("send orders"), recorder.span("receive orders")
     assert received.kind is SpanKind.CLIENT and received.parent is None
     (link,) = received.links
     assert link.context.span_id == sent.context.span_id and link.context.trace_id == sent.context.trace_id
@@ -62,12 +62,12 @@ async def test_a_receive_is_linked_to_the_send_and_no_child_of_it(face: Face, ke
     assert received.start_time < received.end_time
 
 
-async def test_the_context_is_in_the_annotations_and_nowhere_an_application_sees(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_context_is_sent_in_annotations(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     await (await session.create_producer(ORDERS)).send("one", properties={"mine": 1})
     message = await (await session.create_consumer(ORDERS)).receive(30)
-    sent = kept.span("send orders").context
+    sent = recorder.span("send orders").context
     assert dict(message.properties) == {"mine": 1, "JMSXDeliveryCount": 1} and message.body == "one"
     assert message._source.prefix.annotations["x-opt-traceparent"] == (
         f"00-{sent.trace_id:032x}-{sent.span_id:016x}-{sent.trace_flags:02x}"
@@ -75,17 +75,17 @@ async def test_the_context_is_in_the_annotations_and_nowhere_an_application_sees
     assert trace.get_current_span(otel.context_of(message)).get_span_context().span_id == sent.span_id
 
 
-async def test_a_send_is_a_child_of_the_span_that_is_current(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_send_span_is_child_of_current_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
-    with kept.tracers.get_tracer("app").start_as_current_span("request") as request:
+    with recorder.tracers.get_tracer("app").start_as_current_span("request") as request:
         await producer.send("one")
-    assert kept.span("send orders").parent.span_id == request.get_span_context().span_id
+    assert recorder.span("send orders").parent.span_id == request.get_span_context().span_id
 
 
-async def test_tracestate_travels_too(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_tracestate_is_propagated(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
     state = trace.TraceState([("vendor", "value")])
@@ -93,12 +93,12 @@ async def test_tracestate_travels_too(face: Face, kept: Kept) -> None:
     with trace.use_span(trace.NonRecordingSpan(context)):
         await producer.send("one")
     await (await session.create_consumer(ORDERS)).receive(30)
-    (link,) = kept.span("receive orders").links
+    (link,) = recorder.span("receive orders").links
     assert link.context.trace_state.get("vendor") == "value" and link.context.trace_id == 7
 
 
-async def test_a_listener_is_a_process_span_current_while_it_runs(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_listener_runs_in_process_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session, others = await connection.create_session(), await connection.create_session()
     answers = await session.create_producer(Queue("answers"))
     consumer = await session.create_consumer(ORDERS)
@@ -110,18 +110,18 @@ async def test_a_listener_is_a_process_span_current_while_it_runs(face: Face, ke
     await (await others.create_producer(ORDERS)).send("one")
     assert (await (await others.create_consumer(Queue("answers"))).receive(30)).body == "one done"
     await session.close()
-    processed, answered = kept.span("process orders"), kept.span("send answers")
+    processed, answered = recorder.span("process orders"), recorder.span("send answers")
     assert processed.kind is SpanKind.CONSUMER and processed.parent is None
-    assert [link.context.span_id for link in processed.links] == [kept.span("send orders").context.span_id]
+    assert [link.context.span_id for link in processed.links] == [recorder.span("send orders").context.span_id]
     assert answered.parent.span_id == processed.context.span_id
     assert consumer.listener is not None and not type(consumer.listener).__name__.startswith("Traced")
 
 
-async def test_a_listener_that_fails_is_an_error_of_its_span(face: Face, kept: Kept, caplog: Any) -> None:
-    connection = await watched(face, kept)
+async def test_listener_error_sets_span_status(api: Api, recorder: Recorder, caplog: Any) -> None:
+    connection = await connect_instrumented(api, recorder)
     session, others = await connection.create_session(), await connection.create_session()
     consumer = await session.create_consumer(ORDERS)
-    log = face.log()
+    log = api.log()
 
     async def fail_once(message: jmsish.Message) -> None:
         log.add(message.delivery_count)
@@ -130,40 +130,40 @@ async def test_a_listener_that_fails_is_an_error_of_its_span(face: Face, kept: K
 
     consumer.listener = fail_once
     await (await others.create_producer(ORDERS)).send("one")
-    await log.reach(2)
+    await log.wait_for_count(2)
     await session.close()
-    first, second = kept.spans("process orders")
+    first, second = recorder.spans("process orders")
     assert first.status.status_code is StatusCode.ERROR and first.attributes["error.type"] == "RuntimeError"
     assert second.status.status_code is StatusCode.UNSET and second.attributes["jmsish.delivery_count"] == 2
-    assert kept.total("jmsish.client.redelivered.messages") == 1
+    assert recorder.total("jmsish.client.redelivered.messages") == 1
 
 
-async def test_process_spans_what_is_done_with_a_received_message(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_process_creates_span_for_received_message(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
     await producer.send("one")
     message = await (await session.create_consumer(ORDERS)).receive(30)
     with otel.process(message):
         await (await session.create_producer(Queue("answers"))).send("done")
-    processed = kept.span("process orders")
-    assert kept.span("send answers").parent.span_id == processed.context.span_id
+    processed = recorder.span("process orders")
+    assert recorder.span("send answers").parent.span_id == processed.context.span_id
     assert len(processed.links) == 1
 
 
-async def test_process_of_a_message_nobody_watches_does_nothing(face: Face, kept: Kept) -> None:
-    session = await (await face.connect()).create_session()
+async def test_process_ignores_uninstrumented_message(api: Api, recorder: Recorder) -> None:
+    session = await (await api.connect()).create_session()
     await (await session.create_producer(ORDERS)).send("one")
     message = await (await session.create_consumer(ORDERS)).receive(30)
     with otel.process(message):
         assert not trace.get_current_span().get_span_context().is_valid
     with otel.process(jmsish.TextMessage("never sent")):
         pass
-    assert kept.spans() == []
+    assert recorder.spans() == []
 
 
-async def test_settlements_are_spans(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_settlement_spans(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
     await (await session.create_producer(ORDERS)).send("one")
     message = await (await session.create_consumer(ORDERS)).receive(30)
@@ -173,56 +173,56 @@ async def test_settlements_are_spans(face: Face, kept: Kept) -> None:
     await transacted.commit()
     await transacted.rollback()
     for name in ("recover", "commit", "rollback"):
-        span = kept.span(name)
+        span = recorder.span(name)
         assert span.kind is SpanKind.CLIENT and span.attributes["messaging.operation.type"] == "settle"
     assert message.delivery_count == 1
 
 
-async def test_an_acknowledgement_is_linked_to_the_send(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_acknowledge_span_links_to_send_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     for mode in (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL):
         session = await connection.create_session(acknowledge_mode=mode)
         await (await session.create_producer(ORDERS)).send("one")
         message = await (await session.create_consumer(ORDERS)).receive(30)
         await message.acknowledge()
         await session.close()
-    sends, acks = kept.spans("send orders"), kept.spans("ack orders")
+    sends, acks = recorder.spans("send orders"), recorder.spans("ack orders")
     assert [ack.links[0].context.span_id for ack in acks] == [send.context.span_id for send in sends]
 
 
-async def test_a_send_that_is_refused_is_an_error_of_its_span(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_failed_send_sets_span_status(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
     await producer.close()
     with pytest.raises(jmsish.IllegalStateError):
         await producer.send("one")
-    span = kept.span("send orders")
+    span = recorder.span("send orders")
     assert span.status.status_code is StatusCode.ERROR and span.attributes["error.type"] == "IllegalStateError"
     assert "closed" in (span.status.description or "")
 
 
-async def test_a_wrong_call_leaves_no_span(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_invalid_call_creates_no_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     anonymous = await session.create_producer()
     with pytest.raises(jmsish.IllegalStateError):
         await anonymous.send("one")
     with pytest.raises(TypeError):
         await anonymous.send("one", destination="orders")
-    assert kept.spans() == []
+    assert recorder.spans() == []
 
 
-async def test_a_receive_that_brings_nothing_leaves_no_span(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_empty_receive_creates_no_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     consumer = await (await connection.create_session()).create_consumer(ORDERS)
     assert await consumer.receive(0) is None and await consumer.receive_no_wait() is None
     assert await consumer.receive_body(str, 0) is None
-    assert kept.spans() == []
+    assert recorder.spans() == []
 
 
-async def test_every_way_of_receiving_is_one_span(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_every_receive_method_creates_one_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
     for number in range(4):
@@ -232,11 +232,11 @@ async def test_every_way_of_receiving_is_one_span(face: Face, kept: Kept) -> Non
     assert (await consumer.receive_no_wait()).body == "1"
     assert await consumer.receive_body(str, 5) == "2"
     assert (await consumer.receive(30)).body == "3"
-    assert len(kept.spans("receive orders")) == 4
+    assert len(recorder.spans("receive orders")) == 4
 
 
-async def test_a_completion_ends_its_span_and_runs_in_its_context(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_completion_runs_in_send_span(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
     current: list[int] = []
@@ -244,66 +244,65 @@ async def test_a_completion_ends_its_span_and_runs_in_its_context(face: Face, ke
         trace.get_current_span().get_span_context().span_id
     ))  # fmt: skip
     await producer.close()
-    assert current == [kept.span("send orders").context.span_id]
+    assert current == [recorder.span("send orders").context.span_id]
 
 
-async def test_a_stream_carries_the_context_too(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_streamed_message_carries_context(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     await (await session.create_producer(ORDERS)).send(stream=io.BytesIO(b"x" * 300_000))
     message = await (await session.create_consumer(ORDERS)).receive(30)
     assert len(message.body) == 300_000
-    assert kept.span("receive orders").links[0].context.span_id == kept.span("send orders").context.span_id
+    assert recorder.span("receive orders").links[0].context.span_id == recorder.span("send orders").context.span_id
 
 
-async def test_the_simplified_api_is_watched_as_well(face: Face, kept: Kept) -> None:
-    context = await opened(face, AcknowledgeMode.AUTO, tracing=kept.telemetry)
+async def test_simplified_api_is_instrumented(api: Api, recorder: Recorder) -> None:
+    context = await open_context(api, AcknowledgeMode.AUTO, tracing=recorder.telemetry)
     await (await context.create_producer()).send(ORDERS, "one")
     await (await context.create_consumer(ORDERS)).receive(30)
-    assert kept.span("receive orders").links[0].context.span_id == kept.span("send orders").context.span_id
+    assert recorder.span("receive orders").links[0].context.span_id == recorder.span("send orders").context.span_id
 
 
-async def test_a_subscription_and_a_temporary_destination_are_named(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_subscription_and_temporary_attributes(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     news = jmsish.Topic("news")
     reader = await session.create_shared_consumer(news, "readers")
     await (await session.create_producer(news)).send("one")
     await reader.receive(30)
-    assert kept.span("receive news").attributes["messaging.destination.subscription.name"] == "readers"
+    assert recorder.span("receive news").attributes["messaging.destination.subscription.name"] == "readers"
     answers = await session.create_temporary_queue()
     await (await session.create_producer(answers)).send("two")
-    sent = kept.span("send (temporary)")
+    sent = recorder.span("send (temporary)")
     assert sent.attributes["messaging.destination.temporary"] is True
     assert sent.attributes["messaging.destination.name"] == answers.name
 
 
-async def test_no_body_no_property_and_no_password_is_in_a_span(face: Face, kept: Kept) -> None:
-    connection = await watched(face, kept)
+async def test_spans_omit_body_and_properties(api: Api, recorder: Recorder) -> None:
+    connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
     await (await session.create_producer(ORDERS)).send("a body", properties={"secret": "a property"})
     await (await session.create_consumer(ORDERS)).receive(30)
-    told = " ".join(span.to_json() for span in kept.spans())
-    assert "a body" not in told and "a property" not in told and "secret" not in told
+    exported = " ".join(span.to_json() for span in recorder.spans())
+    assert "a body" not in exported and "a property" not in exported and "secret" not in exported
 
 
-async def test_instrument_watches_all_new_connections_and_tracing_false_excepts_one(face: Face, kept: Kept) -> None:
-    otel.instrument(tracer_provider=kept.tracers, meter_provider=kept.meters)
+async def test_global_instrumentation_and_opt_out(api: Api, recorder: Recorder) -> None:
+    otel.instrument(tracer_provider=recorder.tracers, meter_provider=recorder.meters)
     try:
-        watched, excepted = await face.connect(), await face.connect(tracing=False)
+        instrumented, excluded = await api.connect(), await api.connect(tracing=False)
     finally:
         otel.uninstrument()
-    plain = await face.connect()
-    for connection in (watched, excepted, plain):
+    plain = await api.connect()
+    for connection in (instrumented, excluded, plain):
         session = await connection.create_session()
         await (await session.create_producer(ORDERS)).send("one")
-    assert len(kept.spans()) == 1
+    assert len(recorder.spans()) == 1
 
 
-async def test_nobody_pays_who_is_not_watched(face: Face) -> None:
-    """The classes are the plain ones: there is nothing in the way of a message that a watched one has."""
-    connection = await face.connect()
+async def test_uninstrumented_connection_uses_plain_classes(api: Api) -> None:
+    connection = await api.connect()
     session = await connection.create_session()
     producer = await session.create_producer(ORDERS)
-    kind = type(undressed(producer))
-    assert "Traced" not in kind.__name__ and "otel" not in kind.__module__
+    producer_class = type(unwrap(producer))
+    assert "Traced" not in producer_class.__name__ and "otel" not in producer_class.__module__

@@ -1,4 +1,4 @@
-"""After a fork everything is the parent's: in the child no broker runs, nothing is said, and nothing is waited for."""
+"""A forked child must not use, or wait for, its parent's connections and brokers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ import pytest
 
 import jmsish
 from jmsish.drivers.client.threaded import ThreadedDriver
-from tests.unit.drivers.conftest import PATIENCE, client_context, server_context
+from tests.support.jms.blocking import TIMEOUT
+from tests.support.jms.tls import client_context, server_context
 
 pytestmark = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork"),
@@ -22,11 +23,11 @@ pytestmark = [
 ]
 
 QUEUE = jmsish.Queue("q")
-WIRES = ["vm", "tcp", "tls", "ws", "wss"]
+TRANSPORTS = ["vm", "tcp", "tls", "ws", "wss"]
 
 
 def in_child(action: Callable[[], object] = lambda: None) -> None:
-    """Fork; the child does it, without an error, and is gone soon."""
+    """Run the action in a forked child and assert that it succeeds."""
     child = os.fork()
     if not child:
         code = 1
@@ -38,87 +39,86 @@ def in_child(action: Callable[[], object] = lambda: None) -> None:
     codes: list[int] = []
     waiting = threading.Thread(target=lambda: codes.append(os.waitpid(child, 0)[1]), daemon=True)
     waiting.start()
-    waiting.join(PATIENCE)
+    waiting.join(TIMEOUT)
     if waiting.is_alive():
         os.kill(child, signal.SIGKILL)
-        raise AssertionError("the child stands still")
+        raise AssertionError("the child process hung")
     assert codes == [0]
 
 
-def connected(broker: jmsish.EmbeddedBroker, wire: str) -> jmsish.Connection:
-    if wire == "vm":
+def connect_over(broker: jmsish.EmbeddedBroker, transport: str) -> jmsish.Connection:
+    if transport == "vm":
         return jmsish.connect(broker.url)
-    secure = wire in ("tls", "wss")
+    secure = transport in ("tls", "wss")
     listener = broker.listen(
-        protocol="ws" if wire in ("ws", "wss") else "amqp", ssl_context=server_context() if secure else None
+        protocol="ws" if transport in ("ws", "wss") else "amqp", ssl_context=server_context() if secure else None
     )
     return jmsish.connect(listener.url, ssl_context=client_context()) if secure else jmsish.connect(listener.url)
 
 
-def held_by_another(*locks: Any) -> ExitStack:
-    """As if a thread had them that a child does not have; given back at the end of the block."""
-    held, over = threading.Event(), threading.Event()
+def held_by_other_thread(*locks: Any) -> ExitStack:
+    """Hold the locks in another thread until the returned context exits."""
+    held, release = threading.Event(), threading.Event()
 
     def hold() -> None:
         with ExitStack() as stack:
             for lock in locks:
                 stack.enter_context(lock)
             held.set()
-            over.wait(PATIENCE)
+            release.wait(TIMEOUT)
 
     thread = threading.Thread(target=hold)
     thread.start()
-    assert held.wait(PATIENCE)
+    assert held.wait(TIMEOUT)
     stack = ExitStack()
     stack.callback(thread.join)
-    stack.callback(over.set)
+    stack.callback(release.set)
     return stack
 
 
-@pytest.mark.parametrize("wire", WIRES)
-def test_a_fork_says_nothing_on_a_connection_of_the_parent(wire: str) -> None:
-    with jmsish.EmbeddedBroker() as broker, connected(broker, wire) as connection:
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_child_close_does_not_affect_parent(transport: str) -> None:
+    with jmsish.EmbeddedBroker() as broker, connect_over(broker, transport) as connection:
         session = connection.create_session(transacted=True)
         producer, consumer = session.create_producer(QUEUE), session.create_consumer(QUEUE)
         producer.send("before")
         in_child(connection.close)
         producer.send("after")
         session.commit()
-        assert [consumer.receive(timeout=PATIENCE).text for _ in range(2)] == ["before", "after"]
+        assert [consumer.receive(timeout=TIMEOUT).text for _ in range(2)] == ["before", "after"]
         session.commit()
 
 
-@pytest.mark.parametrize("wire", WIRES)
-def test_a_child_waits_for_no_lock_of_a_connection(wire: str) -> None:
-    """Of the connection, of the layers around its octets, of the order in which they are written."""
-    with jmsish.EmbeddedBroker() as broker, connected(broker, wire) as connection:
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_child_ignores_held_connection_locks(transport: str) -> None:
+    with jmsish.EmbeddedBroker() as broker, connect_over(broker, transport) as connection:
         driver: ThreadedDriver = connection._driver
         layer = getattr(driver.transport, "_layer", None)
         parts = (layer, getattr(layer, "_lower", None), getattr(layer, "_upper", None))
-        leaves = [part._lock for part in parts if hasattr(part, "_lock")]
-        leaves += [driver.transport._write_lock] if hasattr(driver.transport, "_write_lock") else []
-        with held_by_another(driver.lock, *leaves):
+        locks = [part._lock for part in parts if hasattr(part, "_lock")]
+        locks += [driver.transport._write_lock] if hasattr(driver.transport, "_write_lock") else []
+        with held_by_other_thread(driver.lock, *locks):
             in_child(connection.close)
 
 
-def test_a_child_does_not_run_the_broker_of_its_parent() -> None:
-    """The end of its copy of a connection would give back what the parent still has, to whoever else receives."""
+def test_child_does_not_run_the_parent_broker() -> None:
+    """Otherwise it would redeliver the parent's unsettled messages over the inherited sockets."""
     with jmsish.EmbeddedBroker() as broker:
         listener = broker.listen()
-        with jmsish.connect(broker.url) as mine, jmsish.connect(listener.url) as other:
-            session = mine.create_session(transacted=True)
+        with jmsish.connect(broker.url) as local, jmsish.connect(listener.url) as other:
+            session = local.create_session(transacted=True)
             producer, consumer = session.create_producer(QUEUE), session.create_consumer(QUEUE)
             producer.send("taken")
             session.commit()
-            assert consumer.receive(timeout=PATIENCE).text == "taken"
-            elsewhere = other.create_session().create_consumer(QUEUE)
+            assert consumer.receive(timeout=TIMEOUT).text == "taken"
+            competitor = other.create_session().create_consumer(QUEUE)
             in_child()
-            assert elsewhere.receive_no_wait() is None
+            assert competitor.receive_no_wait() is None
             session.commit()
-            assert elsewhere.receive_no_wait() is None
+            assert competitor.receive_no_wait() is None
 
 
-def test_in_a_child_the_broker_is_not_there_and_its_name_is_free() -> None:
+def test_child_can_reuse_the_broker_name() -> None:
     with jmsish.EmbeddedBroker("one") as broker:
         listener = broker.listen()
 
@@ -130,19 +130,18 @@ def test_in_a_child_the_broker_is_not_there_and_its_name_is_free() -> None:
                 broker.queues()
             broker.stop()
             listener.close()
-            for again in (jmsish.EmbeddedBroker("one"), broker):
-                with again, jmsish.connect(again.listen().url) as connection:
+            for child_broker in (jmsish.EmbeddedBroker("one"), broker):
+                with child_broker, jmsish.connect(child_broker.listen().url) as connection:
                     session = connection.create_session()
                     session.create_producer(QUEUE).send("the child's")
-                    assert session.create_consumer(QUEUE).receive(timeout=PATIENCE) is not None
+                    assert session.create_consumer(QUEUE).receive(timeout=TIMEOUT) is not None
 
         in_child(action)
         with jmsish.connect(listener.url) as connection:
             assert connection.create_session().create_consumer(QUEUE).receive_no_wait() is None
 
 
-def test_a_child_waits_for_no_lock_of_a_broker() -> None:
-    """Whoever held them when it was forked is not there to give them back."""
+def test_child_ignores_held_broker_locks() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         broker.listen()
         driver = broker._driver
@@ -154,58 +153,57 @@ def test_a_child_waits_for_no_lock_of_a_broker() -> None:
             with broker, jmsish.connect(broker.url):
                 pass
 
-        with held_by_another(*locks):
+        with held_by_other_thread(*locks):
             in_child(action)
 
 
-def test_what_a_parent_closes_is_closed_though_a_child_lives_on() -> None:
-    go_on, end = os.pipe()
-    is_there, begun = os.pipe()
+def test_child_does_not_keep_parent_sockets_open() -> None:
+    resume, resume_writer = os.pipe()
+    ready, ready_writer = os.pipe()
     broker = jmsish.EmbeddedBroker()
     broker.start()
     listener = broker.listen()
-    peer = socket.create_connection((listener.host, listener.port), PATIENCE)
+    peer = socket.create_connection((listener.host, listener.port), TIMEOUT)
     peer.sendall(b"AMQP\x00\x01\x00\x00")
-    assert peer.recv(8) == b"AMQP\x00\x01\x00\x00"  # it was accepted
+    assert peer.recv(8) == b"AMQP\x00\x01\x00\x00"  # The broker has accepted the connection.
     child = os.fork()
     if not child:
-        os.close(end)
-        os.write(begun, b"!")
-        os.read(go_on, 1)
+        os.close(resume_writer)
+        os.write(ready_writer, b"!")
+        os.read(resume, 1)
         os._exit(0)
-    os.close(go_on)
+    os.close(resume)
     try:
-        assert os.read(is_there, 1) == b"!"  # what it has of the parent's is closed there by now
+        assert os.read(ready, 1) == b"!"  # The child has now closed its inherited sockets.
         broker.stop()
         while peer.recv(1 << 16):
             pass
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((listener.host, listener.port), PATIENCE)
+            socket.create_connection((listener.host, listener.port), TIMEOUT)
     finally:
-        for descriptor in (end, is_there, begun):
+        for descriptor in (resume_writer, ready, ready_writer):
             os.close(descriptor)
         os.waitpid(child, 0)
         peer.close()
 
 
-@pytest.mark.parametrize("wire", ["vm", "tcp"])
-def test_a_child_waits_for_no_listener_and_no_callback(wire: str) -> None:
-    """That ran when it was forked, in threads that it does not have."""
-    both, go_on = threading.Barrier(3), threading.Event()
+@pytest.mark.parametrize("transport", ["vm", "tcp"])
+def test_child_does_not_wait_for_parent_callbacks(transport: str) -> None:
+    barrier, resume = threading.Barrier(3), threading.Event()
 
     def run(*_: object) -> None:
-        both.wait(PATIENCE)
-        go_on.wait(PATIENCE)
+        barrier.wait(TIMEOUT)
+        resume.wait(TIMEOUT)
 
-    with jmsish.EmbeddedBroker() as broker, connected(broker, wire) as connection:
+    with jmsish.EmbeddedBroker() as broker, connect_over(broker, transport) as connection:
         session, sending = connection.create_session(), connection.create_session()
         consumer, producer = session.create_consumer(QUEUE), sending.create_producer(QUEUE)
         consumer.listener = run
         connection.start()
         producer.send("x", on_completion=run)
-        both.wait(PATIENCE)
+        barrier.wait(TIMEOUT)
         try:
             for close in (consumer.close, producer.close, session.close, connection.close):
                 in_child(close)
         finally:
-            go_on.set()
+            resume.set()

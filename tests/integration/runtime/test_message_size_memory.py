@@ -1,7 +1,7 @@
-"""A gigabyte sent to a broker that takes a megabyte: what the process that the broker lives in grows by.
+"""Broker memory while a peer tries to send 1 GiB against a message size limit of 1 MiB.
 
-The peer says the same frames again and again, which costs it nothing, so what is measured is the broker. In connection
-mode it hears the close after the first megabyte; in link mode the rest is read over, 64 MiB of it at most.
+The peer repeats the same frames, so any growth is the broker's. In connection mode the broker closes after the first
+megabyte. In link mode it first discards up to 64 MiB.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 LIMIT = 1 << 20
 GIGABYTE = 1 << 30
 BOUND = LIMIT + (1 << 17) + (4 << 20)
-"""The limit, a frame, and what an interpreter takes for the buffers of a socket and its own heap."""
+"""The limit, one frame, and an allowance for socket buffers and the interpreter's heap."""
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="memory is read from /proc")
 
@@ -30,18 +30,18 @@ from jmsish.drivers.server import connection as outlet
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, composite, read, write
 from tests.support.protocol.raw import MemoryLine, RawPeer, SocketLine
 
-way, mode, frame, limit, gigabyte = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:])
+transport, mode, frame, limit, gigabyte = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:])
 
 def memory(field):
     with open("/proc/self/status") as status:
         return next(int(line.split()[1]) * 1024 for line in status if line.startswith(field))
 
-outlet.LINGER = 60.0  # what still comes is read over, however long it takes us
+outlet.LINGER = 60.0  # Keep discarding input, even on a slow machine.
 config = {"policy": {"max_message_size": limit, "on_oversize": mode}}
 broker = EmbeddedBroker(config=config)
 with broker:
     listener = broker.listen()
-    if way == "tcp":
+    if transport == "tcp":
         line = SocketLine(listener.host, listener.port)
     else:
         line = MemoryLine(Broker("b", config, clock=lambda: 1_700_000_000.0))
@@ -59,49 +59,50 @@ with broker:
     line.write(warm)
     before = memory("VmRSS")
     line.write(write("transfer", 0, bytes(frame), handle=0, delivery_id=1, delivery_tag=b"u", more=True))
-    octets = write("transfer", 0, bytes(frame), handle=0, more=True)
-    block = octets * max(1, (1 << 17) // len(octets))
-    sent, over, heard = 0, False, []
-    while sent < gigabyte and not over:
+    transfer = write("transfer", 0, bytes(frame), handle=0, more=True)
+    block = transfer * max(1, (1 << 17) // len(transfer))
+    sent, closed, received = 0, False, []
+    while sent < gigabyte and not closed:
         line.write(block)
         sent += len(block)
-        if way == "tcp":
+        if transport == "tcp":
             line._socket.settimeout(0.0)
             try:
                 data = line._socket.recv(1 << 16)
             except (BlockingIOError, ConnectionResetError) as error:
-                over = isinstance(error, ConnectionResetError)
+                closed = isinstance(error, ConnectionResetError)
             else:
-                over = not data
-                heard.append(data)
+                closed = not data
+                received.append(data)
             line._socket.settimeout(60.0)
         else:
             data = line.read()
-            over = data == b""
-            heard.append(data or b"")
+            closed = data == b""
+            received.append(data or b"")
             line.advance(0.001)
-    while way == "tcp" and not over:
+    while transport == "tcp" and not closed:
         try:
             data = line._socket.recv(1 << 16)
         except ConnectionResetError:
             data = b""
-        over = not data
-        heard.append(data)
-    names = [each.name for each in read(b"".join(heard)) if each.name != "flow"]
-    print(memory("VmHWM") - before, sent, over, ",".join(names), broker.queue("q").depth if way == "tcp" else 1)
+        closed = not data
+        received.append(data)
+    names = [each.name for each in read(b"".join(received)) if each.name != "flow"]
+    print(memory("VmHWM") - before, sent, closed, ",".join(names), broker.queue("q").depth if transport == "tcp" else 1)
 """
 
 
 @pytest.mark.parametrize("mode", ["connection", "link"])
-@pytest.mark.parametrize(("way", "frame"), [("memory", 100_000), ("memory", 500), ("tcp", 100_000)])
-def test_a_gigabyte_costs_the_limit_and_a_frame(way: str, mode: str, frame: int) -> None:
+@pytest.mark.parametrize(("transport", "frame"), [("memory", 100_000), ("memory", 500), ("tcp", 100_000)])
+def test_oversized_message_uses_bounded_memory(transport: str, mode: str, frame: int) -> None:
     environment: dict[str, Any] = {**os.environ, "PYTHONPATH": str(ROOT)}
-    arguments = (way, mode, str(frame), str(LIMIT), str(GIGABYTE))
+    arguments = (transport, mode, str(frame), str(LIMIT), str(GIGABYTE))
     command = (sys.executable, "-c", BROKER, *arguments)
     done = subprocess.run(command, capture_output=True, text=True, timeout=250, env=environment, cwd=ROOT)
     assert done.returncode == 0, done.stderr
-    grown, sent, over, names, depth = done.stdout.split()
-    assert names == "disposition,detach,close" and over == "True" and depth == "1"
-    if way == "memory":
-        assert int(sent) < GIGABYTE  # by a socket as much may come in the second for which what still comes is dropped
+    grown, sent, closed, names, depth = done.stdout.split()
+    assert names == "disposition,detach,close" and closed == "True" and depth == "1"
+    if transport == "memory":
+        # Over TCP the whole gigabyte may arrive while the closing socket discards input.
+        assert int(sent) < GIGABYTE
     assert int(grown) < BOUND, f"grew by {int(grown) >> 10} kB over {int(sent) >> 20} MB"

@@ -1,4 +1,4 @@
-"""200 MB through a broker in a process of its own: the client holds a little of it, the broker all of it, once."""
+"""Stream 200 MiB through a broker process. The client must buffer little, and the broker only one copy."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ import asyncio, hashlib, io, os, sys
 import jmsish
 from jmsish import aio
 
-url, size, face = sys.argv[1], int(sys.argv[2]), sys.argv[3]
+url, size, api = sys.argv[1], int(sys.argv[2]), sys.argv[3]
 options = {"stream_threshold": 1 << 20, "prefetch": 10}
 
 class Source(io.RawIOBase):
@@ -85,13 +85,13 @@ async def asynchronous():
         await message.acknowledge()
         print(memory("VmHWM") - before, source.hash.hexdigest() == read.hexdigest(), source.at)
 
-blocking() if face == "sync" else asyncio.run(asynchronous())
+blocking() if api == "sync" else asyncio.run(asynchronous())
 '''
 
 
 @pytest.fixture
 def broker() -> Iterator[tuple[str, int]]:
-    """The URL of a broker in a process of its own, and the number of that process."""
+    """Yield the URL and process ID of a broker."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     command = (sys.executable, "-m", "jmsish", "broker", "--host", "127.0.0.1", "--port", "0")
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
@@ -105,14 +105,14 @@ def peak(process: int) -> int:
     return next(int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("VmHWM"))
 
 
-@pytest.mark.parametrize("face", ["sync", "aio"])
-def test_streams_take_little_memory(broker: tuple[str, int], face: str) -> None:
-    """Also of a message that comes again, with another count in its header."""
+@pytest.mark.parametrize("api", ["sync", "aio"])
+def test_streams_take_little_memory(broker: tuple[str, int], api: str) -> None:
+    """The message is also redelivered, which rewrites its header."""
     url, process = broker
     before = peak(process)
-    # One arena: what is measured is what the client holds, not what each of its threads has let go and glibc keeps.
+    # Use one malloc arena, so that freed memory which glibc keeps per thread is not measured.
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "MALLOC_ARENA_MAX": "1"}
-    command = (sys.executable, "-c", CLIENT, url, str(SIZE), face)
+    command = (sys.executable, "-c", CLIENT, url, str(SIZE), api)
     done = subprocess.run(command, capture_output=True, text=True, timeout=250, env=environment)
     assert done.returncode == 0, done.stderr
     grown, same, sent = done.stdout.split()

@@ -1,4 +1,4 @@
-"""A client that reconnects and a broker in one loop, with a wire that breaks at any frame, in either direction."""
+"""A reconnecting client core and a broker core, joined by a transport that can fail at any frame."""
 
 from __future__ import annotations
 
@@ -18,32 +18,33 @@ from jmsish.engine.native.connection import Engine
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionTarget, parse_url
+from tests.support.client.rig import Rig
 
 TO_BROKER, TO_CLIENT = "to broker", "to client"
 
 
-def take_frame(octets: bytearray) -> bytes:
-    """Takes the first frame, or protocol header, off the beginning; empty where none is whole."""
-    if len(octets) < 8:
+def take_frame(data: bytearray) -> bytes:
+    """Remove and return the first frame or protocol header, or b"" if it is incomplete."""
+    if len(data) < 8:
         return b""
-    size = 8 if octets[:4] == b"AMQP" else int.from_bytes(octets[:4], "big")
-    if len(octets) < size:
+    size = 8 if data[:4] == b"AMQP" else int.from_bytes(data[:4], "big")
+    if len(data) < size:
         return b""
-    frame = bytes(octets[:size])
-    del octets[:size]
+    frame = bytes(data[:size])
+    del data[:size]
     return frame
 
 
-def make_engine(_: str) -> Engine:
-    """Of the same container each time, as where there is a client id."""
+def create_engine(_: str) -> Engine:
+    """Create an engine with a fixed container ID, as for a connection with a client ID."""
     return Engine(server=False, container_id="client")
 
 
 class CuttingRig:
-    """One connection of a client that reconnects, and one broker; `cut` says before which frame the wire breaks.
+    """Passes frames one at a time between a failover connection and a broker.
 
-    Frames are counted from the first of the first connection; there is one cut, and what is under way then is lost.
-    Whoever waits moves the frames, one by one.
+    `cut` is the direction and index of the frame before which the transport fails, counted from the start of the
+    first connection. It fails once, and frames in flight are lost.
     """
 
     def __init__(self, cut: tuple[str, int] | None = None, *, broker: Broker | None = None, **options: Any) -> None:
@@ -56,12 +57,12 @@ class CuttingRig:
         self.events: list[Any] = []
         self.errors: list[Any] = []
         self.down = False
-        """Nobody answers when the client dials."""
+        """Whether connection attempts fail."""
         self._pending = {TO_BROKER: bytearray(), TO_CLIENT: bytearray()}
         self._steps: Any = None
         self._wait: tuple[Future[Any], float | None] | None = None
         target = parse_url("failover:(vm://rig)", **options)
-        self.core = self._make(target)
+        self.core = self._create_connection(target)
         self.core.event_listener = self.events.append
         self.core.exception_listener = self.errors.append
         self.core.start_failover(send_open=True)
@@ -69,27 +70,27 @@ class CuttingRig:
         self.run(self.core.open())
         self.core.start()
 
-    def _make(self, target: ConnectionTarget) -> ClientConnection:
-        place = target.targets[0]
-        core = ClientConnection(make_engine("client"), place.options, lambda: self.time, place.peer)
+    def _create_connection(self, target: ConnectionTarget) -> ClientConnection:
+        endpoint = target.targets[0]
+        core = ClientConnection(create_engine("client"), endpoint.options, lambda: self.time, endpoint.peer)
         core.failover = FailoverPolicy(target)
         return core
 
-    # -- moving ------------------------------------------------------------------------------------------------------
+    # Transport
 
     def pump(self) -> None:
-        """Move whatever moves, until nothing does; time passes only for who waits to connect."""
+        """Pass frames until both sides are idle. The clock advances only over reconnect delays."""
         while True:
             while self._move():
-                self._background()
-            self._background()
+                self._run_reconnect()
+            self._run_reconnect()
             if self._busy():
                 continue
             if self._wait is None or self._wait[1] is None or isinstance(self._wait[0], ConnectRequest):
-                self._tell()
+                self._run_callbacks()
                 return
             if self._wait[0].done() or not self.core.offline or self.down:
-                self._tell()
+                self._run_callbacks()
                 return
             self.core.now = max(self.core.now, self._wait[1])
 
@@ -98,13 +99,13 @@ class CuttingRig:
             self._wait is not None and self._wait[0].done()
         )
 
-    def _tell(self) -> None:
+    def _run_callbacks(self) -> None:
         calls, self.core.calls[:] = list(self.core.calls), []
         for call, arguments in calls:
             call(*arguments)
 
     def _move(self) -> bool:
-        """One frame in each direction; whether there was one."""
+        """Pass one frame in each direction and return whether there was any."""
         if self.server is None:
             return False
         self._pending[TO_BROKER] += self.core.take_output()
@@ -124,12 +125,12 @@ class CuttingRig:
             moved = True
         return moved
 
-    def _serve(self, octets: bytes) -> None:
-        self.server.receive(octets)
+    def _serve(self, data: bytes) -> None:
+        self.server.receive(data)
         self.broker.step()
 
     def cut(self) -> None:
-        """The wire breaks: what is under way is lost, and both ends see the end."""
+        """Discard the frames in flight and signal EOF to both ends."""
         self.cuts += 1
         server, self.server = self.server, None
         self._pending = {TO_BROKER: bytearray(), TO_CLIENT: bytearray()}
@@ -137,8 +138,8 @@ class CuttingRig:
         self.broker.step()
         self.core.receive_eof()
 
-    def _background(self) -> None:
-        """What a driver does beside its application: runs the procedure that reconnects."""
+    def _run_reconnect(self) -> None:
+        """Advance the reconnect operation, as a driver does in the background."""
         if self._steps is None:
             if not self.core.offline or self.core.failure is not None:
                 return
@@ -152,7 +153,7 @@ class CuttingRig:
                 error = future.exception()
                 self._step(None if error else future.result(), error)
             elif deadline is not None and self.core.now >= deadline:
-                self._step(None, OperationTimeoutError("time passed"))
+                self._step(None, OperationTimeoutError("timed out"))
             else:
                 return
 
@@ -166,17 +167,17 @@ class CuttingRig:
         if self.server is not None:
             self.server.receive_eof()
         if self.down:
-            dial.set_exception(ConnectionLostError("nobody answers"))
+            dial.set_exception(ConnectionLostError("connection refused"))
             return
         self._pending = {TO_BROKER: bytearray(), TO_CLIENT: bytearray()}
         self.server = self.broker.accept(trusted=True)
-        self.core.start_engine(dial.target, make_engine)
+        self.core.start_engine(dial.target, create_engine)
         dial.set_result(None)
 
-    # -- the application -----------------------------------------------------------------------------------------------
+    # Application calls
 
     def run(self, steps: Any) -> Any:
-        """Run a procedure; one that waits for what never comes is told that its time is over."""
+        """Run an operation. Any wait that is still pending when both sides are idle times out."""
         result, error = None, None
         while True:
             try:
@@ -190,14 +191,14 @@ class CuttingRig:
             self.pump()
             result, error = None, None
             if not future.done():
-                error = OperationTimeoutError("nothing moves any more")
+                error = OperationTimeoutError("both sides are idle")
             elif future.exception() is not None:
                 error = future.exception()
             else:
                 result = future.result()
 
     def outcome(self, steps: Any) -> Any:
-        """What a procedure returns, or the error it raises."""
+        """Return the result of an operation, or the JMSError that it raises."""
         try:
             return self.run(steps)
         except JMSError as error:
@@ -205,15 +206,15 @@ class CuttingRig:
 
     def wait(self, future: Future[Any]) -> Any:
         self.pump()
-        assert future.done(), "nothing moves any more"
+        assert future.done(), "both sides are idle"
         return future.exception() or future.result()
 
     def session(self, mode: AcknowledgeMode = AcknowledgeMode.AUTO) -> ClientSession:
         return self.run(self.core.create_session(mode))  # type: ignore[no-any-return]
 
-    def consumer(self, session: ClientSession, queue: str | Destination = "q", **wishes: Any) -> ClientConsumer:
+    def consumer(self, session: ClientSession, queue: str | Destination = "q", **options: Any) -> ClientConsumer:
         destination = Queue(queue) if isinstance(queue, str) else queue
-        consumer = ClientConsumer(session, destination, **{"prefetch": 10, **wishes})
+        consumer = ClientConsumer(session, destination, **{"prefetch": 10, **options})
         self.run(session.add_consumer(consumer))
         return consumer
 
@@ -225,8 +226,8 @@ class CuttingRig:
     def close(self) -> None:
         self.run(self.core.close())
 
-    def drain_broker(self) -> None:
-        """Let the broker see the end of the connection."""
+    def disconnect(self) -> None:
+        """Signal EOF to the broker."""
         if self.server is not None:
             self.server.receive_eof()
             self.server = None
@@ -234,7 +235,21 @@ class CuttingRig:
 
 
 def every_cut(conversation: Callable[[CuttingRig], object], **options: Any) -> list[tuple[str, int] | None]:
-    """All the places at which the wire can break in a conversation: before each frame, each way."""
+    """Return every point at which the conversation can be cut, plus None for no cut."""
     rig = CuttingRig(**options)
     conversation(rig)
-    return [None, *((way, number) for way, count in rig.moved.items() for number in range(count))]
+    return [None, *((direction, number) for direction, count in rig.moved.items() for number in range(count))]
+
+
+def remaining_messages(rig: CuttingRig, queue: str = "q") -> list[str]:
+    """Disconnect the client, then consume and return everything on the queue."""
+    rig.disconnect()
+    other = Rig()
+    other.broker = rig.broker
+    consumer = other.consumer(other.session(other.connect(), AcknowledgeMode.AUTO), queue, prefetch=100)
+    return list(iter(lambda: other.receive(consumer), None))
+
+
+def bodies(messages: list[str]) -> list[str]:
+    """Strip the delivery counts from decoded messages."""
+    return [text.partition("*")[0] for text in messages]

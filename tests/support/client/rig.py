@@ -1,4 +1,4 @@
-"""A client core and a broker core in one loop: no socket, no thread, no clock but the test's."""
+"""Client and broker cores connected directly, without sockets, threads or a real clock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from jmsish.options import ConnectionOptions
 
 
 class Rig:
-    """Any number of client connections to one broker; whoever waits moves the bytes until nothing moves any more."""
+    """Connects any number of client cores to one broker. `pump` passes data until all are idle."""
 
     def __init__(self, **config: Any) -> None:
         self.time = 1_700_000_000.0
@@ -52,7 +52,7 @@ class Rig:
                     moved = True
 
     def run(self, steps: Any) -> Any:
-        """Run a procedure; one that waits for what never comes is told that its time is over."""
+        """Run an operation. Any wait that is still pending when both sides are idle times out."""
         result, error = None, None
         while True:
             try:
@@ -63,13 +63,13 @@ class Rig:
             self.pump()
             result, error = None, None
             if not future.done():
-                error = OperationTimeoutError("nothing moves any more")
+                error = OperationTimeoutError("both sides are idle")
             elif future.exception() is not None:
                 error = future.exception()
             else:
                 result = future.result()
 
-    # -- what tests do all the time ----------------------------------------------------------------------------------
+    # Application calls
 
     def session(self, core: ClientConnection, mode: AcknowledgeMode = AcknowledgeMode.TRANSACTED) -> ClientSession:
         return self.run(core.create_session(mode))  # type: ignore[no-any-return]
@@ -98,13 +98,13 @@ class Rig:
 
 
 def encode(text: str) -> bytes:
-    """A message whose body is an amqp-value string (Part 3, 3.2.8)."""
-    octets = text.encode()
-    return b"\x00\x53\x77\xa1" + bytes([len(octets)]) + octets
+    """Encode a message with an amqp-value string body (AMQP 1.0, 3.2.8)."""
+    data = text.encode()
+    return b"\x00\x53\x77\xa1" + bytes([len(data)]) + data
 
 
 def decode(delivery: Delivery) -> str:
-    """The text, with the count of deliveries behind it where it is not the first: `m1`, `m1*2`."""
+    """Return the body, followed by the delivery count if redelivered: `m1`, `m1*2`."""
     payload = delivery.payload
     at = payload.rindex(b"\x00\x53\x77\xa1")
     text = payload[at + 5 :].decode()

@@ -1,8 +1,7 @@
-"""The blocking face dressed as coroutines, so that a scenario is written once for both faces.
+"""Adapt the sync API to coroutines, so that one test body runs on both APIs.
 
-Every call is made in place, in the thread that awaits it: nothing here suspends. A coroutine that uses only these
-objects therefore runs to its end without an event loop (`inline`), in whatever thread it was started, the library's own
-listener threads included.
+Every call runs in the awaiting thread and never suspends. A coroutine that uses only these adapters therefore runs
+to completion without an event loop (see `inline`), in any thread, including the library's listener threads.
 """
 
 from __future__ import annotations
@@ -15,44 +14,44 @@ from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
-PATIENCE = 30.0
-"""Seconds that a scenario waits for something that has to happen."""
+TIMEOUT = 30.0
+"""Seconds to wait for an expected event."""
 
-AWAITED = frozenset(
+AWAITABLE_METHODS = frozenset(
     "connect create_context send read readinto receive receive_no_wait receive_body receive_body_no_wait"
     " commit rollback recover acknowledge start stop close delete create_session create_connection"
     " create_producer create_consumer create_durable_consumer create_shared_consumer"
     " create_shared_durable_consumer create_browser create_temporary_queue create_temporary_topic unsubscribe".split()
 )
-"""The calls that `jmsish.aio` makes awaitable; all others are plain in both faces."""
+"""Methods that are awaitable in `jmsish.aio`."""
 
-LIVELY = ("close", "acknowledge", "delete", "send", "__enter__")
-"""A value whose class has one of these acts; it is dressed. All other values are shown as they are."""
+RESOURCE_METHODS = ("close", "acknowledge", "delete", "send", "__enter__")
+"""Objects with one of these methods need an adapter. Other values pass through unchanged."""
 
 
 def inline(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine to its end in this thread, without a loop; it must not suspend."""
+    """Run a coroutine that never suspends, without an event loop."""
     try:
         coroutine.send(None)
     except StopIteration as stop:
         result: T = stop.value
         return result
     coroutine.close()
-    raise AssertionError("a scenario on the blocking face suspended: something in it is not a blocking call")
+    raise AssertionError("the test awaited something that suspends while running on the sync API")
 
 
-def dressed(value: Any) -> Any:
-    if isinstance(value, type) or not any(hasattr(type(value), name) for name in LIVELY):
+def wrap(value: Any) -> Any:
+    if isinstance(value, type) or not any(hasattr(type(value), name) for name in RESOURCE_METHODS):
         return value
     return Blocking(value)
 
 
-def undressed(value: Any) -> Any:
+def unwrap(value: Any) -> Any:
     return value.raw if isinstance(value, Blocking) else value
 
 
 class Blocking:
-    """A blocking object whose waiting calls are awaitable."""
+    """Wraps a sync API object and makes its blocking methods awaitable."""
 
     raw: Any
 
@@ -65,54 +64,54 @@ class Blocking:
     def __getattr__(self, name: str) -> Any:
         value = getattr(self.raw, name)
         if not callable(value) or isinstance(value, type):
-            return dressed(value)
+            return wrap(value)
 
-        def called(*args: Any, **kwargs: Any) -> Any:
-            plain = {key: undressed(argument) for key, argument in kwargs.items()}
-            return dressed(value(*map(undressed, args), **plain))
+        def call(*args: Any, **kwargs: Any) -> Any:
+            plain = {key: unwrap(argument) for key, argument in kwargs.items()}
+            return wrap(value(*map(unwrap, args), **plain))
 
-        async def awaited(*args: Any, **kwargs: Any) -> Any:
-            return called(*args, **kwargs)
+        async def call_async(*args: Any, **kwargs: Any) -> Any:
+            return call(*args, **kwargs)
 
-        return awaited if name in AWAITED else called
+        return call_async if name in AWAITABLE_METHODS else call
 
     def __setattr__(self, name: str, value: Any) -> None:
         if inspect.iscoroutinefunction(value):
-            setattr(self.raw, name, in_place(value))
+            setattr(self.raw, name, sync_listener(value))
         else:
-            setattr(self.raw, name, undressed(value))
+            setattr(self.raw, name, unwrap(value))
 
     async def __aenter__(self) -> Any:
-        return dressed(self.raw.__enter__())
+        return wrap(self.raw.__enter__())
 
-    async def __aexit__(self, *failure: Any) -> Any:
-        return self.raw.__exit__(*failure)
+    async def __aexit__(self, *exc_info: Any) -> Any:
+        return self.raw.__exit__(*exc_info)
 
     async def __aiter__(self) -> AsyncIterator[Any]:
         for item in self.raw:
-            yield dressed(item)
+            yield wrap(item)
 
 
-def in_place(listener: Callable[[Any], Coroutine[Any, Any, None]]) -> Callable[[Any], None]:
-    """A coroutine function as the plain callable that the blocking face wants."""
+def sync_listener(listener: Callable[[Any], Coroutine[Any, Any, None]]) -> Callable[[Any], None]:
+    """Convert a coroutine function to a listener for the sync API."""
 
     def listen(message: Any) -> None:
-        inline(listener(dressed(message)))
+        inline(listener(wrap(message)))
 
     return listen
 
 
 class Running(Generic[T]):
-    """A coroutine that runs in a thread of its own; awaiting it joins it in place."""
+    """Runs a coroutine in a new thread. Awaiting it blocks until it finishes."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], name: str) -> None:
         self._result: Future[T] = Future()
-        self._begun = threading.Event()
+        self._started = threading.Event()
         threading.Thread(target=self._run, args=(coroutine,), name=name, daemon=True).start()
-        self._begun.wait()
+        self._started.wait()
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> None:
-        self._begun.set()
+        self._started.set()
         try:
             self._result.set_result(inline(coroutine))
         except BaseException as error:
@@ -123,4 +122,4 @@ class Running(Generic[T]):
 
     def __await__(self) -> Generator[Any, None, T]:
         yield from ()
-        return self._result.result(PATIENCE)
+        return self._result.result(TIMEOUT)

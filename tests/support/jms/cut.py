@@ -1,4 +1,4 @@
-"""Where the wire of a connection in memory is: the one thing that the public API does not show."""
+"""Simulate a network failure on an in-memory connection."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from typing import Any
 
 
 def cut_in_memory(connection: Any) -> None:
-    """Breaks the pipe under a connection of `vm://`: what arrived can still be read, then both ends see the end."""
+    """Break the pipe of a `vm://` connection. Data already received stays readable, then both ends see EOF."""
     driver = connection._driver
     pipe = getattr(driver.transport, "_pipe", driver.transport)
-    pipe = getattr(pipe, "transport", pipe)  # where somebody reads along
+    pipe = getattr(pipe, "transport", pipe)  # Unwrap the tracing transport, if any.
     pipe._feed(b"")
     pipe.end()
     pipe.wake()

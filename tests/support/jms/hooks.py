@@ -1,10 +1,17 @@
-"""The pytest hook for JMS scenarios. A conftest.py enables it by importing it."""
+"""The pytest hook and fixture for JMS tests. A conftest.py enables them by importing them."""
 
 import inspect
 
 import pytest
 
-from tests.support.jms.face import Face
+from tests.support.jms.api import API_VARIANTS, Api
+
+
+@pytest.fixture(params=API_VARIANTS)
+def api(request: pytest.FixtureRequest) -> Api:
+    """Return each combination of API and transport, with a fresh broker."""
+    api_class, transport = API_VARIANTS[request.param]
+    return api_class(transport)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -15,7 +22,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     parameters = inspect.signature(scenario).parameters
     arguments = {name: value for name, value in pyfuncitem.funcargs.items() if name in parameters}
-    api = pyfuncitem.funcargs["face"]
-    assert isinstance(api, Face)
+    api = pyfuncitem.funcargs["api"]
+    assert isinstance(api, Api)
     api.run(scenario(**arguments))
     return True

@@ -1,4 +1,4 @@
-"""What a listener saw, and a way to wait until it has seen it."""
+"""Event logs that listeners append to and tests wait on."""
 
 from __future__ import annotations
 
@@ -6,43 +6,42 @@ import asyncio
 import threading
 from collections.abc import Callable
 
-from tests.support.jms.blocking import PATIENCE
+from tests.support.jms.blocking import TIMEOUT
 
 
 class Log:
-    """A list that others can wait for. This one belongs to the blocking face: any thread adds, any thread waits."""
+    """A thread-safe event log for the sync API."""
 
     def __init__(self) -> None:
         self.items: list[str] = []
-        self._grown = threading.Condition()
+        self._changed = threading.Condition()
 
     def add(self, item: str) -> None:
-        with self._grown:
+        with self._changed:
             self.items.append(item)
-            self._grown.notify_all()
+            self._changed.notify_all()
 
-    async def _when(self, condition: Callable[[], bool]) -> bool:
-        """Whether it comes true; it is waited for as long as now and then another item comes."""
-        with self._grown:
+    async def _wait(self, condition: Callable[[], bool]) -> bool:
+        """Wait for the condition and return whether it holds. Each new item restarts the timeout."""
+        with self._changed:
             while not condition():
-                if not self._grown.wait(PATIENCE):
+                if not self._changed.wait(TIMEOUT):
                     return condition()
         return True
 
-    async def reach(self, count: int) -> list[str]:
-        """Waits for `count` items and returns all there are."""
-        if not await self._when(lambda: len(self.items) >= count):
-            raise AssertionError(f"waited for {count} items, there are {self.items}")
+    async def wait_for_count(self, count: int) -> list[str]:
+        """Wait for at least `count` items and return all items."""
+        if not await self._wait(lambda: len(self.items) >= count):
+            raise AssertionError(f"waited for {count} items, got {self.items}")
         return list(self.items)
 
-    async def until(self, item: str) -> None:
-        """Waits for this very item."""
-        if not await self._when(lambda: item in self.items):
-            raise AssertionError(f"waited for {item!r}, there are {self.items}")
+    async def wait_for(self, item: str) -> None:
+        if not await self._wait(lambda: item in self.items):
+            raise AssertionError(f"waited for {item!r}, got {self.items}")
 
 
 class LoopLog(Log):
-    """The same for one event loop."""
+    """An event log for use within one event loop."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -54,12 +53,12 @@ class LoopLog(Log):
             if not future.done():
                 future.set_result(None)
 
-    async def _when(self, condition: Callable[[], bool]) -> bool:
+    async def _wait(self, condition: Callable[[], bool]) -> bool:
         while not condition():
             future = asyncio.get_running_loop().create_future()
             self._waiting.append(future)
             try:
-                await asyncio.wait_for(future, PATIENCE)
+                await asyncio.wait_for(future, TIMEOUT)
             except asyncio.TimeoutError:
                 return condition()
             finally:

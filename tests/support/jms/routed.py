@@ -1,4 +1,4 @@
-"""The same faces at the edge of a network of four routers, with the broker behind its other end by a link route."""
+"""API variants that reach the broker through a link route across four routers."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from typing import Any
 
 from jmsish import aio
 from jmsish.testing import RouterNetwork
-from tests.support.jms.face import AioFace, Face, SyncFace
+from tests.support.jms.api import AioApi, Api, SyncApi
 
 ROUTED = "orders"
-"""The prefix of the addresses that lead to the broker."""
+"""The address prefix that is routed to the broker."""
 
 
-class Routed(Face):
-    """The scenario's connections are at EA1, and its broker is behind INT.B."""
+class RoutedApi(Api):
+    """Connects clients to the edge router EA1. The broker is attached to INT.B."""
 
-    def __init__(self, wire: str) -> None:
-        super().__init__(wire)
+    def __init__(self, transport: str) -> None:
+        super().__init__(transport)
         self._network: RouterNetwork | None = None
 
     @property
     def network(self) -> RouterNetwork:
-        """The network, started when it is needed first."""
+        """The router network, started on first use."""
         if self._network is None:
             routes = {ROUTED: ("INT.B", super().url)}
-            self._network = RouterNetwork("EA1-INT.A-INT.B-EB1", routes=routes, transport=self.wire)
+            self._network = RouterNetwork("EA1-INT.A-INT.B-EB1", routes=routes, transport=self.transport)
             self._network.start()
         return self._network
 
@@ -34,31 +34,31 @@ class Routed(Face):
         return str(self.network["EA1"].url)
 
     async def round_trip(self, connection: aio.Connection) -> None:
-        """A session alone goes no further than the edge: it takes a link to be answered by the broker."""
+        """Attach a link, because a session alone gets no further than the edge router."""
         session = await connection.create_session()
         producer = await session.create_producer(session.create_queue(f"{ROUTED}.barrier"))
         await producer.close()
         await session.close()
 
-    async def _whole(self, scenario: Coroutine[Any, Any, None]) -> None:
+    async def _run_and_clean_up(self, scenario: Coroutine[Any, Any, None]) -> None:
         try:
-            await super()._whole(scenario)
+            await super()._run_and_clean_up(scenario)
         finally:
             if self._network is not None:
                 self._network.stop()
 
 
-class RoutedSyncFace(Routed, SyncFace):
-    """Blocking, over four routers."""
+class RoutedSyncApi(RoutedApi, SyncApi):
+    """The sync API through the router network."""
 
 
-class RoutedAioFace(Routed, AioFace):
-    """With asyncio, over four routers."""
+class RoutedAioApi(RoutedApi, AioApi):
+    """The asyncio API through the router network."""
 
 
-ROUTED_FACES: dict[str, tuple[type[Face], str]] = {
-    "sync-vm": (RoutedSyncFace, "vm"),
-    "sync-tcp": (RoutedSyncFace, "tcp"),
-    "aio-vm": (RoutedAioFace, "vm"),
-    "aio-tcp": (RoutedAioFace, "tcp"),
+ROUTED_VARIANTS: dict[str, tuple[type[Api], str]] = {
+    "sync-vm": (RoutedSyncApi, "vm"),
+    "sync-tcp": (RoutedSyncApi, "tcp"),
+    "aio-vm": (RoutedAioApi, "vm"),
+    "aio-tcp": (RoutedAioApi, "tcp"),
 }

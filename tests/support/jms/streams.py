@@ -3,8 +3,8 @@
 import io
 from typing import Any
 
-from tests.support.jms.face import Face
-from tests.support.jms.steps import stage
+from tests.support.jms.api import Api
+from tests.support.jms.steps import create_env
 
 BODY = bytes(range(256)) * 12_000
 """Three megabytes, which is more than the session window of a streaming connection."""
@@ -21,10 +21,10 @@ async def read_all(body: Any) -> bytes:
     return b"".join(chunks)
 
 
-async def partly_read(face: Face, mode: str, data: bytes = BODY, **options: Any) -> tuple[Any, Any, Any]:
+async def partly_read(api: Api, mode: str, data: bytes = BODY, **options: Any) -> tuple[Any, Any, Any]:
     """Send a large message followed by `m2`, and read the start of the large one."""
-    setup = await stage(face, mode, stream_threshold=SMALL, **options)
-    other = await setup.beside("auto")
+    setup = await create_env(api, mode, stream_threshold=SMALL, **options)
+    other = await setup.another("auto")
     producer = await other.session.create_producer(setup.destination)
     await producer.send(stream=io.BytesIO(data))
     await producer.send("m2")

@@ -1,72 +1,75 @@
-"""The steps of scenarios about topics: publishing, and the four kinds of subscription behind one call."""
+"""Helpers for publishing to topics and creating each type of subscription."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from jmsish import aio
-from tests.support.jms.face import Face
+from tests.support.jms.api import Api
 from tests.support.jms.steps import MODES, expect
 
-KINDS = ("plain", "shared", "durable", "shared durable")
-NAMED = KINDS[1:]
-LASTING = KINDS[2:]
+SUBSCRIPTION_TYPES = ("plain", "shared", "durable", "shared durable")
+NAMED_TYPES = SUBSCRIPTION_TYPES[1:]
+DURABLE_TYPES = SUBSCRIPTION_TYPES[2:]
 
 
-async def publish(connection: aio.Connection, topic: Any, story: str, **arguments: Any) -> None:
-    """Publishes one text message a word; all subscriptions have them when this returns."""
+async def publish(connection: aio.Connection, topic: Any, sequence: str, **arguments: Any) -> None:
+    """Publish each word as a text message and wait until all are routed."""
     session = await connection.create_session()
     destination = session.create_topic(topic) if isinstance(topic, str) else topic
     producer = await session.create_producer(destination)
-    for body in story.split():
+    for body in sequence.split():
         await producer.send(body, **arguments)
     await session.close()
 
 
 async def subscribe(
-    session: aio.Session, kind: str = "plain", topic: Any = "news", name: str = "s", **wishes: Any
+    session: aio.Session, subscription_type: str = "plain", topic: Any = "news", name: str = "s", **options: Any
 ) -> aio.MessageConsumer:
-    """A consumer of one of the four kinds."""
+    """Create a topic consumer. A "plain" subscription is neither durable nor shared."""
     destination = session.create_topic(topic) if isinstance(topic, str) else topic
-    if kind == "plain":
-        return await session.create_consumer(destination, **wishes)
-    if kind == "shared":
-        return await session.create_shared_consumer(destination, name, **wishes)
-    if kind == "durable":
-        return await session.create_durable_consumer(destination, name, **wishes)
-    return await session.create_shared_durable_consumer(destination, name, **wishes)
+    if subscription_type == "plain":
+        return await session.create_consumer(destination, **options)
+    if subscription_type == "shared":
+        return await session.create_shared_consumer(destination, name, **options)
+    if subscription_type == "durable":
+        return await session.create_durable_consumer(destination, name, **options)
+    return await session.create_shared_durable_consumer(destination, name, **options)
 
 
 class Client:
-    """One connection with a session on it."""
+    """A connection and a session."""
 
-    def __init__(self, face: Face, connection: aio.Connection, session: aio.Session) -> None:
-        self.face = face
+    def __init__(self, api: Api, connection: aio.Connection, session: aio.Session) -> None:
+        self.api = api
         self.connection = connection
         self.session = session
 
-    async def subscribe(self, kind: str = "plain", topic: Any = "news", name: str = "s", **wishes: Any) -> Any:
-        return await subscribe(self.session, kind, topic, name, **wishes)
+    async def subscribe(
+        self, subscription_type: str = "plain", topic: Any = "news", name: str = "s", **options: Any
+    ) -> Any:
+        return await subscribe(self.session, subscription_type, topic, name, **options)
 
-    async def publish(self, story: str, topic: Any = "news", **arguments: Any) -> None:
-        await publish(self.connection, topic, story, **arguments)
+    async def publish(self, sequence: str, topic: Any = "news", **arguments: Any) -> None:
+        await publish(self.connection, topic, sequence, **arguments)
 
-    async def beside(self, mode: str = "auto") -> Client:
-        """Another session on the same connection."""
-        return Client(self.face, self.connection, await self.connection.create_session(**MODES[mode]))
+    async def another(self, mode: str = "auto") -> Client:
+        """Create another session on the same connection."""
+        return Client(self.api, self.connection, await self.connection.create_session(**MODES[mode]))
 
     async def close(self) -> None:
         await self.connection.close()
 
 
-async def client(face: Face, client_id: str | None = None, mode: str = "auto", **options: Any) -> Client:
-    """A client with a client id, or without."""
-    connection = await face.connect(client_id=client_id, **options)
-    return Client(face, connection, await connection.create_session(**MODES[mode]))
+async def create_client(api: Api, client_id: str | None = None, mode: str = "auto", **options: Any) -> Client:
+    connection = await api.connect(client_id=client_id, **options)
+    return Client(api, connection, await connection.create_session(**MODES[mode]))
 
 
-async def collected(face: Face, client_id: str | None, kind: str, story: str, **wishes: Any) -> None:
-    """What a lasting subscription holds for who comes now: this, and nothing more."""
-    reader = await client(face, client_id)
-    await expect(await reader.subscribe(kind, **wishes), f"{story} none")
+async def expect_retained(
+    api: Api, client_id: str | None, subscription_type: str, sequence: str, **options: Any
+) -> None:
+    """Assert that a new consumer of a durable subscription receives exactly this sequence."""
+    reader = await create_client(api, client_id)
+    await expect(await reader.subscribe(subscription_type, **options), f"{sequence} none")
     await reader.close()

@@ -1,4 +1,4 @@
-"""A thousand losses leave nothing behind."""
+"""Repeated reconnects do not leak memory."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from tests.support.client.rig import decode, encode
 
 
 def test_memory_is_flat_over_a_thousand_reconnects() -> None:
-    """With sessions of two modes, a consumer, a producer and a temporary queue; counted are the objects alive."""
-    logging.disable(logging.CRITICAL)  # what catches the log for a failed test would be what grows
+    logging.disable(logging.CRITICAL)  # Captured log records would look like a leak.
     try:
         rig = CuttingRig()
         rig.core.event_listener = None
-        mine = rig.run(rig.core.temporary.create(topic=False))
-        replies = rig.consumer(rig.session(), mine)
+        temporary = rig.run(rig.core.temporary.create(topic=False))
+        replies = rig.consumer(rig.session(), temporary)
         transacted = rig.session(AcknowledgeMode.TRANSACTED)
         consumer, producer = rig.consumer(transacted), rig.producer(transacted)
         alive: list[int] = []
@@ -37,4 +36,4 @@ def test_memory_is_flat_over_a_thousand_reconnects() -> None:
         logging.disable(logging.NOTSET)
     assert alive[3] - alive[1] < 200, f"objects alive after each 250: {alive}"
     assert replies.destination in rig.core.temporary.nodes and len(rig.core.temporary.aliases) <= 16
-    assert rig.core.temporary.current(mine) == replies.destination
+    assert rig.core.temporary.current(temporary) == replies.destination

@@ -1,4 +1,4 @@
-"""The order of what is given back, without socket, thread or clock (scenarios A to E; the faces run all of it)."""
+"""Redelivery order in the client core. tests/integration/jms covers the same through the public APIs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.client.rig import Rig
 TRANSACTED, CLIENT, AUTO = AcknowledgeMode.TRANSACTED, AcknowledgeMode.CLIENT, AcknowledgeMode.AUTO
 
 
-def stage(count: int, mode: AcknowledgeMode = TRANSACTED, **options: Any) -> tuple[Rig, ClientSession]:
+def session_with_messages(count: int, mode: AcknowledgeMode = TRANSACTED, **options: Any) -> tuple[Rig, ClientSession]:
     rig = Rig()
     rig.send(*[f"m{number}" for number in range(1, count + 1)])
     return rig, rig.session(rig.connect(**options), mode)
@@ -28,8 +28,8 @@ def depth(rig: Rig) -> int:
 
 
 @pytest.mark.parametrize("policy", ["auto", "always"])
-def test_the_founding_example(policy: str) -> None:
-    rig, session = stage(3, cancel_on_commit=policy)
+def test_new_consumer_gets_prefetched_after_commit(policy: str) -> None:
+    rig, session = session_with_messages(3, cancel_on_commit=policy)
     first = rig.consumer(session)
     assert take(rig, first, 1) == ["m1"]
     rig.run(session.commit())
@@ -39,8 +39,8 @@ def test_the_founding_example(policy: str) -> None:
     assert rig.receive(first) is None and depth(rig) == 0
 
 
-def test_rollback_gives_back_in_order_and_counts_only_what_was_received() -> None:
-    rig, session = stage(5)
+def test_rollback_keeps_order_and_counts_only_received() -> None:
+    rig, session = session_with_messages(5)
     consumer = rig.consumer(session)
     assert take(rig, consumer, 2) == ["m1", "m2"]
     rig.run(session.rollback())
@@ -50,8 +50,8 @@ def test_rollback_gives_back_in_order_and_counts_only_what_was_received() -> Non
 
 
 @pytest.mark.parametrize("closed", ["before", "after", "not"])
-def test_rollback_and_a_consumer_that_closes(closed: str) -> None:
-    rig, session = stage(3)
+def test_rollback_with_consumer_close(closed: str) -> None:
+    rig, session = session_with_messages(3)
     consumer = rig.consumer(session)
     assert take(rig, consumer, 1) == ["m1"]
     if closed == "before":
@@ -65,7 +65,7 @@ def test_rollback_and_a_consumer_that_closes(closed: str) -> None:
 
 @pytest.mark.parametrize("closed", [True, False])
 def test_recover(closed: bool) -> None:
-    rig, session = stage(3, CLIENT)
+    rig, session = session_with_messages(3, CLIENT)
     consumer = rig.consumer(session)
     assert take(rig, consumer, 1) == ["m1"]
     if closed:
@@ -75,8 +75,8 @@ def test_recover(closed: bool) -> None:
     assert take(rig, reader, 4) == ["m1*2", "m2", "m3", None]
 
 
-def test_closing_a_consumer_is_no_recover() -> None:
-    rig, session = stage(3, CLIENT)
+def test_consumer_close_does_not_recover() -> None:
+    rig, session = session_with_messages(3, CLIENT)
     consumer = rig.consumer(session)
     assert take(rig, consumer, 1) == ["m1"]
     rig.run(consumer.close())
@@ -85,7 +85,6 @@ def test_closing_a_consumer_is_no_recover() -> None:
 
 
 def test_two_consumers_of_one_session_share_a_queue() -> None:
-    """Whoever asks gets the next one, whatever its sibling has prefetched; a rollback starts from the first."""
     rig = Rig()
     session = rig.session(rig.connect())
     first, second = rig.consumer(session), rig.consumer(session)
@@ -95,18 +94,18 @@ def test_two_consumers_of_one_session_share_a_queue() -> None:
     assert take(rig, second, 5) == ["m1*2", "m2*2", "m3*2", "m4", None]
 
 
-def test_a_consumer_alone_again_takes_its_whole_window() -> None:
+def test_last_sibling_resumes_full_prefetch() -> None:
     rig = Rig()
     session = rig.session(rig.connect(), AUTO)
     first, second = rig.consumer(session, prefetch=4), rig.consumer(session, prefetch=4)
     rig.send(*"abcdefgh")
-    assert not first.buffer and not second.buffer, "with a sibling there, credit is on demand"
+    assert not first.buffer and not second.buffer, "siblings should request credit only on demand"
     rig.run(second.close())
     rig.pump()
     assert len(first.buffer) == 4
 
 
-def test_the_window_on_demand_grows_while_it_is_read_empty_and_shrinks_when_it_is_not() -> None:
+def test_on_demand_window_grows_and_shrinks() -> None:
     rig = Rig()
     session = rig.session(rig.connect(), AUTO)
     first, second = rig.consumer(session, prefetch=100), rig.consumer(session, prefetch=100)
@@ -114,29 +113,29 @@ def test_the_window_on_demand_grows_while_it_is_read_empty_and_shrinks_when_it_i
     assert take(rig, first, 15) == [f"m{number}" for number in range(15)]
     assert first._sibling_window >= 8
     assert take(rig, first, 1) == ["m15"]
-    assert first.buffer, "some are read ahead now"
+    assert first.buffer, "expected prefetched messages"
     assert rig.receive(second) == "m16"
     assert first._sibling_window == 1
     assert take(rig, first, 2) == ["m17", "m18"]
 
 
 @pytest.mark.parametrize("end", ["session", "connection"])
-def test_closing_gives_back_the_read_counted_and_the_unread_not(end: str) -> None:
-    rig, session = stage(5)
+def test_close_counts_only_received_messages(end: str) -> None:
+    rig, session = session_with_messages(5)
     assert take(rig, rig.consumer(session), 2) == ["m1", "m2"]
     rig.run((session if end == "session" else session.connection).close())
-    again = rig.session(rig.connect())
-    assert take(rig, rig.consumer(again), 6) == ["m1*2", "m2*2", "m3", "m4", "m5", None]
+    new_session = rig.session(rig.connect())
+    assert take(rig, rig.consumer(new_session), 6) == ["m1*2", "m2*2", "m3", "m4", "m5", None]
 
 
-def test_prefetch_is_really_held() -> None:
-    rig, session = stage(6, AUTO)
+def test_prefetched_messages_are_unavailable_to_others() -> None:
+    rig, session = session_with_messages(6, AUTO)
     assert take(rig, rig.consumer(session, prefetch=3), 1) == ["m1"]
     assert rig.receive(rig.consumer(rig.session(rig.connect(), AUTO))) == "m5"
 
 
-def test_without_prefetch_nothing_is_held() -> None:
-    rig, session = stage(3)
+def test_zero_prefetch_buffers_nothing() -> None:
+    rig, session = session_with_messages(3)
     consumer = rig.consumer(session, prefetch=0)
     assert take(rig, consumer, 2) == ["m1", "m2"]
     assert rig.broker.queue("q").available == 1

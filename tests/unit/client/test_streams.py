@@ -1,4 +1,4 @@
-"""What of a large message crosses the wire when nobody reads it to its end."""
+"""Flow control for a large message that the application does not read to the end."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ SIZE = 20 << 20
 MESSAGE = b"\x00Su\xb0" + SIZE.to_bytes(4, "big") + bytes(SIZE)
 
 
-class Scene(Rig):
-    """A large message on the queue, `m2` behind it, and a session that has been handed the large one."""
+class StreamRig(Rig):
+    """A session that has received the start of a large message, with `m2` queued behind it."""
 
     def __init__(self, mode: AcknowledgeMode) -> None:
         super().__init__()
@@ -24,11 +24,11 @@ class Scene(Rig):
         self.run(sender.send(encode("m2"), None))
         core = self.connect(stream_threshold=1000)
         core.engine.incoming_window = 4
-        self.came = 0
+        self.bytes_received = 0
         receive: Any = core.receive
 
         def counted(data: bytes) -> None:
-            self.came += len(data)
+            self.bytes_received += len(data)
             receive(data)
 
         core.receive = counted  # type: ignore[method-assign]
@@ -43,46 +43,42 @@ class Scene(Rig):
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT])
-def test_nobody_reads_and_little_comes(mode: AcknowledgeMode) -> None:
-    """No more than the window and what is allowed to lie unread; the message is the reader's still."""
-    scene = Scene(mode)
-    assert scene.came < SIZE // 2 and scene.depth() == (1, 1)
+def test_unread_stream_is_held_back_by_the_window(mode: AcknowledgeMode) -> None:
+    rig = StreamRig(mode)
+    assert rig.bytes_received < SIZE // 2 and rig.depth() == (1, 1)
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT])
-def test_what_is_skipped_does_not_have_to_come(mode: AcknowledgeMode) -> None:
-    """The broker hears that the message is settled, and sends no more of it; the next one follows."""
-    scene = Scene(mode)
-    reading = scene.reader.streamed_body
+def test_settling_stops_the_transfer(mode: AcknowledgeMode) -> None:
+    rig = StreamRig(mode)
+    reading = rig.reader.streamed_body
     assert reading is not None and reading.take(10) == bytes(10)
     if mode is AcknowledgeMode.AUTO:
         reading.close()
     else:
-        scene.reader.deliveries.acknowledge(scene.delivery)
-    scene.pump()
-    assert scene.came < SIZE // 2
-    assert scene.receive(scene.consumer_) == "m2" and scene.reader.streamed_body is None
+        rig.reader.deliveries.acknowledge(rig.delivery)
+    rig.pump()
+    assert rig.bytes_received < SIZE // 2
+    assert rig.receive(rig.consumer_) == "m2" and rig.reader.streamed_body is None
 
 
-def test_a_transaction_settles_as_it_begins_and_reads_on() -> None:
-    """To the last octet."""
-    scene = Scene(AcknowledgeMode.TRANSACTED)
-    reading = scene.reader.streamed_body
+def test_transacted_stream_can_be_read_to_the_end() -> None:
+    rig = StreamRig(AcknowledgeMode.TRANSACTED)
+    reading = rig.reader.streamed_body
     assert reading is not None
     size = 0
-    while (piece := reading.take(1 << 20)) != b"":
-        size += len(piece or b"")
-        scene.pump()
+    while (chunk := reading.take(1 << 20)) != b"":
+        size += len(chunk or b"")
+        rig.pump()
     assert size == SIZE
-    scene.run(scene.reader.commit())
-    assert scene.depth() == (0, 1)
+    rig.run(rig.reader.commit())
+    assert rig.depth() == (0, 1)
 
 
-def test_a_rollback_in_the_middle_brings_it_again() -> None:
-    """Behind what is still under way of it, which is dropped."""
-    scene = Scene(AcknowledgeMode.TRANSACTED)
-    scene.run(scene.reader.rollback())
-    delivery = scene.run(scene.consumer_.receive(None))
-    reading = scene.reader.streamed_body
-    assert reading is not None and reading.delivery is delivery is not scene.delivery
+def test_rollback_midway_redelivers() -> None:
+    rig = StreamRig(AcknowledgeMode.TRANSACTED)
+    rig.run(rig.reader.rollback())
+    delivery = rig.run(rig.consumer_.receive(None))
+    reading = rig.reader.streamed_body
+    assert reading is not None and reading.delivery is delivery is not rig.delivery
     assert delivery.context.delivery_count == 2

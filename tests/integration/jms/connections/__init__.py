@@ -1,0 +1,1 @@
+"""Connecting, authentication, policy and closing."""

@@ -1,0 +1,1 @@
+"""Reconnection and recovery."""

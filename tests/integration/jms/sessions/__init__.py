@@ -1,0 +1,1 @@
+"""Acknowledgement, transactions, listeners and redelivery."""

@@ -1,0 +1,7 @@
+"""Prefetched messages across commit, rollback, recover and consumer close."""
+
+from tests.support.jms.prefetch_scenarios import PrefetchScenarios
+
+
+class TestEmbeddedBroker(PrefetchScenarios):
+    pass

@@ -1,0 +1,34 @@
+"""Prefetch and redelivery behave the same through a network of four routers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.jms.api import Api
+from tests.support.jms.prefetch_scenarios import PrefetchScenarios
+from tests.support.jms.routed import ROUTED_VARIANTS, RoutedApi
+from tests.support.jms.steps import create_env, expect, send
+
+
+class TestOverRouters(PrefetchScenarios):
+    pass
+
+
+@pytest.fixture(params=ROUTED_VARIANTS)
+def api(request: pytest.FixtureRequest) -> Iterator[Api]:
+    api_class, transport = ROUTED_VARIANTS[request.param]
+    yield api_class(transport)
+
+
+async def test_client_connects_through_the_edge_router(api: Api) -> None:
+    env = await create_env(api, "transacted", "m1")
+    await expect(await env.consumer(), "m1")
+    assert isinstance(api, RoutedApi)
+    at_edge = {view.container_id for view in api.network["EA1"].connections()} - {"INT.A"}
+    assert len(at_edge) == 1
+    assert {view.container_id for view in api.broker.connections()} == {"INT.B"} | at_edge
+    await send(env.connection, "orders", "m2")
+    await env.session.commit()
+    await env.queue.assert_depth(1)
