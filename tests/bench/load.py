@@ -19,8 +19,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.bench import report
-from tests.bench.herd import BODY, CLOSE, HEARTBEAT, HUGE, Herd, Member, opening, receiver, sender, transfer
+from tests.bench.herd import Herd, Member
 from tests.bench.programs import Process
+from tests.support.broker.client_frames import BODY, CLOSE, HEARTBEAT, HUGE, opening, receiver, sender, transfer
 from tests.support.protocol.frames import RECEIVER, composite, write
 
 MEMORY = 1.5 * (1 << 30)

@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from jmsish.broker.queues import dispatch as consumers
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Arrival, History
-from tests.support.broker.taking import OneQueue, Taker
+from tests.support.broker.queue_rig import FakeConsumer, QueueRig
 
 COLOURS = ["red", "blue"]
 READY, HELD, DELAYED, GONE = "ready", "held", "delayed", "gone"
@@ -36,7 +36,7 @@ class MessageModel:
     expires: float
     state: str = READY
     due: float = 0.0
-    holder: Taker | None = None
+    holder: FakeConsumer | None = None
     count: int = 0
     excluded: set[int] = field(default_factory=set)
 
@@ -53,7 +53,7 @@ class GroupOwners:
     """The consumer that owns each group, and the session that holds its messages."""
 
     def __init__(self) -> None:
-        self.owner: dict[str, Taker] = {}
+        self.owner: dict[str, FakeConsumer] = {}
         self.session: dict[str, object] = {}
 
 
@@ -68,13 +68,13 @@ class Dispatch(RuleBasedStateMachine):
         self.window, self.delay, self.sticky = window, delay, sticky
         self.budget_patch = mock.patch.object(consumers, "SCAN_BUDGET", scan_budget)
         self.budget_patch.start()
-        self.harness = OneQueue(group_window=window, redelivery_delay=delay, sticky_groups=sticky)
+        self.harness = QueueRig(group_window=window, redelivery_delay=delay, sticky_groups=sticky)
         self.messages: dict[str, MessageModel] = {}
-        self.consumers: list[Taker] = []
+        self.consumers: list[FakeConsumer] = []
         self.owners = GroupOwners()
         self.sessions = [object(), object()]
         self.sequence = 0
-        self.orphaned: list[tuple[Taker, Entry]] = []
+        self.orphaned: list[tuple[FakeConsumer, Entry]] = []
         """Deliveries still held by detached consumers."""
         for kind in ("", "red", ""):
             self.attach(kind, 0, None)
@@ -88,15 +88,15 @@ class Dispatch(RuleBasedStateMachine):
 
     @property
     def now(self) -> float:
-        return self.harness.home.now()
+        return self.harness.host.now()
 
-    def _matches(self, consumer: Taker, message: MessageModel) -> bool:
+    def _matches(self, consumer: FakeConsumer, message: MessageModel) -> bool:
         return consumer.selects is None or consumer.selects(message.body.encode(), message.count)
 
     def _held(self, group: str) -> list[MessageModel]:
         return [item for item in self.messages.values() if item.group == group and item.state == HELD]
 
-    def _admits(self, consumer: Taker, group: str) -> bool:
+    def _admits(self, consumer: FakeConsumer, group: str) -> bool:
         held = self._held(group)
         if any(item.group == group and item.state == DELAYED for item in self.messages.values()):
             return False
@@ -107,7 +107,7 @@ class Dispatch(RuleBasedStateMachine):
             return owner is consumer
         return not held or self.owners.session[group] is consumer.session
 
-    def _next_for(self, consumer: Taker) -> MessageModel | None:
+    def _next_for(self, consumer: FakeConsumer) -> MessageModel | None:
         """Return the message that the consumer must receive next."""
         possible = [
             message
@@ -119,7 +119,7 @@ class Dispatch(RuleBasedStateMachine):
         ]
         return min(possible, key=lambda item: item.key, default=None)
 
-    def _on_delivery(self, consumer: Taker, entry: Entry) -> None:
+    def _on_delivery(self, consumer: FakeConsumer, entry: Entry) -> None:
         message = self.messages[entry.payload.decode()]
         assert message.state == READY, f"{message} was delivered"
         assert message is self._next_for(consumer), f"{message} was delivered instead of {self._next_for(consumer)}"
@@ -170,21 +170,21 @@ class Dispatch(RuleBasedStateMachine):
         elif kind:
             selects = lambda payload, count: payload.startswith(kind.encode())  # noqa: E731
         shared_session = None if session is None or session % 3 == 0 else self.sessions[session % 2]
-        consumer = Taker(self.harness.queue, session=shared_session, selects=selects, priority=priority)
-        consumer.given = self._on_delivery
+        consumer = FakeConsumer(self.harness.queue, session=shared_session, selects=selects, priority=priority)
+        consumer.on_delivery = self._on_delivery
         self.consumers.append(consumer)
 
     @precondition(lambda self: self.consumers)
     @rule(pick=picks, credit=st.integers(1, 4), drain=st.booleans())
     def flow(self, pick: int, credit: int, drain: bool) -> None:
         consumer = self.consumers[pick % len(self.consumers)]
-        responses = consumer.answers
+        responses = consumer.drains
         consumer.flow(credit, drain=drain)
         self._step()
         if drain:
-            assert consumer.answers == responses + 1
+            assert consumer.drains == responses + 1
 
-    def _holdings(self) -> list[tuple[Taker, Entry]]:
+    def _holdings(self) -> list[tuple[FakeConsumer, Entry]]:
         return [(consumer, entry) for consumer in self.consumers for entry in consumer.held] + self.orphaned
 
     @rule(
@@ -207,7 +207,7 @@ class Dispatch(RuleBasedStateMachine):
                 self.owners.owner.pop(group, None)
         self._step()
 
-    def _settle(self, consumer: Taker, body: str, how: str) -> None:
+    def _settle(self, consumer: FakeConsumer, body: str, how: str) -> None:
         message = self.messages[body]
         message.holder = None
         if how == "accept":
@@ -253,7 +253,7 @@ class Dispatch(RuleBasedStateMachine):
                 message.state = READY
                 if message.excluded:
                     message.group = None
-        self.harness.home.advance(seconds)
+        self.harness.host.advance(seconds)
 
     # --- Invariants
 

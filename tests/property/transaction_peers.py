@@ -72,7 +72,7 @@ class BufferedPeer(Peer):
             if settled:
                 self.settling[frame] = named
 
-    def speak(self) -> bool:
+    def flush(self) -> bool:
         if self.cut_off:
             return False
         self.queue_frames(None)
@@ -148,7 +148,7 @@ class TxWorld(World):
         while moved:
             moved = False
             for peer in self.peers:
-                moved = peer.speak() or moved
+                moved = peer.flush() or moved
             moved = self.serve() or moved
 
     def serve(self) -> bool:
@@ -157,7 +157,7 @@ class TxWorld(World):
         self.broker.step()
         moved = False
         for peer in self.peers:
-            moved = peer.hear() or moved
+            moved = peer.poll() or moved
         self.model.end_round()
         return moved
 

@@ -9,7 +9,7 @@ import pytest
 
 import jmsish
 from jmsish import InvalidDestinationError
-from tests.support.broker.frozen import Play
+from tests.support.broker.frozen import FreezeWorld
 
 
 def test_what_is_asked_from_inside_the_broker_is_refused_at_once() -> None:
@@ -33,35 +33,35 @@ def test_what_is_asked_from_inside_the_broker_is_refused_at_once() -> None:
 
 
 def test_a_freeze_behind_one_that_its_own_holder_waits_for_is_refused() -> None:
-    play = Play()
-    play.exchange()
-    held = play.held(owner="other")
-    waiting = play.freeze(owner="me")
+    world = FreezeWorld()
+    world.exchange()
+    held = world.held(owner="other")
+    waiting = world.freeze(owner="me")
     with pytest.raises(jmsish.FreezeReentryError):
-        play.freeze(owner="me")  # as a signal would do it, amid the wait for the first
-    play.thaw(held)
+        world.freeze(owner="me")  # as a signal would do it, amid the wait for the first
+    world.thaw(held)
     assert waiting.is_held
-    play.thaw(waiting)
-    assert play.all_open()
+    world.thaw(waiting)
+    assert world.all_open()
 
 
 @pytest.mark.parametrize("outer", [False, True])
 def test_g1_a_queue_that_goes_fails_only_the_block_that_was_to_bind_it(outer: bool) -> None:
-    play = Play()
-    play.exchange()
-    play.queues("q", "r")
-    play.bind("x", "q")
-    freeze = play.held()
+    world = FreezeWorld()
+    world.exchange()
+    world.queues("q", "r")
+    world.bind("x", "q")
+    freeze = world.held()
     if outer:
-        play.stage(freeze, "r")
-    inner = play.held()
-    play.stage(inner, "r", "other")
-    play.broker.delete_queue("r")
-    play.freezes.release(inner, commit=False)
-    play.stage(freeze, "q", "late")
+        world.stage(freeze, "r")
+    inner = world.held()
+    world.stage(inner, "r", "other")
+    world.broker.delete_queue("r")
+    world.freezes.release(inner, commit=False)
+    world.stage(freeze, "q", "late")
     if outer:
         with pytest.raises(InvalidDestinationError, match="the queue r was deleted meanwhile"):
-            play.thaw(freeze)
+            world.thaw(freeze)
     else:
-        play.thaw(freeze)
-    assert play.bound() == ([("q", "k")] if outer else [("q", "k"), ("q", "late")]) and play.all_open()
+        world.thaw(freeze)
+    assert world.bound() == ([("q", "k")] if outer else [("q", "k"), ("q", "late")]) and world.all_open()

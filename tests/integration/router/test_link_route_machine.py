@@ -233,7 +233,7 @@ class LinkRouting(RuleBasedStateMachine):
         letter = self.letters[identity] = Letter(identity, sender, self.addresses[sender], told, txn)
         letter.settled = settled
         if abort and size > 500_000:
-            sender.peer.speak()
+            sender.peer.flush()
             self.network.named.update(sender.peer.connection.node.step())
             if any(item.delivery is delivery for item in (*sender.link.session.backlog, *sender.link.held)):
                 sender.link.abort(delivery)

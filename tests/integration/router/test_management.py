@@ -41,7 +41,7 @@ class Desk:
 
     def ask(self, operation: str, kind: str, body: Any = None, **named: Any) -> tuple[int, Any]:
         """Status and body of the answer; the description instead of the body where it is refused."""
-        assert self.requests.send_octets(request(operation, kind, body, **named)) == [ACCEPTED]
+        assert self.requests.send_payload(request(operation, kind, body, **named)) == [ACCEPTED]
         (delivery,) = self.answers.take()
         self.answers.accept([delivery])
         said = ReceivedMessage(delivery.payload)
@@ -112,17 +112,17 @@ def test_a_request_may_come_by_a_link_without_an_address(line: Network, back: st
     sender = peer.sender(None)
     for _ in range(600):  # more than a window of them
         asked = request("READ", "router", name="self", to="$management", reply_to=back)
-        assert sender.send_octets(asked) == [ACCEPTED]
+        assert sender.send_payload(asked) == [ACCEPTED]
     arrived = {"back": own, "mobile": mobile}.get(back)
     assert arrived is None or len(arrived.take()) == 600
     assert own.take() == mobile.take() == []
-    assert sender.send_octets(request("READ", "router", name="self", to="mobile")) == []
+    assert sender.send_payload(request("READ", "router", name="self", to="mobile")) == []
     assert len(mobile.take()) == 1
 
 
 def test_a_request_by_a_link_without_an_address_needs_the_right() -> None:
     network = Network("INT.A", vhosts=config(targets=["orders"], may_manage=False)["vhosts"])
-    (outcome,) = network.connect("INT.A").sender(None).send_octets(request("QUERY", "router", to="$management"))
+    (outcome,) = network.connect("INT.A").sender(None).send_payload(request("QUERY", "router", to="$management"))
     assert outcome.error.condition == "amqp:unauthorized-access"
 
 
@@ -131,12 +131,12 @@ def test_a_large_request_needs_a_link_of_its_own(line: Network) -> None:
     told = sender.transfer(request("UPDATE", "policy", {"x": "y" * 50_000}, to="$management"))
     in_pieces(line, sender, 40_000)
     assert told[0].error.condition == "amqp:not-implemented" and "requires a link" in str(told[0].error)
-    assert sender.send_octets(request("READ", "router", name="self", to="$management")) == [ACCEPTED]
+    assert sender.send_payload(request("READ", "router", name="self", to="$management")) == [ACCEPTED]
 
 
 def test_an_answer_goes_to_a_mobile_address_wherever_it_is(line: Network) -> None:
     receiver = line.connect("EB1").receiver("answers", credit=1)
-    line.connect("EA1").sender("$management").send_octets(request("READ", "router", reply_to="answers", name="self"))
+    line.connect("EA1").sender("$management").send_payload(request("READ", "router", reply_to="answers", name="self"))
     (delivery,) = receiver.take()
     assert ReceivedMessage(delivery.payload).body()[1]["name"] == "EA1"
 
@@ -145,7 +145,7 @@ def test_an_answer_goes_to_a_dynamic_node_as_clients_make_one(line: Network) -> 
     peer = line.connect("EA1")
     receiver = peer.receiver(None, dynamic=True, credit=1)
     address = receiver.link.remote_source.address
-    peer.sender("$management").send_octets(request("READ", "router", reply_to=address, name="self"))
+    peer.sender("$management").send_payload(request("READ", "router", reply_to=address, name="self"))
     assert len(receiver.take()) == 1
     assert line["EA1"].reaches(address)
 
@@ -154,9 +154,9 @@ def test_an_answer_without_a_way_is_dropped_and_the_request_is_over(line: Networ
     sender = line.connect("EA1").sender("$management")
     credit = sender.link.credit
     for reply_to in ("nowhere", None):
-        assert sender.send_octets(request("READ", "router", reply_to=reply_to, name="self")) == [ACCEPTED]
+        assert sender.send_payload(request("READ", "router", reply_to=reply_to, name="self")) == [ACCEPTED]
     for _ in range(credit):
-        sender.send_octets(request("READ", "router", reply_to="nowhere", name="self"))
+        sender.send_payload(request("READ", "router", reply_to="nowhere", name="self"))
     assert sender.link.credit > 0
 
 
@@ -176,7 +176,7 @@ def test_no_more_requests_come_than_answers_leave(line: Network) -> None:
 def test_answers_that_wait_go_with_who_asked(line: Network) -> None:
     peer = line.connect("EA1")
     peer.receiver(source=Source(address="$management"), target=Target(address="back"))
-    peer.sender("$management").send_octets(request("READ", "router", name="self"))
+    peer.sender("$management").send_payload(request("READ", "router", name="self"))
     peer.cut()
     assert not line["EA1"].opened_connections() or all(each.neighbour for each in line["EA1"].opened_connections())
 
@@ -185,7 +185,7 @@ def test_a_request_is_bounded(line: Network) -> None:
     peer = line.connect("EA1")
     sender = peer.sender("$management")
     assert sender.link.remote_max_message_size == REQUEST_LIMIT
-    (told,) = sender.send_octets(b"x" * (REQUEST_LIMIT + 1))
+    (told,) = sender.send_payload(b"x" * (REQUEST_LIMIT + 1))
     assert isinstance(told, Rejected) and told.error is not None
     assert told.error.condition == "amqp:link:message-size-exceeded"
     assert len(peer.closed) == 1
@@ -193,12 +193,12 @@ def test_a_request_is_bounded(line: Network) -> None:
 
 def test_a_neighbour_has_no_way_to_the_node(line: Network) -> None:
     sender = line.connect("EA1").sender("$management")
-    sender.send_octets(request("READ", "router", name="self", reply_to="nowhere"))
+    sender.send_payload(request("READ", "router", name="self", reply_to="nowhere"))
     assert not line["INT.A"].reaches("$management")
 
 
 def test_nonsense_is_answered_where_it_can_be_read(desk: Desk) -> None:
-    assert desk.requests.send_octets(b"nonsense") == [ACCEPTED]
+    assert desk.requests.send_payload(b"nonsense") == [ACCEPTED]
     assert desk.answers.take() == []
 
 
@@ -382,7 +382,7 @@ def test_who_ends_its_own_connection_is_gone() -> None:
     peer = network.connect("INT.A")
     desk = Desk(peer)
     (row,) = desk.rows("connection")
-    desk.requests.send_octets(request("DELETE", "connection", name=row["name"]))
+    desk.requests.send_payload(request("DELETE", "connection", name=row["name"]))
     assert peer.closed and network["INT.A"].opened_connections() == []
 
 
@@ -391,10 +391,10 @@ def test_an_answer_does_not_go_where_its_asker_may_not_send() -> None:
     private = network.connect("INT.A").receiver("private", credit=1)
     peer = network.connect("INT.A")
     sender = peer.sender("$management")
-    sender.send_octets(request("READ", "router", name="self", reply_to="private"))
+    sender.send_payload(request("READ", "router", name="self", reply_to="private"))
     assert private.take() == []
     own = peer.receiver(None, dynamic=True, credit=1)
-    sender.send_octets(request("READ", "router", name="self", reply_to=own.link.remote_source.address))
+    sender.send_payload(request("READ", "router", name="self", reply_to=own.link.remote_source.address))
     assert len(own.take()) == 1  # its own dynamic node, whatever policy says of addresses
 
 

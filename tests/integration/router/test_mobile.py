@@ -214,7 +214,7 @@ def test_an_abort_reaches_who_has_begun_to_receive(line: Network) -> None:
     sender = line.connect("EA1").sender("orders")
     sender.send("short")
     delivery = sender.link.send(message("x" * 2_000_000), context=[])
-    line.peers[-1].speak()  # some of it
+    line.peers[-1].flush()  # some of it
     line.named.update(line.nodes["EA1"].step())
     sender.link.abort(delivery)
     line.run()
@@ -230,7 +230,7 @@ def test_a_sender_lost_in_the_middle_of_a_message_aborts_its_copies(line: Networ
     receiver = line.connect("EB1").receiver("orders", credit=10)
     sender = line.connect("EA1").sender("orders")
     sender.link.send(message("x" * 2_000_000), context=[])
-    line.peers[-1].speak()
+    line.peers[-1].flush()
     line.named.update(line.nodes["EA1"].step())
     sender.peer.cut()
     assert receiver.arrived == []

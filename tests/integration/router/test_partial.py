@@ -62,12 +62,12 @@ def test_a_copy_that_is_lost_does_not_hold_the_others_up() -> None:
     wire = network.wire("EB1", "INT.B")
     wire.carry = lambda named: bool(named.clear())  # type: ignore[method-assign] # nobody reads any more
     told = sender.transfer(b"\x00\x53\x77\xb1" + (3_000_000).to_bytes(4, "big") + b"x" * 3_000_000)
-    sender.peer.speak()
+    sender.peer.flush()
     for _ in range(50):
         network._step()
         for peer in network.peers:
-            peer.hear()
-            peer.speak()
+            peer.poll()
+            peer.flush()
     assert near.arrived == []  # as slow as the slowest
     del wire.carry
     wire.cut()
@@ -125,10 +125,10 @@ def test_a_copy_whose_credit_is_taken_back_before_it_left_is_released() -> None:
     receiver = network.connect("INT.A").receiver("orders", credit=10)
     sender = network.connect("EA1").sender("orders")
     told = sender.transfer(of_size(1000))
-    sender.peer.speak()
+    sender.peer.flush()
     network._step()  # the link is asked for, the message waits for it
     receiver.link.detach()
-    receiver.peer.speak()
+    receiver.peer.flush()
     network._step()
     network.run()
     network.advance(2)

@@ -12,7 +12,7 @@ from jmsish.testing import RouterNetwork
 from tests.integration.router.test_management import request
 from tests.integration.router.test_mobile import bodies
 from tests.integration.router.test_partial import in_pieces
-from tests.support.broker.policies import CONNECTION, LINK, as_user, config, group, is_let_in, told
+from tests.support.broker.policies import CONNECTION, LINK, as_user, config, error_fields, group, is_admitted
 from tests.support.broker.world import Peer, in_transaction, message
 from tests.support.router.raw import RawClient, text
 from tests.support.router.world import Network, Site
@@ -61,38 +61,38 @@ def test_max_connections_of_the_router_closes_the_socket_without_a_word() -> Non
     assert second.connection.closed and second.engine.remote is None and not first.closed
     assert net["EA1"].denials.connections_denied == 1
     first.close()
-    assert is_let_in(net.connect("EA1"))
+    assert is_admitted(net.connect("EA1"))
 
 
 @pytest.mark.parametrize("limit", ["max_connections", "max_connections_per_user", "max_connections_per_host"])
 def test_connections_of_a_virtual_host_a_user_and_a_host(limit: str) -> None:
     net = network(settings=config({limit: 2}))
     first, second, third = (net.user("EA1", peer="10.0.0.1:1") for _ in range(3))
-    assert is_let_in(first) and is_let_in(second) and not is_let_in(third)
+    assert is_admitted(first) and is_admitted(second) and not is_admitted(third)
     assert net["EA1"].denials.vhosts["$default"].connections_denied == 1
-    assert is_let_in(net.user("EA1", "ann", peer="10.0.0.2:1")) is (limit != "max_connections")
+    assert is_admitted(net.user("EA1", "ann", peer="10.0.0.2:1")) is (limit != "max_connections")
     first.close()
-    assert is_let_in(net.user("EA1", peer="10.0.0.1:1"))
+    assert is_admitted(net.user("EA1", peer="10.0.0.1:1"))
 
 
 def test_an_unknown_user_is_not_let_in_where_that_is_not_allowed() -> None:
     groups = {"staff": group(users=["joe"])}
     net = network(settings={"vhosts": {"$default": {"allow_unknown_user": False, "groups": groups}}}, line="INT.A")
-    assert is_let_in(net.user("INT.A", "joe"))
+    assert is_admitted(net.user("INT.A", "joe"))
     (error,) = (peer := net.user("INT.A", "eve")).closed
-    assert told(error) == CONNECTION and not is_let_in(peer)
+    assert error_fields(error) == CONNECTION and not is_admitted(peer)
 
 
 def test_who_comes_from_elsewhere_is_not_let_in() -> None:
     net = network(remote_hosts=["10.0.0.1"], line="INT.A")
-    assert is_let_in(net.user("INT.A", peer="10.0.0.1:1")) and not is_let_in(net.user("INT.A", peer="10.0.0.2:1"))
+    assert is_admitted(net.user("INT.A", peer="10.0.0.1:1")) and not is_admitted(net.user("INT.A", peer="10.0.0.2:1"))
 
 
 def test_the_virtual_host_is_that_of_the_hostname_or_its_alias() -> None:
     vhosts = {"shop": {"aliases": ["shop.example"], "max_message_size": 10, "groups": {"all": group()}}}
     net = network(settings={"vhosts": vhosts}, line="INT.A")
     assert net.user("INT.A", hostname="shop.example").sender("a").link.remote_max_message_size == 10
-    assert not is_let_in(net.user("INT.A", hostname="other"))
+    assert not is_admitted(net.user("INT.A", hostname="other"))
 
 
 # --- addresses
@@ -107,9 +107,9 @@ def test_sources_and_targets_with_the_name_of_the_user(listed: bool, route: Any)
     net = network(routes=route, **given)
     peer = net.user("EA1")
     assert [condition(end) for end in (peer.receiver("orders.joe"), peer.receiver("news"))] == [None, None]
-    assert told(peer.receiver("orders.ann").error) == LINK
+    assert error_fields(peer.receiver("orders.ann").error) == LINK
     assert peer.sender("orders.joe").error is None
-    assert told(peer.sender("news").error) == LINK
+    assert error_fields(peer.sender("news").error) == LINK
     counted = net["EA1"].denials
     assert counted.links_denied == 2 and counted.vhosts["$default"].receivers_denied == 1
     assert not net["INT.A"].denials.total_denials
@@ -120,7 +120,7 @@ def test_allow_anonymous_sender(allowed: bool) -> None:
     net = network(allow_anonymous_sender=allowed)
     end = net.user("EA1").sender(None)
     assert (end.error is None) is allowed
-    assert allowed or told(end.error) == LINK
+    assert allowed or error_fields(end.error) == LINK
     assert net["EA1"].denials.links_denied == (not allowed)
 
 
@@ -151,7 +151,7 @@ def test_allow_dynamic_source_is_for_sources_and_targets(allowed: bool) -> None:
     peer = network(allow_dynamic_source=allowed).user("EA1")
     receiver = peer.receiver(None, dynamic=True)
     assert (receiver.error is None) is allowed
-    assert allowed or told(receiver.error) == LINK
+    assert allowed or error_fields(receiver.error) == LINK
 
 
 def test_who_made_a_dynamic_address_may_use_it_and_others_as_the_lists_say() -> None:
@@ -159,7 +159,7 @@ def test_who_made_a_dynamic_address_may_use_it_and_others_as_the_lists_say() -> 
     owner, other = net.user("EA1"), net.user("EA1")
     made = owner.receiver(None, dynamic=True, credit=5)
     address = made.link.remote_source.address
-    assert told(other.sender(address).error) == LINK
+    assert error_fields(other.sender(address).error) == LINK
     assert owner.sender(address).error is None
     anonymous = other.sender(None).send("x", properties=to(address))
     assert anonymous[0][0].error.condition == "amqp:unauthorized-access"
@@ -319,8 +319,8 @@ def test_a_settled_one_of_a_transaction_leaves_nothing_that_could_be_committed()
 def test_a_request_to_the_management_node_has_no_user_id_of_another() -> None:
     net = network(allow_user_id_proxy=False, may_manage=True)
     sender = net.user("EA1").sender("$management")
-    assert sender.send_octets(request("READ", "router", name="self")) == [ACCEPTED]
-    (outcome,) = sender.send_octets(to(None, "ann") + request("READ", "router", name="self")[3:])
+    assert sender.send_payload(request("READ", "router", name="self")) == [ACCEPTED]
+    (outcome,) = sender.send_payload(to(None, "ann") + request("READ", "router", name="self")[3:])
     assert outcome.error.condition == "amqp:unauthorized-access"
 
 

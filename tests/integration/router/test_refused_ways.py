@@ -95,7 +95,7 @@ def test_an_anonymous_sender_hears_it_of_each_message(line: Network) -> None:
     told = [sender.transfer(to("orders", str(number))) for number in range(10)]
     line.run()
     assert told == [[NO]] * 10
-    assert sender.send_octets(to("orders", "later")) == [NO]
+    assert sender.send_payload(to("orders", "later")) == [NO]
     assert sender.link.credit > 0 and len(stranger.attached) == 1
 
 

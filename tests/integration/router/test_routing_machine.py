@@ -131,7 +131,7 @@ class Routing(RuleBasedStateMachine):
         delivery = sender.link.send(payload, settled=settled, context=told)
         sent = self.sent[identity] = Sent(identity, sender, address, told, settled)
         if abort and size > 500_000 and sender.peer not in self.deaf:
-            sender.peer.speak()
+            sender.peer.flush()
             self.network.named.update(self.network.nodes[sender.peer.connection.node.name].step())
             if any(item.delivery is delivery for item in (*sender.link.session.backlog, *sender.link.held)):
                 sender.link.abort(delivery)

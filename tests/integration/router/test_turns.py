@@ -24,7 +24,7 @@ def crowded() -> tuple[Network, Any, list[Any]]:
     for number, sender in enumerate(senders):
         sender.send(*(f"{number}:{index}" for index in range(EACH)))
     receiver.flow(10_000, run=False)
-    receiver.peer.speak()
+    receiver.peer.flush()
     return network, receiver, senders
 
 
@@ -52,7 +52,7 @@ def test_a_step_moves_so_many_and_the_rest_later(crowded: tuple[Network, Any, li
 def test_each_sender_has_its_turn(crowded: tuple[Network, Any, list[Any]]) -> None:
     network, receiver, _ = crowded
     network.named.update(network["INT.A"].step())
-    receiver.peer.hear()
+    receiver.peer.poll()
     came = [body.partition(":")[0] for body in bodies(receiver.arrived)]
     counts = [came.count(str(number)) for number in range(SENDERS)]
     assert min(counts) >= MESSAGES_PER_STEP // SENDERS and max(counts) - min(counts) <= 1
@@ -64,20 +64,20 @@ def test_another_address_has_its_turn_between(crowded: tuple[Network, Any, list[
     quick = Receiver(crowd.peer, crowd.peer.session, "quick", {})
     late = Sender(senders[0].peer, senders[0].link.session, "quick", {})
     for _ in range(4):
-        crowd.peer.speak()
-        late.peer.speak()
+        crowd.peer.flush()
+        late.peer.flush()
         network.named.update(node.step())
-        crowd.peer.hear()
-        late.peer.hear()
+        crowd.peer.poll()
+        late.peer.poll()
     assert node.unfinished and late.link.credit > 0
     late.transfer(message("now"))
-    late.peer.speak()
+    late.peer.flush()
     quick.link.flow(1)
-    crowd.peer.speak()
+    crowd.peer.flush()
     before = left(network)
     node.step()
     node.step()
-    crowd.peer.hear()
+    crowd.peer.poll()
     assert bodies(quick.arrived) == ["now"]
     assert left(network) <= before + 2 * MESSAGES_PER_STEP
     assert node.unfinished
@@ -108,7 +108,7 @@ def test_after_an_interrupt_no_address_stays_unserved() -> None:
     sender.send("1", "2")
     node = network["INT.A"]
     receiver.flow(10, run=False)
-    receiver.peer.speak()
+    receiver.peer.flush()
     address = node._scheduled.popleft()
     address._ready.popleft() if address._ready else None
     node.interrupted()

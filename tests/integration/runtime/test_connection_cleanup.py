@@ -15,7 +15,7 @@ import trustme
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.drivers.server import connection as outlets
 from jmsish.embedded import EmbeddedBroker
-from tests.bench.herd import CLOSE, opening, receiver, sender
+from tests.support.broker.client_frames import CLOSE, opening, receiver, sender
 
 TIMEOUT = 20
 LINKS = opening("c") + sender("q") + receiver("q", 1, 5)

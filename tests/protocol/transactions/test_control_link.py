@@ -56,7 +56,7 @@ def test_capabilities_may_be_symbol_array_or_null(harness: RecordingHarness, req
     fields: dict[str, Any] = {"name": "control", "handle": 7, "role": SENDER, "initial_delivery_count": 0}
     # The client engine does not know this link, so intercept the response.
     peer.engine.write(peer.session.channel, composite("attach", target=coordinator, **fields).octets)
-    peer.speak()
+    peer.flush()
     harness.broker.step()
     peer.connection.take_output()
     attach, flow = harness.frames(peer, "attach", "flow")
@@ -79,7 +79,7 @@ def test_resuming_a_control_link_is_refused(harness: RecordingHarness) -> None:
             source=composite("source"), target=composite("coordinator"),
         ).octets,
     )  # fmt: skip
-    peer.speak()
+    peer.flush()
     harness.broker.step()
     peer.connection.take_output()
     attach, detach = harness.frames(peer, "attach", "detach")
@@ -93,7 +93,7 @@ def test_stealing_the_control_link_rolls_back(harness: RecordingHarness) -> None
     fields: dict[str, Any] = {"handle": 9, "role": SENDER, "initial_delivery_count": 0}
     body = composite("attach", name=client.control.link.name, target=composite("coordinator"), **fields)
     client.peer.engine.write(second.channel, body.octets)
-    client.peer.speak()
+    client.peer.flush()
     assert harness.broker.transactions() == []
 
 

@@ -15,7 +15,7 @@ TYPES = ("direct", "topic", "fanout", "headers")
 ALL = {"x-match": "all"}
 
 
-class Play(World):
+class FreezeWorld(World):
     """A World with shortcuts for exchanges, bindings and freezes. Freeze owners are strings."""
 
     def __init__(self, config: dict[str, Any] | None = None) -> None:
@@ -110,8 +110,8 @@ def addressed(body: str, to: str) -> bytes:
     return message(body, properties=properties(b"\x40", b"\x40", encode_string(to)))
 
 
-def fanout(**settings: Any) -> Play:
-    world = Play()
+def fanout(**settings: Any) -> FreezeWorld:
+    world = FreezeWorld()
     world.exchange(type="fanout", **settings)
     world.queues("q")
     world.bind("x", "q", "")

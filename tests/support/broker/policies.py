@@ -45,17 +45,17 @@ def as_user(world: World, name: str = "joe", **options: Any) -> Peer:
     return world.connect(sasl=SaslClient(username=name, password="x"), **options)
 
 
-def told(error: Any) -> tuple[str, str | None]:
+def error_fields(error: Any) -> tuple[str, str | None]:
     """Return the condition and description of an error."""
     return error.condition, error.description
 
 
-def is_let_in(peer: Peer) -> bool:
+def is_admitted(peer: Peer) -> bool:
     """Return whether the connection is open. If it is not, assert that policy rejected it."""
     if not peer.closed:
         return True
     (error,) = peer.closed
-    assert told(error) == CONNECTION
+    assert error_fields(error) == CONNECTION
     assert peer.engine.remote is not None and peer.engine.remote.properties is not None
     assert peer.engine.remote.properties["amqp:connection-establishment-failed"] is True
     return False

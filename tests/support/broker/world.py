@@ -45,13 +45,13 @@ class Clock:
 class World:
     """One broker, and the peers connected to it."""
 
-    def __init__(self, config: dict[str, Any] | None = None, *, portion: int = 0, **options: Any) -> None:
+    def __init__(self, config: dict[str, Any] | None = None, *, batch_size: int = 0, **options: Any) -> None:
         """A nonzero ``batch_size`` limits how much of a long job the broker does per step."""
         self.clock = Clock()
         self.broker = create_broker("test", config, clock=self.clock, **options)
-        if portion:
-            self.broker.jobs.size = portion
-            self.broker._engine_limits = replace(self.broker._engine_limits, most_disposed=portion)
+        if batch_size:
+            self.broker.jobs.size = batch_size
+            self.broker._engine_limits = replace(self.broker._engine_limits, most_disposed=batch_size)
         self.peers: list[Peer] = []
         self.monotonic = 1000.0
 
@@ -67,14 +67,14 @@ class World:
         while moved or self.broker.unfinished:
             moved = False
             for peer in self.peers:
-                moved = peer.speak() or moved
+                moved = peer.flush() or moved
             questions = self.broker.questions[:]
             self.broker.questions.clear()
             for connection, question in questions:
                 connection.login.resume(question())
             self.broker.step()
             for peer in self.peers:
-                moved = peer.hear() or moved
+                moved = peer.poll() or moved
 
     def advance(self, seconds: float) -> None:
         """Advance both the wall clock and the monotonic clock."""
@@ -123,13 +123,13 @@ class Peer:
         self.engine.open()
         self.session: Any = self.engine.begin()
 
-    def speak(self) -> bool:
+    def flush(self) -> bool:
         data = b"" if self.cut_off else self.engine.take_output()
         if data:
             self.connection.receive(data)
         return bool(data)
 
-    def hear(self) -> bool:
+    def poll(self) -> bool:
         data = self.connection.take_output()
         if data and not self.cut_off:
             self.engine.receive(data)
@@ -228,11 +228,13 @@ class Sender(End):
             self.world.run()
         return states
 
-    def send_octets(self, payload: bytes, **options: Any) -> list[Any]:
+    def send_payload(self, payload: bytes, **options: Any) -> list[Any]:
         """Send an encoded message and return its delivery states."""
         states = self.transfer(payload, **options)
         self.world.run()
         return states
+
+    send_octets = send_payload
 
     def transfer(self, payload: bytes, *, state: Any = None, settled: bool = False) -> list[Any]:
         states: list[Any] = []

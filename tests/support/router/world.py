@@ -160,7 +160,7 @@ class Network:
         while moved:
             moved = self._dial()
             for peer in self.peers:
-                moved = peer.speak() or moved
+                moved = peer.flush() or moved
             self._step()
             for wire in self.wires:
                 moved = wire.carry(self.named) or moved
@@ -168,7 +168,7 @@ class Network:
             for peer in self.peers:
                 if peer.connection in self.named:
                     self.named.discard(peer.connection)
-                    moved = peer.hear() or moved
+                    moved = peer.poll() or moved
             moved = moved or bool(self.named)
             moved = moved or any(node.unfinished for node in (*self.nodes.values(), *self.brokers.values()))
 

@@ -571,7 +571,7 @@ def test_the_token_node(overrides: dict[str, Any], token: Any, status: int) -> N
         application_properties={"operation": "put-token", "type": "jwt", "name": "amqp://h/q", **overrides},
         body=(AMQP_VALUE, token),
     )
-    assert sender.send_octets(request) == [ACCEPTED]
+    assert sender.send_payload(request) == [ACCEPTED]
     (delivery,) = states.take()
     result = ReceivedMessage(bytes(delivery.payload))
     assert result.property(5) == "request-1" and result.application_properties()["status-code"] == status

@@ -10,12 +10,14 @@ import pytest
 from jmsish.codec import encode_string
 from jmsish.codec.transactions import ACCEPTED, RELEASED, Accepted, Target
 from jmsish.errors import FreezeTimeoutError
-from tests.support.broker.frozen import TYPES, Play, feed_partial, numbers_from
+from tests.support.broker.frozen import TYPES, FreezeWorld, feed_partial, numbers_from
 from tests.support.broker.pubsub import attach, durable, shared_durable, subscriber
 from tests.support.broker.world import message, properties
 
 
-def send_interleaved(world: Play, senders: list[Any], rng: random.Random, count: int, middle: Any) -> dict[str, int]:
+def send_interleaved(
+    world: FreezeWorld, senders: list[Any], rng: random.Random, count: int, middle: Any
+) -> dict[str, int]:
     """Send with randomly interleaved I/O, calling ``middle`` once on the way. Return the count per publisher."""
     sent = {f"p{number}": 0 for number in range(len(senders))}
     at = rng.randrange(count)
@@ -28,11 +30,11 @@ def send_interleaved(world: Play, senders: list[Any], rng: random.Random, count:
             sender.send(f"{name}:{sent[name]}", run=False)
             sent[name] += 1
         if rng.random() < 0.5:
-            rng.choice(senders).peer.speak()
+            rng.choice(senders).peer.flush()
         if rng.random() < 0.2:
             world.broker.step()
         if rng.random() < 0.2:
-            rng.choice(senders).peer.hear()
+            rng.choice(senders).peer.poll()
     world.run()
     return sent
 
@@ -40,7 +42,7 @@ def send_interleaved(world: Play, senders: list[Any], rng: random.Random, count:
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("type", TYPES)
 def test_swap_loses_and_reorders_nothing(type: str, seed: int) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type=type)
     world.queues("q1", "q2")
     world.bind("x", "q1")
@@ -70,7 +72,7 @@ def test_swap_loses_and_reorders_nothing(type: str, seed: int) -> None:
     ("type", "keys"), [("fanout", ("", "", "")), ("topic", ("a.*", "#", "*.b")), ("headers", ("1", "2", "3"))]
 )
 def test_message_sees_old_or_new_bindings(type: str, keys: tuple[str, ...], seed: int) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type=type)
     old, new = ("q1", "q2", "q3"), ("q4", "q5")
     world.queues(*old, *new)
@@ -96,7 +98,7 @@ def test_message_sees_old_or_new_bindings(type: str, keys: tuple[str, ...], seed
 
 @pytest.mark.parametrize("type", ["direct", "topic"])
 def test_multiple_keys_change_atomically(type: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type=type)
     world.queues("q1", "q2")
     keys = [f"k{number}" for number in range(10)]
@@ -120,7 +122,7 @@ def test_multiple_keys_change_atomically(type: str) -> None:
 
 
 def test_arrival_order_is_kept_across_links() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q1", "q2")
     world.bind("x", "q1", "")
@@ -141,7 +143,7 @@ def test_arrival_order_is_kept_across_links() -> None:
 
 @pytest.mark.parametrize("type", TYPES)
 def test_aborted_freeze_changes_nothing(type: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     exchange = world.exchange(type=type)
     world.queues("q1", "q2")
     world.bind("x", "q1")
@@ -157,14 +159,14 @@ def test_aborted_freeze_changes_nothing(type: str) -> None:
 
 
 def test_partial_transfer_is_routed_after_thaw() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q1", "q2")
     world.bind("x", "q1", "")
     world.bind("x", "q2", "")
     sender, other = world.publisher("x"), world.publisher("x")
     sender.send("whole", run=False)
-    sender.peer.speak()  # routed to both queues atomically
+    sender.peer.flush()  # routed to both queues atomically
     sender.send("in part", run=False)
     rest = feed_partial(sender.peer, 10)
     freeze = world.held()
@@ -179,7 +181,7 @@ def test_partial_transfer_is_routed_after_thaw() -> None:
 
 @pytest.mark.parametrize("type", TYPES)
 def test_thaw_invalidates_route_cache(type: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type=type)
     world.queues("q1", "q2")
     world.bind("x", "q1")
@@ -197,7 +199,7 @@ def test_thaw_invalidates_route_cache(type: str) -> None:
 
 
 def test_publishers_do_not_block_each_other() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q1", "q2")
     world.bind("x", "q1", "")
@@ -214,7 +216,7 @@ def test_publishers_do_not_block_each_other() -> None:
 
 
 def test_cyclic_route_does_not_deadlock() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("x", "topic", initial_value=True)
     world.exchange("y", "topic", alternate="x")
     world.queues("q1")
@@ -236,7 +238,7 @@ def test_cyclic_route_does_not_deadlock() -> None:
 @pytest.mark.parametrize("way", ["bound", "alternate"])
 def test_delivery_parks_at_first_frozen_exchange(way: str) -> None:
     """A delivery never holds one exchange while it waits for another."""
-    world = Play()
+    world = FreezeWorld()
     world.exchange("b", "fanout")
     world.exchange("a", "topic", alternate="b" if way == "alternate" else None)
     world.queues("qa", "qb")
@@ -263,7 +265,7 @@ def test_delivery_parks_at_first_frozen_exchange(way: str) -> None:
 
 
 def test_parked_message_is_not_overtaken_on_its_link() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("a", "topic")
     world.exchange("b", "fanout")
     world.queues("q")
@@ -292,7 +294,7 @@ def test_parked_message_is_not_overtaken_on_its_link() -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_random_freezes_of_chain_keep_order_and_count(seed: int) -> None:
-    world, rng = Play(), random.Random(seed)
+    world, rng = FreezeWorld(), random.Random(seed)
     chain = ("a", "b", "c")
     for name in chain:
         world.exchange(name, "fanout")
@@ -333,7 +335,7 @@ def test_random_freezes_of_chain_keep_order_and_count(seed: int) -> None:
 
 
 def test_steady_traffic_does_not_starve_freeze() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -341,7 +343,7 @@ def test_steady_traffic_does_not_starve_freeze() -> None:
     for number in range(20):
         for sender in senders:
             sender.send(f"m{number}", run=False)
-            sender.peer.speak()
+            sender.peer.flush()
         freeze = world.held(owner=number, timeout=0)  # granted immediately despite the traffic
         world.freezes.release(freeze)
     world.run()
@@ -360,7 +362,7 @@ def test_steady_traffic_does_not_starve_freeze() -> None:
 
 
 def test_consecutive_freezes_do_not_starve_publisher() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -381,7 +383,7 @@ def test_consecutive_freezes_do_not_starve_publisher() -> None:
 
 @pytest.mark.parametrize("how", ["timeout", "cancelled", "lost"])
 def test_abandoned_freeze_request_does_not_block_queue(how: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -405,7 +407,7 @@ def test_abandoned_freeze_request_does_not_block_queue(how: str) -> None:
 
 
 def test_timed_out_freeze_releases_partial_holds() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("a", "fanout")
     world.exchange("b", "fanout")
     world.queues("q")
@@ -424,7 +426,7 @@ def test_timed_out_freeze_releases_partial_holds() -> None:
 
 
 def test_consumers_are_unaffected() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -443,7 +445,7 @@ def test_consumers_are_unaffected() -> None:
 
 
 def test_direct_sends_to_bound_queue_continue() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -457,7 +459,7 @@ def test_direct_sends_to_bound_queue_continue() -> None:
 
 @pytest.mark.parametrize("subscribe", [subscriber, durable, shared_durable])
 def test_new_subscription_waits_for_thaw(subscribe: Any) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "topic")
     before = len(world.broker.queues())
     freeze = world.held("news")
@@ -473,7 +475,7 @@ def test_new_subscription_waits_for_thaw(subscribe: Any) -> None:
 
 @pytest.mark.parametrize("end", ["detach", "session", "connection", "close"])
 def test_abandoned_subscribe_leaves_no_queue(end: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "topic")
     before = len(world.broker.queues())
     freeze = world.held("news")
@@ -497,7 +499,7 @@ def test_abandoned_subscribe_leaves_no_queue(end: str) -> None:
 
 
 def test_existing_subscription_resumes_immediately() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "topic")
     peer = world.connect("c")
     durable(peer, topic="news").detach(closed=False)
@@ -509,7 +511,7 @@ def test_existing_subscription_resumes_immediately() -> None:
 
 
 def test_changed_subscription_is_replaced_at_thaw() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "topic")
     peer = world.connect("c")
     durable(peer, topic="news/a").detach(closed=False)
@@ -524,7 +526,7 @@ def test_changed_subscription_is_replaced_at_thaw() -> None:
 
 
 def test_subscribe_is_ordered_with_parked_messages() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "fanout")
     freeze = world.held("news")
     sender = world.publisher("news")
@@ -537,7 +539,7 @@ def test_subscribe_is_ordered_with_parked_messages() -> None:
 
 @pytest.mark.parametrize("end", ["detach", "session", "connection", "queue", "unsubscribed"])
 def test_subscription_is_deleted_immediately(end: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "topic")
     world.queues("q")
     world.bind("news", "q", "#")
@@ -567,7 +569,7 @@ def test_subscription_is_deleted_immediately(end: str) -> None:
 
 
 def test_recreated_queue_can_be_bound() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -581,7 +583,7 @@ def test_recreated_queue_can_be_bound() -> None:
 
 
 def test_deleted_queue_is_unbound_after_aborted_freeze() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.queues("q", "r")
     world.bind("x", "q", "")
@@ -593,7 +595,7 @@ def test_deleted_queue_is_unbound_after_aborted_freeze() -> None:
 
 
 def test_sender_attaches_to_frozen_exchange() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     world.held()
     sender = world.connect().sender(target=Target(address="x"))
@@ -602,7 +604,7 @@ def test_sender_attaches_to_frozen_exchange() -> None:
 
 
 def test_parked_message_is_accepted_at_thaw() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout")
     freeze = world.held()
     (outcome,) = world.publisher("x").send("m")

@@ -10,13 +10,13 @@ from jmsish import InvalidDestinationError
 from jmsish.broker.exchanges import freeze as freezes
 from jmsish.broker.links import attach
 from jmsish.codec.transactions import ACCEPTED
-from tests.support.broker.frozen import Play
+from tests.support.broker.frozen import FreezeWorld
 from tests.support.broker.pubsub import subject, subscriber
 from tests.support.broker.world import message
 
 
 def test_backlogs_on_chained_exchanges_drain() -> None:
-    world = Play()
+    world = FreezeWorld()
     for name in ("a", "b"):
         world.exchange(name, "fanout")
     world.queues("q")
@@ -38,7 +38,7 @@ def test_backlogs_on_chained_exchanges_drain() -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_batched_drain_keeps_order_and_count(seed: int, batch_size: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(freezes, "DRAIN_BATCH", batch_size)
-    world, rng = Play(), random.Random(seed)
+    world, rng = FreezeWorld(), random.Random(seed)
     chain = ("a", "b", "c")
     for name in chain:
         world.exchange(name, "fanout")
@@ -68,7 +68,7 @@ def test_batched_drain_keeps_order_and_count(seed: int, batch_size: int, monkeyp
 
 
 def test_parked_messages_reduce_new_credit() -> None:
-    world = Play()
+    world = FreezeWorld()
     for name, type in (("x", "direct"), ("y", "fanout")):
         world.exchange(name, type)
     world.queues("q")
@@ -92,7 +92,7 @@ def test_parked_messages_reduce_new_credit() -> None:
 def test_attach_failure_at_thaw_is_isolated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("news", "topic")
     world.queues("q")
     world.bind("news", "q", "#")
@@ -110,7 +110,7 @@ def test_attach_failure_at_thaw_is_isolated(
 
 
 def test_hold_of_deleted_exchange_raises() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("x")
     world.exchange("y")
     freeze = world.held("x", "y")

@@ -15,7 +15,7 @@ from jmsish.errors import (
     IllegalStateError,
     InvalidDestinationError,
 )
-from tests.support.broker.frozen import Play, addressed, fanout
+from tests.support.broker.frozen import FreezeWorld, addressed, fanout
 from tests.support.broker.pubsub import condition, durable
 from tests.support.broker.world import Controller, in_transaction, message
 
@@ -187,7 +187,7 @@ def test_freezes_of_different_exchanges_are_independent() -> None:
 
 
 def test_exchanges_are_acquired_in_name_order() -> None:
-    world = Play()
+    world = FreezeWorld()
     for name in ("a", "b", "c"):
         world.exchange(name, "fanout")
     one = world.held("b", owner=1)
@@ -203,7 +203,7 @@ def test_exchanges_are_acquired_in_name_order() -> None:
 
 
 def test_multiple_exchanges_change_atomically() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.queues("old", "new")
     for name in ("a", "b"):
         world.exchange(name, "fanout")
@@ -414,7 +414,7 @@ def test_broker_close_releases_waiters() -> None:
 
 
 def test_broker_close_during_partial_acquisition() -> None:
-    world = Play()
+    world = FreezeWorld()
     for name in ("a", "b"):
         world.exchange(name, "fanout")
     held, both = world.held("b"), world.freeze("a", "b", owner="both")
@@ -477,7 +477,7 @@ def test_auto_delete_happens_after_thaw() -> None:
 
 
 def test_freeze_prevents_auto_delete() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange(type="fanout", auto_delete=True)
     world.queues("q")
     sender = world.publisher("x")
@@ -499,7 +499,7 @@ def test_released_freezes_do_not_accumulate_timers() -> None:
 class TransactedSender:
     """A peer that sends to exchange x in a transaction."""
 
-    def __init__(self, world: Play, *, settled: bool = True) -> None:
+    def __init__(self, world: FreezeWorld, *, settled: bool = True) -> None:
         self.world = world
         self.peer = world.connect()
         self.sender = world.publisher("x", self.peer)
@@ -551,7 +551,7 @@ def test_commit_waits_for_parked_posts(settled: bool) -> None:
 @pytest.mark.parametrize("settled", [True, False])
 @pytest.mark.parametrize("how", ["rollback", "control link", "connection", "timeout"])
 def test_rollback_does_not_wait(how: str, settled: bool) -> None:
-    world = Play({"policy": {"transaction_timeout": 10}})
+    world = FreezeWorld({"policy": {"transaction_timeout": 10}})
     world.exchange(type="fanout")
     world.queues("q")
     world.bind("x", "q", "")
@@ -601,7 +601,7 @@ def test_parked_post_survives_link_detach() -> None:
 
 
 def test_post_unroutable_at_thaw_fails_commit() -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange()
     world.queues("q")
     world.bind("x", "q", "")
@@ -653,7 +653,7 @@ def test_backlog_drains_in_batches() -> None:
 
 
 def test_exchange_names_are_validated() -> None:
-    world = Play()
+    world = FreezeWorld()
     with pytest.raises(ValueError, match="at least one exchange"):
         world.freezes.acquire((), 1)
     with pytest.raises(InvalidDestinationError, match="no exchange 'nowhere'"):

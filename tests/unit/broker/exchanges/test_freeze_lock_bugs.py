@@ -8,7 +8,7 @@ import pytest
 
 from jmsish.codec.transactions import ACCEPTED
 from jmsish.errors import FreezeReentryError, FreezeTimeoutError, IllegalStateError
-from tests.support.broker.frozen import Play, fanout
+from tests.support.broker.frozen import FreezeWorld, fanout
 from tests.support.broker.pubsub import subscriber
 
 
@@ -50,7 +50,7 @@ def test_other_exchange_can_be_bound_during_freeze() -> None:
 
 def test_queue_with_many_bindings_is_unbound_atomically() -> None:
     """RabbitMQ 12926: deleting such a queue stopped publishing for tens of seconds."""
-    world = Play()
+    world = FreezeWorld()
     exchange = world.exchange(type="topic")
     world.queues("q", "r")
     world.broker.exchange("x").rebind(add=[("q", f"k{number}.*") for number in range(3000)])
@@ -65,7 +65,7 @@ def test_queue_with_many_bindings_is_unbound_atomically() -> None:
 
 def test_concurrent_subscribers_do_not_deadlock() -> None:
     """andes 711: the binding lock was held during calls to other components."""
-    world = Play()
+    world = FreezeWorld()
     for name in ("x", "y"):
         world.exchange(name, "topic")
     both = world.held("x", "y")

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from jmsish.broker.exchanges.freeze import Freeze
 from jmsish.codec.transactions import ACCEPTED, Discharge
 from jmsish.errors import FreezeReentryError
-from tests.support.broker.frozen import Play
+from tests.support.broker.frozen import FreezeWorld
 from tests.support.broker.pubsub import subscriber
 from tests.support.broker.world import in_transaction
 from tests.support.effort import examples
@@ -30,7 +30,7 @@ OWNERS = ("one", "two")
 class FreezeMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.world = Play()
+        self.world = FreezeWorld()
         self.world.queues(*SETS["old"], *SETS["new"])
         self.bound = dict.fromkeys(EXCHANGES, "old")
         for name in EXCHANGES:
@@ -248,7 +248,7 @@ TestFreezeMachine.settings = settings(max_examples=examples(60), stateful_step_c
 
 def test_expired_freeze_does_not_enclose_next_one() -> None:
     """After (x, y) expires, taking y and then x deadlocks with another owner that requests (x, y)."""
-    world = Play()
+    world = FreezeWorld()
     for name in EXCHANGES:
         world.exchange(name, "fanout")
     lapsed = world.held("x", "y", owner="one", max_hold=4)

@@ -50,9 +50,9 @@ def test_drain_completes_after_long_scan(world: World) -> None:
     post(sender, "found", number=2)
     receiver = selecting(peer, "n = 2")
     receiver.flow(10, drain=True, run=False)
-    peer.speak()
+    peer.flush()
     world.broker.step()
-    peer.hear()
+    peer.poll()
     assert receiver.link.credit == 10 and world.broker.unfinished
     other = peer.receiver("other")
     peer.sender("other").send("m1")
@@ -68,7 +68,7 @@ def test_detach_cancels_scan(world: World) -> None:
         post(sender, *map(str, range(start, start + 500)), number=1)
     receiver = selecting(peer, "n = 2")
     receiver.flow(10, drain=True, run=False)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     receiver.detach()
     assert not world.broker.unfinished and world.queue().consumer_count == 0
@@ -130,7 +130,7 @@ def test_blocked_high_priority_consumer_is_skipped(world: World) -> None:
     slow, quick = world.connect(), world.connect()
     high = slow.receiver(credit=100, properties={Symbol("priority"): 5})
     low = quick.receiver(credit=100)
-    slow.hear = lambda: False
+    slow.poll = lambda: False
     quick.sender().send(*(f"{number:02}" + "x" * 200 for number in range(3)))
     before = slow.connection.output_space
     slow.connection.output_space = 0
@@ -232,7 +232,7 @@ def test_concurrent_scans_are_interleaved(world: World) -> None:
         readers.append(selecting(peer, "n = 2", address=f"q{queue}"))
     for reader in readers:
         reader.flow(1, run=False)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     steps = 0
     while world.broker.unfinished:

@@ -12,7 +12,7 @@ import pytest
 from jmsish.broker import Broker
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.codec.transactions import Declare, Discharge, encode_control
-from tests.bench.herd import HUGE, opening
+from tests.support.broker.client_frames import HUGE, opening
 from tests.support.broker.world import Clock
 from tests.support.protocol.frames import RECEIVER, SENDER, composite, write
 

@@ -9,7 +9,7 @@ import pytest
 from jmsish.codec import NULL, encode, encode_described, encode_map, encode_string
 from jmsish.codec.transactions import ACCEPTED, RELEASED, Modified, Rejected, Source, Target, TransactionalState
 from jmsish.types import Byte, Described, Symbol, UInt, ULong
-from tests.support.broker.frozen import Play
+from tests.support.broker.frozen import FreezeWorld
 from tests.support.broker.pubsub import (
     applied_filters,
     attach,
@@ -720,7 +720,7 @@ def test_bindings_are_evaluated_at_transfer(world: World, peer: Peer) -> None:
 
 @pytest.mark.parametrize("type", TYPES)
 def test_attach_to_frozen_exchange_waits_for_thaw(type: str) -> None:
-    world = Play()
+    world = FreezeWorld()
     world.exchange("x", type)
     spec = {
         DIRECT: filters("a"), TOPIC: filters("a.#"), HEADERS: filters(by_headers("all")),

@@ -169,7 +169,7 @@ def test_output_buffer_applies_backpressure(world: World) -> None:
     peer = world.connect()
     receiver = peer.receiver()
     receiver.link.flow(100_000, drain=True)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     held = world.queue().acquired
     assert 80 < held < 200
@@ -186,7 +186,7 @@ def test_closed_session_window_keeps_messages_queued(world: World) -> None:
     peer = world.connect(incoming_window=10)
     receiver = peer.receiver()
     receiver.link.flow(100)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     assert world.queue().acquired <= 12
     world.run()

@@ -70,13 +70,13 @@ def test_block_withholds_credit(world: World, kind: str, by: str) -> None:
     sender = sender_to(world, kind)
     sent = 0
     while sender.link.credit and sent < 50:
-        assert sender.send_octets(payload(kind, f"m{sent}")) == [ACCEPTED]
+        assert sender.send_payload(payload(kind, f"m{sent}")) == [ACCEPTED]
         sent += 1
     assert sent == LIMIT == world.queue().depth
     receiver = world.connect().receiver(credit=1)
     receiver.accept(receiver.take())
     assert sender.link.credit > 0
-    assert sender.send_octets(payload(kind, "more")) == [ACCEPTED]
+    assert sender.send_payload(payload(kind, "more")) == [ACCEPTED]
     assert sender.link.credit == 0 and world.queue().depth == LIMIT
     world.queue().purge()
     world.run()
@@ -128,7 +128,7 @@ def test_transaction_limit_applies_at_commit(world: World, kind: str, overflow: 
         assert failed is None and world.bodies() == ["m2", "m3", "m4"]
     else:
         assert failed is None and world.queue().depth == LIMIT + 2
-        assert sender.send_octets(payload(kind, "one")) == [ACCEPTED]
+        assert sender.send_payload(payload(kind, "one")) == [ACCEPTED]
         assert sender.link.credit == 0
 
 
@@ -136,10 +136,10 @@ def test_transaction_limit_applies_at_commit(world: World, kind: str, overflow: 
 def test_post_to_full_queue_is_rejected_immediately(world: World, kind: str) -> None:
     world.broker.declare_queue("q", max_messages=1)
     sender = sender_to(world, kind)
-    assert sender.send_octets(payload(kind, "m0")) == [ACCEPTED]
+    assert sender.send_payload(payload(kind, "m0")) == [ACCEPTED]
     controller = sender.peer.controller()
     txn = controller.declare()
-    (state,) = sender.send_octets(payload(kind, "m1"), state=in_transaction(txn))
+    (state,) = sender.send_payload(payload(kind, "m1"), state=in_transaction(txn))
     assert isinstance(state.outcome, Rejected)
     assert controller.commit(txn) is None and world.bodies() == ["m0"]
 
@@ -150,10 +150,10 @@ def test_one_full_queue_affects_all_targets(world: World, overflow: str) -> None
     world.broker.declare_queue("wide")
     sender = sender_to(world, "anonymous to exchange")
     world.broker.exchange("x").bind("wide", "k")
-    assert sender.send_octets(payload("anonymous to exchange", "m0")) == [ACCEPTED]
+    assert sender.send_payload(payload("anonymous to exchange", "m0")) == [ACCEPTED]
     if overflow == "block":
         assert sender.link.credit == 0
     else:
-        (outcome,) = sender.send_octets(payload("anonymous to exchange", "m1"))
+        (outcome,) = sender.send_payload(payload("anonymous to exchange", "m1"))
         assert isinstance(outcome, Rejected)
     assert world.bodies() == world.bodies("wide") == ["m0"]

@@ -157,10 +157,10 @@ def test_skipping_oversized_is_batched_and_stateless(mode: str) -> None:
     post(sender, 300)
     receiver = peer.receiver(distribution_mode=mode, max_message_size=300)
     receiver.flow(5, run=False)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     assert world.broker.unfinished
-    peer.hear()
+    peer.poll()
     assert receiver.arrived == []
     world.run()
     assert [len(delivery.payload) for delivery in receiver.take()] == [300]
@@ -319,13 +319,13 @@ def test_unanswered_close_times_out() -> None:
     sender.transfer(sized(LIMIT + 1))
     connection = peer.connection
     world.peers.remove(peer)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     assert connection.take_output() and not connection.closed
     due = connection.tick(world.monotonic)
     assert due == world.monotonic + CLOSE_TIMEOUT
     sender.transfer(sized(LIMIT))
-    peer.speak()
+    peer.flush()
     assert connection.tick(world.monotonic + 0.9) == due and not connection.closed
     connection.tick(due)
     assert connection.closed and "q" not in [queue.name for queue in world.broker.queues() if queue.depth]
@@ -449,9 +449,9 @@ def test_subscribers_are_unaffected_by_oversized_publish(mode: str) -> None:
     publisher.transfer(sized(150_000))
     world.peers.remove(slow_peer)
     world.run()
-    slow_peer.speak()
+    slow_peer.flush()
     world.broker.step()
-    slow_peer.hear()
+    slow_peer.poll()
     assert slow.link.current is not None, "the transfer is in progress"
     publisher.transfer(sized(200_001))
     world.run()

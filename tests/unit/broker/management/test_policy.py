@@ -9,7 +9,7 @@ import pytest
 from jmsish.broker import ConfigurationError, Denials, VhostDenials
 from jmsish.types import Symbol, UInt, ULong
 from tests.support.broker.management import manage, manage_as, request
-from tests.support.broker.policies import OPEN, as_user, config, group, is_let_in, policy_world
+from tests.support.broker.policies import OPEN, as_user, config, group, is_admitted, policy_world
 from tests.support.broker.world import World
 
 VHOST = "$default"
@@ -124,7 +124,7 @@ def test_open_connections_keep_their_permissions() -> None:
     assert new.sender().detached and new.connection.grant.max_message_size == 5
     world.broker.admission.delete_vhost(VHOST)
     assert old.session is not None and old.receiver().detached is False
-    assert not is_let_in(as_user(world))
+    assert not is_admitted(as_user(world))
     old.close(), new.close()
     assert VHOST not in world.broker.denials.vhosts and world.broker.denials.connections_current == 0
 
@@ -133,9 +133,9 @@ def test_vhost_update_keeps_user_and_host_limits() -> None:
     world = policy_world({"max_connections_per_user": 2, "max_connections_per_host": 5})
     world.broker.admission.put_vhost(VHOST, {"max_connections": 100})
     peers = [as_user(world, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
-    assert [is_let_in(peer) for peer in peers] == [True, True, False]
+    assert [is_admitted(peer) for peer in peers] == [True, True, False]
     others = [as_user(world, f"user{number}", peer="10.0.0.9:1") for number in range(6)]
-    assert [is_let_in(peer) for peer in others] == [True] * 5 + [False]
+    assert [is_admitted(peer) for peer in others] == [True] * 5 + [False]
 
 
 def test_connection_count_survives_vhost_recreation() -> None:
@@ -145,9 +145,9 @@ def test_connection_count_survives_vhost_recreation() -> None:
     settings = config({"max_connections": 2})["vhosts"][VHOST]
     world.broker.admission.delete_vhost(VHOST)
     world.broker.admission.put_vhost(VHOST, settings)
-    assert is_let_in(as_user(world)) and not is_let_in(as_user(world))
+    assert is_admitted(as_user(world)) and not is_admitted(as_user(world))
     first.close()
-    assert is_let_in(as_user(world))
+    assert is_admitted(as_user(world))
 
 
 def test_vhost_update_keeps_default_group_implicit() -> None:
@@ -155,7 +155,7 @@ def test_vhost_update_keeps_default_group_implicit() -> None:
     world.broker.admission.put_vhost(VHOST, {"max_connections": 5})
     assert as_user(world).connection.grant.may_send_to("anything")
     world.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
-    assert not is_let_in(as_user(world)) and world.broker.admission.vhosts[VHOST].groups == {}
+    assert not is_admitted(as_user(world)) and world.broker.admission.vhosts[VHOST].groups == {}
 
 
 @pytest.mark.parametrize("call", ["vhost", "group", "policy"])
@@ -202,7 +202,7 @@ def test_closing_connection_requires_explicit_may_manage(may_manage: bool | None
 def test_connection_can_delete_itself() -> None:
     world = policy_world(may_manage=True)
     peer = as_user(world)
-    peer.sender("$management").send_octets(request("DELETE", "connection", name=str(peer.connection.number)))
+    peer.sender("$management").send_payload(request("DELETE", "connection", name=str(peer.connection.number)))
     assert len(peer.closed) == 1 and world.broker.connections() == []
 
 
@@ -348,7 +348,7 @@ def test_default_group_in_use_cannot_be_deleted() -> None:
     assert not world.broker.admission.evaluate("joe", "127.0.0.1", None).may_send_to("orders")
     world.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
     assert manage(world, "DELETE", "group", name=f"{VHOST}/$default")[0] == 204
-    assert not is_let_in(as_user(world))
+    assert not is_admitted(as_user(world))
 
 
 def test_name_with_slashes_resolves_to_existing_group() -> None:

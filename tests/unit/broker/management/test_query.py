@@ -43,7 +43,7 @@ class Client:
     def send(self, *payloads: bytes) -> None:
         for payload in payloads:
             self.sender.transfer(payload, settled=True)
-        self.peer.speak()
+        self.peer.flush()
 
     def responses(self) -> list[tuple[Any, int, list[str]]]:
         """Return the new responses as (correlation id, status, queue names)."""
@@ -53,7 +53,7 @@ class Client:
 
 
 def world_of_queues(rows: int) -> World:
-    world = World({"queues": {name: {} for name in NAMES}}, portion=rows * ROW_COST)
+    world = World({"queues": {name: {} for name in NAMES}}, batch_size=rows * ROW_COST)
     world.broker.step()
     return world
 
@@ -107,7 +107,7 @@ def test_short_requests_overtake_query() -> None:
     other.send(request("CREATE", "queue", message_id="made", name="new"))
     world.broker.step()
     for each in (client, other):
-        each.peer.hear()
+        each.peer.poll()
     assert [found[0] for found in client.responses()] == ["short"]
     assert [found[:2] for found in other.responses()] == [("made", 201)]
     world.run()

@@ -8,21 +8,21 @@ from jmsish.broker.queues import groups as module
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Arrival, History
 from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_message
-from tests.support.broker.taking import OneQueue, Taker
+from tests.support.broker.queue_rig import FakeConsumer, QueueRig
 
 
 @pytest.fixture
-def rig() -> OneQueue:
-    return OneQueue()
+def rig() -> QueueRig:
+    return QueueRig()
 
 
-def two_consumers(rig: OneQueue, credit: int = 10, **options: object) -> tuple[Taker, Taker]:
-    first = rig.taker(credit, **options)
-    second = rig.taker(credit, **options)
+def two_consumers(rig: QueueRig, credit: int = 10, **options: object) -> tuple[FakeConsumer, FakeConsumer]:
+    first = rig.consumer(credit, **options)
+    second = rig.consumer(credit, **options)
     return first, second
 
 
-def test_one_consumer_owns_group(rig: OneQueue) -> None:
+def test_one_consumer_owns_group(rig: QueueRig) -> None:
     first, second = two_consumers(rig)
     rig.send("a1", "a2", "a3", group="a")
     rig.send("b1", "b2", group="b")
@@ -36,7 +36,7 @@ def test_one_consumer_owns_group(rig: OneQueue) -> None:
     assert first.bodies() == "m2 a4" and second.bodies() == "b1 b2 m1 b3", "an empty group keeps its owner"
 
 
-def test_group_waits_for_busy_owner(rig: OneQueue) -> None:
+def test_group_waits_for_busy_owner(rig: QueueRig) -> None:
     first, second = two_consumers(rig, 1)
     rig.send("a1", group="a")
     rig.send("b1", group="b")
@@ -50,21 +50,21 @@ def test_group_waits_for_busy_owner(rig: OneQueue) -> None:
     assert first.bodies() == "a1 a2 a3"
 
 
-def test_ungrouped_messages_overtake_waiting_group(rig: OneQueue) -> None:
-    first = rig.taker(1)
+def test_ungrouped_messages_overtake_waiting_group(rig: QueueRig) -> None:
+    first = rig.consumer(1)
     rig.send("a1", "a2", group="a")
     rig.send("m1")
     rig.run()
-    assert first.bodies() == "a1" and rig.taker(5).bodies() == "m1"
+    assert first.bodies() == "a1" and rig.consumer(5).bodies() == "m1"
 
 
-def test_next_owner_gets_redeliveries_first(rig: OneQueue) -> None:
-    first = rig.taker(1)
+def test_next_owner_gets_redeliveries_first(rig: QueueRig) -> None:
+    first = rig.consumer(1)
     rig.send("1", "2", group="ONE")
     rig.send("3", group="TWO")
     rig.send("4", group="ONE")
     rig.run()
-    second = rig.taker(1)
+    second = rig.consumer(1)
     assert (first.bodies(), second.bodies()) == ("1", "3")
     first.leave()
     second.flow(10)
@@ -76,9 +76,9 @@ def test_next_owner_gets_redeliveries_first(rig: OneQueue) -> None:
     assert [entry.ensure_history().count for entry in second.held] == [0, 1, 0, 0]
 
 
-def test_rolled_back_messages_precede_later_ones(rig: OneQueue) -> None:
-    first = rig.taker(3)
-    second = rig.taker()
+def test_rolled_back_messages_precede_later_ones(rig: QueueRig) -> None:
+    first = rig.consumer(3)
+    second = rig.consumer()
     rig.send(*"12345", group="a")
     rig.run()
     second.flow(10)
@@ -90,11 +90,11 @@ def test_rolled_back_messages_precede_later_ones(rig: OneQueue) -> None:
     assert first.bodies() == "1 2 3 4 5"
 
 
-def test_reassignment_waits_for_settlement(rig: OneQueue) -> None:
-    first = rig.taker(3)
+def test_reassignment_waits_for_settlement(rig: QueueRig) -> None:
+    first = rig.consumer(3)
     rig.send(*"12345", group="a")
     rig.run()
-    second = rig.taker(10)
+    second = rig.consumer(10)
     first.leave()
     first.release("2")
     first.accept("3")
@@ -105,15 +105,15 @@ def test_reassignment_waits_for_settlement(rig: OneQueue) -> None:
     assert second.bodies() == "2 4 5"
 
 
-def test_reassignment_within_session_is_immediate(rig: OneQueue) -> None:
+def test_reassignment_within_session_is_immediate(rig: QueueRig) -> None:
     """A session may close a consumer with unacknowledged messages and continue with a new one."""
     session = object()
-    first = rig.taker(1, session=session)
+    first = rig.consumer(1, session=session)
     rig.send(*"123", group="a")
     rig.run()
     first.leave()
-    other = rig.taker(10)
-    second = rig.taker(1, session=session)
+    other = rig.consumer(10)
+    second = rig.consumer(1, session=session)
     assert (second.bodies(), other.bodies()) == ("2", "")
     second.leave()
     second.accept("2")
@@ -124,13 +124,13 @@ def test_reassignment_within_session_is_immediate(rig: OneQueue) -> None:
     assert other.bodies() == "1 3"
 
 
-def test_negative_sequence_closes_group(rig: OneQueue) -> None:
-    first = rig.taker(3)
+def test_negative_sequence_closes_group(rig: QueueRig) -> None:
+    first = rig.consumer(3)
     rig.send("1", "2", group="a")
     rig.send("3", group="a", last=True)
     rig.send("4", group="a")
     rig.run()
-    second = rig.taker(10)
+    second = rig.consumer(10)
     assert first.bodies() == "1 2 3" and second.bodies() == ""
     first.accept("1", "2")
     rig.run()
@@ -144,69 +144,69 @@ def test_negative_sequence_closes_group(rig: OneQueue) -> None:
     assert second.bodies() == "4 5", "the group has a new owner"
 
 
-def test_priority_applies_within_group(rig: OneQueue) -> None:
+def test_priority_applies_within_group(rig: QueueRig) -> None:
     rig.send("low", group="a")
     rig.send("high", priority=9, group="a")
     rig.send("none", priority=5)
-    assert rig.taker(5).bodies() == "high none low"
+    assert rig.consumer(5).bodies() == "high none low"
 
 
 def test_window_of_one_serialises_group() -> None:
-    rig = OneQueue(group_window=1)
-    taker = rig.taker(10)
+    rig = QueueRig(group_window=1)
+    consumer = rig.consumer(10)
     rig.send("m1", "m2", group="a")
     rig.send("other")
     rig.run()
-    assert taker.bodies() == "m1 other"
-    taker.fail("m1")
+    assert consumer.bodies() == "m1 other"
+    consumer.fail("m1")
     rig.run()
-    assert taker.bodies() == "other m1"
-    taker.accept("m1")
+    assert consumer.bodies() == "other m1"
+    consumer.accept("m1")
     rig.run()
-    assert taker.bodies() == "other m2"
+    assert consumer.bodies() == "other m2"
 
 
 def test_redelivery_delay_blocks_only_its_group() -> None:
-    rig = OneQueue(redelivery_delay=5.0)
-    taker = rig.taker(1)
+    rig = QueueRig(redelivery_delay=5.0)
+    consumer = rig.consumer(1)
     rig.send("a1", "a2", group="a")
     rig.send("m1", "m2")
     rig.run()
-    taker.fail("a1")
-    taker.flow(10)
+    consumer.fail("a1")
+    consumer.flow(10)
     rig.run()
-    assert taker.bodies() == "m1 m2"
-    taker.fail("m1")
-    rig.home.advance(4)
-    assert taker.bodies() == "m2"
-    rig.home.advance(1)
-    assert taker.bodies() == "m2 a1 a2 m1"
+    assert consumer.bodies() == "m1 m2"
+    consumer.fail("m1")
+    rig.host.advance(4)
+    assert consumer.bodies() == "m2"
+    rig.host.advance(1)
+    assert consumer.bodies() == "m2 a1 a2 m1"
 
 
 def test_group_resumes_when_delayed_message_expires() -> None:
-    rig = OneQueue(redelivery_delay=10.0)
-    taker = rig.taker(1)
-    rig.queue.add(Arrival(b"a1", 4, History(0, rig.home.now() + 5), group=("a", False)))
+    rig = QueueRig(redelivery_delay=10.0)
+    consumer = rig.consumer(1)
+    rig.queue.add(Arrival(b"a1", 4, History(0, rig.host.now() + 5), group=("a", False)))
     rig.send("a2", group="a")
     rig.run()
-    taker.fail("a1")
-    taker.flow(5)
-    rig.home.advance(4)
-    assert taker.bodies() == ""
-    rig.home.advance(1)
-    assert taker.bodies() == "a2" and rig.home.gone == [b"a1"] and rig.queue.expired_count == 1
+    consumer.fail("a1")
+    consumer.flow(5)
+    rig.host.advance(4)
+    assert consumer.bodies() == ""
+    rig.host.advance(1)
+    assert consumer.bodies() == "a2" and rig.host.expired_payloads == [b"a1"] and rig.queue.expired_count == 1
 
 
-def test_expired_message_does_not_block_group(rig: OneQueue) -> None:
-    rig.queue.add(Arrival(b"a1", 4, History(0, rig.home.now() + 5), group=("a", False)))
+def test_expired_message_does_not_block_group(rig: QueueRig) -> None:
+    rig.queue.add(Arrival(b"a1", 4, History(0, rig.host.now() + 5), group=("a", False)))
     rig.send("a2", group="a")
-    rig.home.advance(6)
-    assert rig.taker(5).bodies() == "a2"
+    rig.host.advance(6)
+    assert rig.consumer(5).bodies() == "a2"
 
 
-def test_undeliverable_here_removes_message_from_group(rig: OneQueue) -> None:
+def test_undeliverable_here_removes_message_from_group(rig: QueueRig) -> None:
     """Another consumer may take the message while the owner continues with the group."""
-    first, second = rig.taker(1), rig.taker()
+    first, second = rig.consumer(1), rig.consumer()
     rig.send("a1", "a2", group="a")
     rig.run()
     first.fail("a1", undeliverable=True)
@@ -217,7 +217,7 @@ def test_undeliverable_here_removes_message_from_group(rig: OneQueue) -> None:
 
 
 def test_groups_can_be_disabled() -> None:
-    rig = OneQueue(message_groups=False)
+    rig = QueueRig(message_groups=False)
     first, second = two_consumers(rig)
     rig.send("a1", "a2", "a3", group="a")
     rig.run()
@@ -226,7 +226,7 @@ def test_groups_can_be_disabled() -> None:
 
 def test_group_key_uses_application_property() -> None:
     """With ``group_key``, group-id is ignored and messages without the property are ungrouped."""
-    rig = OneQueue(group_key="account")
+    rig = QueueRig(group_key="account")
     first, second = two_consumers(rig)
     for body, properties in [
         ("a1", {"account": "a"}), ("b1", {"account": "b"}), ("a2", {"account": "a"}), ("m1", {"account": 7}), ("m2", {})
@@ -236,7 +236,7 @@ def test_group_key_uses_application_property() -> None:
     rig.queue.add(Arrival(encode_message(body=(AMQP_VALUE, "m3")), 4, group=("a", False)))
     rig.queue.append(b"no message at all", 4)
     rig.run()
-    assert [sorted(map(text_of, taker.held)) for taker in (first, second)] == [
+    assert [sorted(map(text_of, consumer.held)) for consumer in (first, second)] == [
         ["?", "a1", "a2", "m2"],
         ["b1", "m1", "m3"],
     ]
@@ -248,8 +248,8 @@ def text_of(entry: Entry) -> str:
 
 
 def test_non_sticky_group_is_freed_when_settled() -> None:
-    rig = OneQueue(sticky_groups=False)
-    first, second = rig.taker(1), rig.taker(0)
+    rig = QueueRig(sticky_groups=False)
+    first, second = rig.consumer(1), rig.consumer(0)
     rig.send("a1", "a2", group="a")
     rig.run()
     second.flow(10)
@@ -264,28 +264,28 @@ def test_non_sticky_group_is_freed_when_settled() -> None:
     assert second.bodies() == "a2 a3", "the second consumer owns the group while a2 is unsettled"
 
 
-def test_browser_sees_grouped_messages(rig: OneQueue) -> None:
+def test_browser_sees_grouped_messages(rig: QueueRig) -> None:
     rig.send("m1")
     rig.send("a1", "a2", group="a")
     rig.send("m2")
-    rig.taker(2)
-    assert rig.taker(10, copies=True).shown == ["a2", "m2"]
+    rig.consumer(2)
+    assert rig.consumer(10, copies=True).browsed == ["a2", "m2"]
 
 
 def test_purge_and_drop_head_include_groups() -> None:
-    rig = OneQueue(overflow="drop-head", max_messages=2)
+    rig = QueueRig(overflow="drop-head", max_messages=2)
     rig.send("a1", group="a")
     rig.send("m1")
     rig.send("a2", "a3", group="a")
-    assert rig.taker(10, copies=True).shown == ["a2", "a3"] and rig.queue.dropped == 2
+    assert rig.consumer(10, copies=True).browsed == ["a2", "a3"] and rig.queue.dropped == 2
     assert rig.queue.purge() == 2
     assert (rig.queue.depth, rig.queue.restrictions) == (0, 0)
     rig.send("a4", group="a")
-    assert rig.taker(5).bodies() == "a4"
+    assert rig.consumer(5).bodies() == "a4"
 
 
-def test_blocked_group_backlog_is_not_scanned(rig: OneQueue) -> None:
-    busy = rig.taker(1)
+def test_blocked_group_backlog_is_not_scanned(rig: QueueRig) -> None:
+    busy = rig.consumer(1)
     rig.send(*(f"a{number}" for number in range(5000)), group="a")
     rig.run()
     lookups = 0
@@ -298,7 +298,7 @@ def test_blocked_group_backlog_is_not_scanned(rig: OneQueue) -> None:
 
     module.grouped_at = counting
     try:
-        other = rig.taker()
+        other = rig.consumer()
         for number in range(100):
             rig.send(f"b{number}", group=f"b{number % 10}")
             other.flow(1)
@@ -309,23 +309,23 @@ def test_blocked_group_backlog_is_not_scanned(rig: OneQueue) -> None:
     assert lookups < 1000 and busy.bodies() == "a0"
 
 
-def test_idle_groups_are_bounded(rig: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_groups_are_bounded(rig: QueueRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 100)
-    taker = rig.taker()
+    consumer = rig.consumer()
     for number in range(500):
         rig.send(f"m{number}", group=f"g{number}")
-        taker.flow(1)
+        consumer.flow(1)
         rig.run()
-        taker.accept(f"m{number}")
+        consumer.accept(f"m{number}")
     assert rig.queue.groups is not None
     assert len(rig.queue.groups.by_id) == 100 and "g499" in rig.queue.groups.by_id
-    taker.leave()
+    consumer.leave()
     assert not rig.queue.groups.by_id and not rig.queue.groups.owned
 
 
-def test_group_index_is_bounded_by_queue_depth(rig: OneQueue) -> None:
-    red = rig.taker(1000, selects=lambda payload, count: payload.startswith(b"red"))
-    plain = rig.taker()
+def test_group_index_is_bounded_by_queue_depth(rig: QueueRig) -> None:
+    red = rig.consumer(1000, selects=lambda payload, count: payload.startswith(b"red"))
+    plain = rig.consumer()
     rig.send("blue", group="a")
     for number in range(1000):
         rig.send(f"red{number}", group="a")
@@ -337,12 +337,12 @@ def test_group_index_is_bounded_by_queue_depth(rig: OneQueue) -> None:
     assert plain.bodies() == ""
 
 
-def test_selector_consumer_owns_group_it_matches(rig: OneQueue) -> None:
+def test_selector_consumer_owns_group_it_matches(rig: QueueRig) -> None:
     """Messages that the owner's selector skips do not block those it matches."""
-    red = rig.taker(1, selects=lambda payload, count: payload.startswith(b"red"))
+    red = rig.consumer(1, selects=lambda payload, count: payload.startswith(b"red"))
     rig.send("blue1", "red1", "blue2", "red2", group="a")
     rig.run()
-    plain = rig.taker(10)
+    plain = rig.consumer(10)
     assert (red.bodies(), plain.bodies()) == ("red1", "")
     red.flow(10)
     rig.run()
@@ -353,11 +353,11 @@ def test_selector_consumer_owns_group_it_matches(rig: OneQueue) -> None:
     assert plain.bodies() == "blue1 blue2"
 
 
-def test_selector_consumer_takes_over_group(rig: OneQueue) -> None:
-    first = rig.taker(1)
+def test_selector_consumer_takes_over_group(rig: QueueRig) -> None:
+    first = rig.consumer(1)
     rig.send("red1", "red2", "blue1", "red3", group="a")
     rig.run()
-    red = rig.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
+    red = rig.consumer(10, selects=lambda payload, count: payload.startswith(b"red"))
     assert (first.bodies(), red.bodies()) == ("red1", "")
     first.leave()
     rig.run()
@@ -368,8 +368,8 @@ def test_selector_consumer_takes_over_group(rig: OneQueue) -> None:
 
 
 def test_selector_consumer_with_group_window() -> None:
-    rig = OneQueue(group_window=1)
-    red = rig.taker(10, selects=lambda payload, count: payload.startswith(b"red"))
+    rig = QueueRig(group_window=1)
+    red = rig.consumer(10, selects=lambda payload, count: payload.startswith(b"red"))
     rig.send("red1", "blue", "red2", "red3", group="a")
     rig.run()
     for number in (1, 2, 3):
@@ -379,48 +379,48 @@ def test_selector_consumer_with_group_window() -> None:
     assert rig.queue.available == 1
 
 
-def test_drain_ignores_groups_of_other_consumers(rig: OneQueue) -> None:
-    rig.taker(1)
+def test_drain_ignores_groups_of_other_consumers(rig: QueueRig) -> None:
+    rig.consumer(1)
     rig.send("a1", "a2", group="a")
     rig.run()
-    other = rig.taker()
+    other = rig.consumer()
     other.flow(5, drain=True)
     rig.run()
-    assert (other.bodies(), other.answers) == ("", 1)
+    assert (other.bodies(), other.drains) == ("", 1)
 
 
-def test_selector_finds_next_match_after_expiry(rig: OneQueue) -> None:
+def test_selector_finds_next_match_after_expiry(rig: QueueRig) -> None:
     """The first match expires after the group is freed but before the consumer has credit."""
-    first = rig.taker(1)
+    first = rig.consumer(1)
     rig.send("m1", group="a")
     rig.run()
-    rig.queue.add(Arrival(b"red1", 4, History(0, rig.home.now() + 5), group=("a", False)))
+    rig.queue.add(Arrival(b"red1", 4, History(0, rig.host.now() + 5), group=("a", False)))
     rig.send("red2", group="a")
-    red = rig.taker(selects=lambda payload, count: payload.startswith(b"red"))
+    red = rig.consumer(selects=lambda payload, count: payload.startswith(b"red"))
     red.flow(5, drain=True)
     rig.run()
     first.leave()
     first.accept("m1")
-    rig.home.advance(6)
+    rig.host.advance(6)
     red.flow(5)
     rig.run()
     assert red.bodies() == "red2"
 
 
-def test_closed_consumers_leave_no_state(rig: OneQueue) -> None:
+def test_closed_consumers_leave_no_state(rig: QueueRig) -> None:
     sessions = [object() for _ in range(5)]
     rig.send("stays", group="a")
-    owner = rig.taker(1)
+    owner = rig.consumer(1)
     rig.send(*(f"red{number}" for number in range(5)), group="a")
     for number, session in enumerate(sessions):
-        red = rig.taker(5, session=session, selects=lambda payload, count: payload.startswith(b"red"))
-        plain = rig.taker(1, session=session)
+        red = rig.consumer(5, session=session, selects=lambda payload, count: payload.startswith(b"red"))
+        plain = rig.consumer(1, session=session)
         rig.send(f"m{number}", f"n{number}", group=f"g{number}")
         rig.run()
         plain.leave()
         red.leave()
         plain.accept(f"m{number}")
-        rest = rig.taker(5)
+        rest = rig.consumer(5)
         rest.accept(*rest.bodies().split())
         rest.leave()
     groups = rig.queue.groups
@@ -428,38 +428,38 @@ def test_closed_consumers_leave_no_state(rig: OneQueue) -> None:
     assert groups.by_id["a"].skipped_by == [] and set(groups._heads) <= {owner, None}
 
 
-def test_abandoned_idle_group_is_evicted_once(rig: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abandoned_idle_group_is_evicted_once(rig: QueueRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
     for name in "abcdef":
-        taker = rig.taker(1)
+        consumer = rig.consumer(1)
         rig.send(name, group=name)
         rig.run()
-        taker.accept(name)
-        taker.leave()
+        consumer.accept(name)
+        consumer.leave()
     assert rig.queue.groups is not None and not rig.queue.groups.by_id
 
 
-def test_reactivated_group_is_not_evicted(rig: OneQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reactivated_group_is_not_evicted(rig: QueueRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_IDLE_GROUPS", 2)
-    taker = rig.taker(5)
+    consumer = rig.consumer(5)
     rig.send("a1", group="a")
     rig.run()
-    taker.accept("a1")
+    consumer.accept("a1")
     rig.send("a2", group="a")
     for name in "bcd":
         rig.send(name, group=name)
         rig.run()
-        taker.accept(name)
-    other = rig.taker(10)
+        consumer.accept(name)
+    other = rig.consumer(10)
     rig.send("a3", group="a")
     rig.run()
-    assert (taker.bodies(), other.bodies()) == ("a2", "")
+    assert (consumer.bodies(), other.bodies()) == ("a2", "")
 
 
-def test_skipped_entries_do_not_accumulate(rig: OneQueue) -> None:
+def test_skipped_entries_do_not_accumulate(rig: QueueRig) -> None:
     """The selector matches hundreds of messages that go to the group's owner."""
-    owner = rig.taker(1)
-    red = rig.taker(5, selects=lambda payload, count: payload.startswith(b"red"))
+    owner = rig.consumer(1)
+    red = rig.consumer(5, selects=lambda payload, count: payload.startswith(b"red"))
     rig.send("a", group="a")
     rig.run()
     assert owner.bodies() == "a"

@@ -78,7 +78,7 @@ class Client:
 
 
 class QueueMachine(RuleBasedStateMachine):
-    portion = 0
+    batch_size = 0
 
     def __init__(self) -> None:
         super().__init__()
@@ -95,7 +95,7 @@ class QueueMachine(RuleBasedStateMachine):
             self.send(index, 4, 4)
 
     def _create_world(self, config):
-        return World(config, portion=self.portion)
+        return World(config, batch_size=self.batch_size)
 
     def _connect(self) -> None:
         peer = self.world.connect()
@@ -347,7 +347,7 @@ TestQueueMachine = QueueMachine.TestCase
 class BatchedQueueMachine(QueueMachine):
     """Processing at most two messages per step must give the same results."""
 
-    portion = 2
+    batch_size = 2
 
 
 BatchedQueueMachine.TestCase.settings = settings(QueueMachine.TestCase.settings, max_examples=examples(40))

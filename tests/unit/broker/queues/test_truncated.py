@@ -10,7 +10,7 @@ def test_truncated_message_is_dead_lettered_once(world):
     peer = world.connect()
     truncated = message("cut off")[:-2]
     sender = peer.sender()
-    sender.send_octets(truncated)
+    sender.send_payload(truncated)
     sender.send("whole")
     for name in ("q", "DLQ"):
         receiver = peer.receiver(name, credit=5)

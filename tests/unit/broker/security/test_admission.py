@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from jmsish.broker import VhostDenials
-from tests.support.broker.policies import OPEN, as_user, config, group, is_let_in, policy_world
+from tests.support.broker.policies import OPEN, as_user, config, group, is_admitted, policy_world
 from tests.support.broker.world import World
 
 
@@ -46,7 +46,7 @@ def test_broker_limit_closes_socket_silently() -> None:
     assert (counters.connections_processed, counters.connections_denied, counters.connections_current) == (3, 1, 2)
     assert counters.total_denials == 1 and not first.closed
     second.close()
-    assert is_let_in(world.connect()) and counters.connections_current == 2
+    assert is_admitted(world.connect()) and counters.connections_current == 2
     third.cut()
     assert counters.connections_current == 2
 
@@ -74,7 +74,7 @@ TWO: dict[str, Any] = {
 def test_hostname_selects_vhost(hostname: str | None, vhost: str | None) -> None:
     world = World(TWO)
     peer = world.connect(hostname=hostname)
-    assert is_let_in(peer) is (vhost is not None)
+    assert is_admitted(peer) is (vhost is not None)
     if vhost is not None:
         assert peer.connection.grant.vhost == vhost and denials(world, vhost).connections_approved == 1
     else:
@@ -102,7 +102,7 @@ GROUPS: dict[str, Any] = {
 def test_user_gets_listed_group(user: str, name: str | None) -> None:
     world = World(GROUPS)
     peer = as_user(world, user)
-    assert is_let_in(peer) is (name is not None)
+    assert is_admitted(peer) is (name is not None)
     if name is not None:
         assert (peer.connection.grant.group, peer.connection.grant.user) == (name, user)
     else:
@@ -125,7 +125,7 @@ def test_allowed_unknown_user_gets_default_group() -> None:
 
 def test_default_group_requires_allow_unknown_user() -> None:
     vhost = {"groups": {"$default": dict(OPEN)}}
-    assert not is_let_in(as_user(World({"vhosts": {"$default": vhost}}), "eve"))
+    assert not is_admitted(as_user(World({"vhosts": {"$default": vhost}}), "eve"))
 
 
 def test_implied_default_group_cannot_administer() -> None:
@@ -138,7 +138,7 @@ def test_implied_default_group_cannot_administer() -> None:
 def test_user_without_name_is_anonymous() -> None:
     world = World({"vhosts": {"$default": {"groups": {"x": {"users": ["anonymous"], **OPEN}}}}})
     assert world.connect().connection.grant.user == "anonymous"
-    assert not is_let_in(as_user(world, "joe"))
+    assert not is_admitted(as_user(world, "joe"))
 
 
 def test_in_process_user_name_selects_group() -> None:
@@ -163,7 +163,7 @@ def test_in_process_user_name_selects_group() -> None:
 )
 def test_remote_hosts(hosts: list[str], peer: str, admitted: bool) -> None:
     world = policy_world(remote_hosts=hosts)
-    assert is_let_in(world.connect(peer=peer)) is admitted
+    assert is_admitted(world.connect(peer=peer)) is admitted
     assert denials(world).connections_denied == (not admitted)
 
 
@@ -173,11 +173,11 @@ def test_remote_hosts(hosts: list[str], peer: str, admitted: bool) -> None:
 def test_vhost_connection_limit() -> None:
     world = policy_world({"max_connections": 2})
     first = as_user(world, "a", peer="10.0.0.1:1")
-    assert is_let_in(first) and is_let_in(as_user(world, "b", peer="10.0.0.2:1"))
-    assert not is_let_in(as_user(world, "c", peer="10.0.0.3:1"))
+    assert is_admitted(first) and is_admitted(as_user(world, "b", peer="10.0.0.2:1"))
+    assert not is_admitted(as_user(world, "c", peer="10.0.0.3:1"))
     assert denials(world) == VhostDenials(connections_approved=2, connections_denied=1, connections_current=2)
     first.cut()
-    assert is_let_in(as_user(world, "c"))
+    assert is_admitted(as_user(world, "c"))
 
 
 @pytest.mark.parametrize(("vhost", "group_limit"), [(2, None), (9, 2), (1, 2)])
@@ -185,10 +185,10 @@ def test_group_overrides_per_user_limit(vhost: int, group_limit: int | None) -> 
     settings = {} if group_limit is None else {"max_connections_per_user": group_limit}
     world = policy_world({"max_connections_per_user": vhost}, **settings)
     joe = [as_user(world, "joe", peer=f"10.0.0.{number}:1") for number in range(3)]
-    assert [is_let_in(peer) for peer in joe] == [True, True, False]
-    assert is_let_in(as_user(world, "ann", peer="10.0.0.1:1"))
+    assert [is_admitted(peer) for peer in joe] == [True, True, False]
+    assert is_admitted(as_user(world, "ann", peer="10.0.0.1:1"))
     joe[0].close()
-    assert is_let_in(as_user(world, "joe"))
+    assert is_admitted(as_user(world, "joe"))
 
 
 @pytest.mark.parametrize(("vhost", "group_limit"), [(2, None), (9, 2), (1, 2)])
@@ -196,15 +196,15 @@ def test_group_overrides_per_host_limit(vhost: int, group_limit: int | None) -> 
     settings = {} if group_limit is None else {"max_connections_per_host": group_limit}
     world = policy_world({"max_connections_per_host": vhost}, **settings)
     here = [as_user(world, f"user{number}", peer=f"10.0.0.1:{number}") for number in range(3)]
-    assert [is_let_in(peer) for peer in here] == [True, True, False]
-    assert is_let_in(as_user(world, "ann", peer="10.0.0.2:1"))
+    assert [is_admitted(peer) for peer in here] == [True, True, False]
+    assert is_admitted(as_user(world, "ann", peer="10.0.0.2:1"))
     here[0].cut()
-    assert is_let_in(as_user(world, "joe", peer="10.0.0.1:9"))
+    assert is_admitted(as_user(world, "joe", peer="10.0.0.1:9"))
 
 
 def test_zero_limit_denies_all() -> None:
     for settings in ({"max_connections": 0}, {"max_connections_per_user": 0}, {"max_connections_per_host": 0}):
-        assert not is_let_in(as_user(policy_world(settings)))
+        assert not is_admitted(as_user(policy_world(settings)))
 
 
 def test_denied_connection_does_not_evict_existing_one() -> None:
@@ -214,7 +214,7 @@ def test_denied_connection_does_not_evict_existing_one() -> None:
     first = as_user(world, "joe", container_id="same", desired_capabilities=sole)
     second = as_user(world, "eve", container_id="same", desired_capabilities=sole,
                      properties={"sole-connection-enforcement-policy": 1})  # fmt: skip
-    assert not is_let_in(second) and not first.closed
+    assert not is_admitted(second) and not first.closed
     assert world.broker.admission.connection_counts("$default").total == 1
 
 
@@ -232,7 +232,7 @@ def test_long_user_name_is_truncated_in_log(settings: dict[str, Any], caplog: py
 def test_frames_pipelined_after_denied_open_are_ignored() -> None:
     world = policy_world(remote_hosts=[])
     peer = world.connect()
-    assert not is_let_in(peer) and world.broker.queues() == [] and world.broker.connections() == []
+    assert not is_admitted(peer) and world.broker.queues() == [] and world.broker.connections() == []
 
 
 # --- Sizes

@@ -14,7 +14,6 @@ from jmsish.broker.config.users_file import create_user
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.certificates import identity_of, subject_text
 from jmsish.broker.security.throttle import FREE_FAILURES, MAX_DELAY, MAX_PENDING
-from jmsish.errors import JMSSecurityError  # noqa: F401 - the name that a client meets, for who searches
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.sasl.oauth import read_bearer
 from jmsish.sasl.scram import normalise

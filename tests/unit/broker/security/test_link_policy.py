@@ -18,9 +18,9 @@ from tests.support.broker.policies import (
     LinkRecorder,
     as_user,
     denial_counts,
+    error_fields,
     policy_world,
     to,
-    told,
 )
 from tests.support.broker.world import Peer, World, in_transaction, message, properties
 
@@ -60,7 +60,7 @@ def test_excess_session_is_ended_alone() -> None:
     peer.engine.remote = replace(peer.engine.remote, channel_max=9)  # ignore the advertised limit
     peer.begin()
     (error,) = peer.ended
-    assert told(error) == SESSION and not peer.closed
+    assert error_fields(error) == SESSION and not peer.closed
     assert denial_counts(world) == (0, 1, 0, 0)
     assert peer.sender().send("m1") == [[ACCEPTED]]
 
@@ -106,7 +106,7 @@ def test_max_senders(limit: int) -> None:
     senders = [peer.sender(f"q{number}") for number in range(limit)]
     assert not any(sender.detached for sender in senders)
     late = peer.sender("late", session=peer.begin())
-    assert late.error is not None and told(late.error) == TOO_MANY_LINKS
+    assert late.error is not None and error_fields(late.error) == TOO_MANY_LINKS
     assert denial_counts(world) == (1, 0, 1, 0) and {view.name for view in world.broker.queues()} == {
         f"q{number}" for number in range(limit)
     }
@@ -124,7 +124,7 @@ def test_max_receivers(limit: int) -> None:
     peer = world.connect()
     receivers = [peer.receiver(f"q{number}") for number in range(limit)]
     late = peer.receiver("late")
-    assert late.error is not None and told(late.error) == TOO_MANY_LINKS
+    assert late.error is not None and error_fields(late.error) == TOO_MANY_LINKS
     assert denial_counts(world) == (1, 0, 0, 1) and not peer.sender("q0").detached
     if receivers:
         receivers[0].detach(closed=False)
@@ -174,7 +174,9 @@ def test_targets(settings: dict[str, Any], address: str, allowed: bool) -> None:
     sender = as_user(world).sender(address)
     assert sender.detached is not allowed
     if not allowed:
-        assert told(sender.error) == LINK and denial_counts(world) == (1, 0, 1, 0) and world.broker.queues() == []
+        assert (
+            error_fields(sender.error) == LINK and denial_counts(world) == (1, 0, 1, 0) and world.broker.queues() == []
+        )
 
 
 @pytest.mark.parametrize(
@@ -195,7 +197,11 @@ def test_sources(settings: dict[str, Any], address: str, allowed: bool) -> None:
     receiver = as_user(world).receiver(address)
     assert receiver.detached is not allowed
     if not allowed:
-        assert told(receiver.error) == LINK and denial_counts(world) == (1, 0, 0, 1) and world.broker.queues() == []
+        assert (
+            error_fields(receiver.error) == LINK
+            and denial_counts(world) == (1, 0, 0, 1)
+            and world.broker.queues() == []
+        )
 
 
 @pytest.mark.parametrize(("topic", "allowed"), [("a.b", True), ("a.*", True), ("a.#", False), ("#", False)])
@@ -230,7 +236,11 @@ def test_binding_filter_must_be_permitted(sources: list[str], address: str, key:
     receiver = world.connect().receiver(address, filter=filter, capabilities=("topic",))
     assert receiver.detached is not allowed
     if not allowed:
-        assert told(receiver.error) == LINK and denial_counts(world) == (1, 0, 0, 1) and world.broker.queues() == []
+        assert (
+            error_fields(receiver.error) == LINK
+            and denial_counts(world) == (1, 0, 0, 1)
+            and world.broker.queues() == []
+        )
 
 
 @pytest.mark.parametrize("targets", [[], ["amq.fanout"]])
@@ -248,7 +258,7 @@ def test_management_reply_to_must_be_permitted_target() -> None:
         world.broker.declare_queue(name)
     sender = world.connect().sender("$management")
     for name in ("mine", "others"):
-        sender.send_octets(request("READ", "queue", name="mine", reply_to=name))
+        sender.send_payload(request("READ", "queue", name="mine", reply_to=name))
     assert (world.queue("mine").depth, world.queue("others").depth) == (1, 0)
 
 
@@ -269,7 +279,7 @@ def test_subscription_lookup_requires_topic_access() -> None:
         peer = as_user(world, name, container_id="desk")
         peer.session.receiver("mine", source=None, target=Target(address="x"), context=end)
         world.run()
-    assert told(ends[0].error) == LINK and not ends[1].detached
+    assert error_fields(ends[0].error) == LINK and not ends[1].detached
 
 
 def subscribed(world: World, user: str, topic: str, end: LinkRecorder, **options: Any) -> Peer:
@@ -296,7 +306,7 @@ def test_replacing_subscription_requires_old_topic_access(sources: list[str], re
     (queue,) = world.broker.queues()
     end = LinkRecorder()
     subscribed(world, "eve", "sport", end)
-    assert end.detached is not replaced and (replaced or told(end.error) == LINK)
+    assert end.detached is not replaced and (replaced or error_fields(end.error) == LINK)
     assert [each.depth for each in world.broker.queues()] == [0 if replaced else 1]
 
 
@@ -336,7 +346,7 @@ def test_allow_dynamic_source_also_covers_targets(allowed: bool) -> None:
     sender = peer.sender(target=Target(dynamic=True))
     for end in (receiver, sender):
         assert end.detached is not allowed
-        assert allowed or told(end.error) == LINK
+        assert allowed or error_fields(end.error) == LINK
     assert denial_counts(world) == ((0, 0, 0, 0) if allowed else (2, 0, 1, 1))
     assert len(world.broker.queues()) == (2 if allowed else 0)
 
@@ -358,7 +368,7 @@ def test_temporary_topic_owner_can_use_any_key() -> None:
         assert not peer.receiver(address).detached and not peer.sender(address).detached
         assert peer.sender(None).send("m1", properties=to(address)) == [[ACCEPTED]]
         for end in (other.receiver(address), other.sender(address)):
-            assert end.error is not None and told(end.error) == LINK
+            assert end.error is not None and error_fields(end.error) == LINK
 
 
 def test_source_without_address_is_rejected() -> None:
@@ -371,7 +381,7 @@ def test_allow_anonymous_sender(allowed: bool) -> None:
     sender = world.connect().sender(None)
     assert sender.detached is not allowed
     if not allowed:
-        assert told(sender.error) == LINK and denial_counts(world) == (1, 0, 1, 0)
+        assert error_fields(sender.error) == LINK and denial_counts(world) == (1, 0, 1, 0)
 
 
 @pytest.mark.parametrize(
@@ -428,10 +438,10 @@ def test_misplaced_properties_cannot_spoof_user_id(payload: bytes) -> None:
     """Proton uses the last properties section, wherever it appears."""
     world = policy_world(allow_user_id_proxy=False)
     sender = as_user(world).sender()
-    (outcome,) = sender.send_octets(payload)
+    (outcome,) = sender.send_payload(payload)
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:decode-error"
-    assert sender.send_octets(encode_described(0x75, b"\xa0\x01m") * 900) == [ACCEPTED]
+    assert sender.send_payload(encode_described(0x75, b"\xa0\x01m") * 900) == [ACCEPTED]
     assert not sender.detached and world.queue().depth == 1
 
 

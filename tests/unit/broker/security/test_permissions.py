@@ -16,10 +16,10 @@ from tests.support.broker.policies import (
     as_user,
     config,
     denial_counts,
+    error_fields,
     group,
     policy_world,
     to,
-    told,
 )
 from tests.support.broker.world import Peer, World
 
@@ -160,7 +160,7 @@ def test_may_manage_overrides_access_lists(settings: dict[str, Any], allowed: bo
     sender, receiver = peer.sender("$management"), peer.receiver("$management")
     for end in (sender, receiver):
         assert end.detached is not allowed
-        assert allowed or told(end.error) == LINK
+        assert allowed or error_fields(end.error) == LINK
     assert denial_counts(world) == ((0, 0, 0, 0) if allowed else (2, 0, 1, 1))
     relayed = peer.sender(None).send("m1", properties=to("$management"))
     assert (relayed[0][0] == ACCEPTED) is allowed
@@ -189,7 +189,7 @@ def test_dynamic_node_requires_may_create() -> None:
     world = policy_world(may_create=False)
     peer = world.connect()
     for end in (peer.receiver(None, dynamic=True), peer.sender(target=Target(dynamic=True))):
-        assert told(end.error) == LINK
+        assert error_fields(end.error) == LINK
     assert world.broker.queues() == []
 
 
@@ -259,8 +259,8 @@ def test_management_replies_need_no_queue() -> None:
     peer = world.connect()
     replies = peer.receiver("$management", credit=9, target=Target(address="me"))
     sender = peer.sender("$management")
-    sender.send_octets(request("DELETE", "queue", name="one", reply_to="me"))
-    sender.send_octets(request("QUERY", "queue", reply_to="me"))
+    sender.send_payload(request("DELETE", "queue", name="one", reply_to="me"))
+    sender.send_payload(request("QUERY", "queue", reply_to="me"))
     deleted, queried = (ReceivedMessage(delivery.payload) for delivery in replies.take())
     assert deleted.application_properties()["statusCode"] == 204
     assert queried.body()[1]["results"] == [] == world.broker.queues(), "the reply queue is not listed"
@@ -268,7 +268,7 @@ def test_management_replies_need_no_queue() -> None:
     replies.detach(closed=False)
     assert not peer.connection.temporaries and next(iter(peer.connection.reply_queues.values())).deleted
     again = peer.receiver("$management", credit=9, target=Target(address="me"))
-    sender.send_octets(request("QUERY", "queue", reply_to="me"))
+    sender.send_payload(request("QUERY", "queue", reply_to="me"))
     assert len(again.take()) == 1
 
 

@@ -139,7 +139,7 @@ def test_rejected_range_is_dead_lettered_in_batches() -> None:
     deliveries = receiver.take()
     for delivery in deliveries:
         receiver.session.disposition(delivery, Rejected(None), True)
-    peer.speak()
+    peer.flush()
     depths = []
     while not depths or world.broker.unfinished:
         world.broker.step()
@@ -154,7 +154,7 @@ def test_close_finishes_pending_dead_lettering() -> None:
     peer, receiver = receiver_holding(world, count)
     for delivery in receiver.take():
         receiver.session.disposition(delivery, Rejected(None), True)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     world.broker.close()
     assert world.queue("DLQ").depth == count
@@ -232,7 +232,7 @@ def scanned_in_first_step(
     receiver = peer.receiver(filter=selector(text))
     scanned = record_scans(monkeypatch)
     receiver.flow(1, run=False)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     assert world.broker.unfinished
     return len(scanned)
@@ -263,7 +263,7 @@ def test_queues_share_scan_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     scanned = record_scans(monkeypatch)
     for receiver in receivers:
         receiver.flow(1, run=False)
-    peer.speak()
+    peer.flush()
     world.broker.step()
     assert len(scanned) == SCANS_PER_STEP * choosing.SCAN_BUDGET
     world.run()
@@ -279,8 +279,8 @@ def properties_of(size: int) -> bytes:
 def test_oversized_properties_match_no_selector() -> None:
     world = World()
     sender = world.connect().sender()
-    sender.send_octets(properties_of(MAX_SCANNED_BYTES + 1000) + message("large"))
-    sender.send_octets(properties_of(MAX_SCANNED_BYTES - 1000) + message("small"))
+    sender.send_payload(properties_of(MAX_SCANNED_BYTES + 1000) + message("large"))
+    sender.send_payload(properties_of(MAX_SCANNED_BYTES - 1000) + message("small"))
     receiver = world.connect().receiver(filter=selector("zzz IS NULL"), credit=10)
     assert [delivery.payload[-5:] for delivery in receiver.take()] == [b"small"]
     assert world.queue().available == 1
@@ -300,8 +300,8 @@ def test_oversized_annotations_are_rejected(address: str | None) -> None:
     peer = world.connect()
     sender = peer.sender(address)
     bare = encode_described(0x73, encode(["m", None, "q"])) + message("m")
-    assert sender.send_octets(annotations_of(MAX_PREFIX_BYTES - 1000) + bare) == [ACCEPTED]
-    (outcome,) = sender.send_octets(annotations_of(MAX_PREFIX_BYTES + 1000) + bare)
+    assert sender.send_payload(annotations_of(MAX_PREFIX_BYTES - 1000) + bare) == [ACCEPTED]
+    (outcome,) = sender.send_payload(annotations_of(MAX_PREFIX_BYTES + 1000) + bare)
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:decode-error" and f"limit is {MAX_PREFIX_BYTES}" in str(outcome.error)
     assert not sender.detached and world.queue().depth == 1
@@ -311,8 +311,8 @@ def test_oversized_annotations_are_rejected(address: str | None) -> None:
 def test_duplicate_section_is_rejected(section: bytes) -> None:
     """A 10 MB message could otherwise make the broker parse a million sections."""
     sender = World().connect().sender()
-    assert sender.send_octets(section + message("m")) == [ACCEPTED]
-    (outcome,) = sender.send_octets(section * 2 + message("m"))
+    assert sender.send_payload(section + message("m")) == [ACCEPTED]
+    (outcome,) = sender.send_payload(section * 2 + message("m"))
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:decode-error"
 
@@ -350,13 +350,13 @@ def test_unread_management_responses_are_bounded(monkeypatch: pytest.MonkeyPatch
     replies = peer.receiver("$management", target=Target(address="back"))
     sender = peer.sender("$management")
     for _ in range(100):
-        sender.send_octets(request("QUERY", "org.amqp.management", {"attributeNames": []}), settled=True)
+        sender.send_payload(request("QUERY", "org.amqp.management", {"attributeNames": []}), settled=True)
     queue = peer.connection.reply_queues["back"]
     assert 10_000 < queue.size < 20_000
     replies.flow(1000)
     replies.accept(replies.take())
     assert queue.size == 0
-    sender.send_octets(request("QUERY", "org.amqp.management", {"attributeNames": []}), settled=True)
+    sender.send_payload(request("QUERY", "org.amqp.management", {"attributeNames": []}), settled=True)
     assert replies.take()
 
 
@@ -436,5 +436,5 @@ def test_header_names_are_collected_lazily_and_once(world: World, monkeypatch: p
     sender = world.connect().sender("amq.match")
     properties = encode_described(0x74, encode({"h7": 1}))
     for _ in range(3):
-        assert sender.send_octets(properties + message("m")) == [ACCEPTED]
+        assert sender.send_payload(properties + message("m")) == [ACCEPTED]
     assert calls == [50] and world.queue().depth == 3

@@ -43,7 +43,7 @@ def start_disposition(
     """Feed one range disposition to the broker, which processes its first batch."""
     for delivery in deliveries:
         receiver.session.disposition(delivery, state, settled)
-    peer.speak()
+    peer.flush()
 
 
 def at_time(body: str, due: int, priority: int) -> bytes:
@@ -63,7 +63,7 @@ def steps(world: World) -> list[tuple[int, int]]:
 
 @pytest.mark.parametrize("outcome", [RELEASED, MODIFIED_FAILED, Modified(undeliverable_here=True)])
 def test_range_is_fully_requeued_before_dispatch(outcome: DeliveryState) -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer, receiver, held = holding(world)
     waiting = world.connect().receiver(credit=10)
     start_disposition(peer, receiver, held, outcome)
@@ -72,14 +72,14 @@ def test_range_is_fully_requeued_before_dispatch(outcome: DeliveryState) -> None
     while world.broker.unfinished:
         world.broker.step()
         for each in world.peers:
-            each.hear()
+            each.poll()
         seen.append((world.depth(), len(waiting.arrived)))
     assert seen == [((6, 4), 0), ((9, 1), 0), ((0, 10), 10)]
     assert [text.partition("+")[0] for text in waiting.receive()] == TEN
 
 
 def test_accept_is_batched() -> None:
-    world = World(portion=4)
+    world = World(batch_size=4)
     peer, receiver, held = holding(world)
     start_disposition(peer, receiver, held, ACCEPTED)
     assert steps(world)[:3] == [(0, 6), (0, 2), (0, 0)]
@@ -95,7 +95,7 @@ def test_small_range_is_processed_immediately() -> None:
 
 def test_priority_order_holds_across_batches() -> None:
     """The highest priority is delivered last, so it is requeued in the last batch."""
-    world = World(portion=2)
+    world = World(batch_size=2)
     sender = world.connect().sender()
     peer = world.connect()
     receiver = peer.receiver(credit=6)
@@ -108,7 +108,7 @@ def test_priority_order_holds_across_batches() -> None:
 
 
 def test_dead_letters_keep_queue_order() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world)
     receiver.dispose(held[:5], RELEASED)
     receiver.flow(5)
@@ -120,14 +120,14 @@ def test_dead_letters_keep_queue_order() -> None:
 
 
 def test_frames_after_range_wait_for_it() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world)
     sender = peer.sender("other")
     for delivery in held:
         receiver.session.disposition(delivery, RELEASED, True)
     sender.send("behind", run=False)
     receiver.flow(10, drain=True, run=False)
-    peer.speak()
+    peer.flush()
     while world.depth()[1]:
         assert world.queue("other").depth == 0
         world.broker.step()
@@ -137,7 +137,7 @@ def test_frames_after_range_wait_for_it() -> None:
 
 
 def test_input_during_job_is_buffered_in_order() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world)
     sender = peer.sender("other")
     start_disposition(peer, receiver, held[:6], ACCEPTED)
@@ -153,22 +153,22 @@ def test_input_during_job_is_buffered_in_order() -> None:
 
 
 def test_other_connections_run_between_batches() -> None:
-    world = World(portion=1)
+    world = World(batch_size=1)
     peer, receiver, held = holding(world)
     other = world.connect()
     sender, consumer = other.sender("elsewhere"), other.receiver("elsewhere", credit=10)
     start_disposition(peer, receiver, held, RELEASED)
     for number in range(5):
         sender.send(f"e{number}", run=False)
-        other.speak()
+        other.flush()
         world.broker.step()
-        other.hear()
+        other.poll()
         assert len(consumer.arrived) == number + 1 and world.depth()[1]
     assert world.broker.unfinished
 
 
 def test_connection_is_busy_only_during_job() -> None:
-    world = World(portion=5)
+    world = World(batch_size=5)
     peer, receiver, held = holding(world)
     assert not peer.connection.is_busy
     start_disposition(peer, receiver, held, RELEASED)
@@ -178,7 +178,7 @@ def test_connection_is_busy_only_during_job() -> None:
 
 
 def test_unsettled_range_is_fully_settled() -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer, receiver, held = holding(world)
     start_disposition(peer, receiver, held, ACCEPTED, settled=False)
     world.run()
@@ -187,7 +187,7 @@ def test_unsettled_range_is_fully_settled() -> None:
 
 
 def test_batched_retirement_commits_completely() -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer, receiver, held = holding(world)
     controller = peer.controller()
     txn = controller.declare()
@@ -221,7 +221,7 @@ ENDS = pytest.mark.parametrize("end", [force_close, disconnect, stop_broker])
 def test_disposition_completes_after_connection_ends(
     end: Callable[[World, Peer], None], outcome: DeliveryState, left: list[str]
 ) -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer, receiver, held = holding(world, default_outcome=MODIFIED_FAILED)
     start_disposition(peer, receiver, held, outcome)
     world.broker.step()
@@ -236,7 +236,7 @@ def test_disposition_completes_after_connection_ends(
 
 @ENDS
 def test_connection_loss_requeues_in_batches(end: Callable[[World, Peer], None]) -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer, _, _ = holding(world, default_outcome=MODIFIED_FAILED)
     waiting = world.connect().receiver(credit=10)
     end(world, peer)
@@ -250,13 +250,13 @@ def test_connection_loss_requeues_in_batches(end: Callable[[World, Peer], None])
 
 
 def test_session_end_requeues_in_batches() -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer = world.connect()
     world.connect().sender().send(*TEN)
     receiver = peer.receiver(session=peer.begin(), credit=10, default_outcome=RELEASED)
     other = peer.receiver(credit=10)
     receiver.session.end()
-    peer.speak()
+    peer.flush()
     assert steps(world) == [(3, 7), (6, 4), (9, 1), (0, 10)]
     world.run()
     assert other.receive() == TEN
@@ -264,7 +264,7 @@ def test_session_end_requeues_in_batches() -> None:
 
 def test_late_disposition_races_link_requeue() -> None:
     """Each delivery gets exactly one outcome."""
-    world = World(portion=3)
+    world = World(batch_size=3)
     peer, receiver, held = holding(world, default_outcome=MODIFIED_FAILED)
     receiver.detach()
     world.monotonic += 1
@@ -279,7 +279,7 @@ def test_late_disposition_races_link_requeue() -> None:
 
 
 def test_overlapping_jobs_requeue_once() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, _ = holding(world, default_outcome=MODIFIED_FAILED)
     receiver.detach()
     for _ in range(2):
@@ -293,7 +293,7 @@ def test_overlapping_jobs_requeue_once() -> None:
 
 
 def test_queue_deletion_during_job() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world)
     queue = world.queue()
     start_disposition(peer, receiver, held, RELEASED)
@@ -307,7 +307,7 @@ def test_queue_deletion_during_job() -> None:
 
 def test_annotation_limit_covers_whole_range() -> None:
     """Each batch alone would be within the limit."""
-    world = World(portion=2)
+    world = World(batch_size=2)
     world.connect().sender().send(*(f"{number}" for number in range(300)))
     peer = world.connect()
     receiver = peer.receiver(credit=300)
@@ -322,7 +322,7 @@ def test_annotation_limit_covers_whole_range() -> None:
 def test_job_failure_closes_only_its_connection(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world)
     waiting = world.connect().receiver(credit=10)
     start_disposition(peer, receiver, held, RELEASED)
@@ -343,7 +343,7 @@ def test_job_failure_closes_only_its_connection(
 
 
 def test_expiry_is_batched() -> None:
-    world = World({"queues": {"q": {"expiry_address": "late"}}}, portion=30)
+    world = World({"queues": {"q": {"expiry_address": "late"}}}, batch_size=30)
     world.connect().sender().send(*TEN, ttl=1000)
     world.clock.now += 2
     world.broker.step()
@@ -357,11 +357,11 @@ def test_expiry_is_batched() -> None:
 
 
 def test_due_messages_are_all_enqueued_before_dispatch() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     sender = world.connect().sender()
     due = int((world.clock.now + 1) * 1000)
     for number, priority in enumerate((0, 4, 4, 4, 9)):
-        sender.send_octets(at_time(f"p{number}", due, priority=priority))
+        sender.send_payload(at_time(f"p{number}", due, priority=priority))
     waiting = world.connect().receiver(credit=10)
     world.clock.now += 2
     world.broker.step()
@@ -372,7 +372,7 @@ def test_due_messages_are_all_enqueued_before_dispatch() -> None:
 
 
 def test_queues_share_batch_budget() -> None:
-    world = World(portion=3)
+    world = World(batch_size=3)
     for number in range(6):
         world.connect().sender(f"q{number}").send("a", "b", ttl=1000)
     world.clock.now += 2
@@ -391,7 +391,7 @@ def test_dead_letter_batch_is_small() -> None:
 
 def test_range_in_unknown_transaction_requeues_once() -> None:
     """The first delivery detaches the link, which requeues the rest of the range."""
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world, default_outcome=MODIFIED_FAILED)
     start_disposition(peer, receiver, held, in_transaction(b"unknown", ACCEPTED))
     world.run()
@@ -403,20 +403,20 @@ def test_range_in_unknown_transaction_requeues_once() -> None:
 @pytest.mark.parametrize("state", [ACCEPTED, Received(0, 0), None])
 def test_range_without_requeue_does_not_pause_queue(state: DeliveryState | None) -> None:
     """Otherwise a peer could stall the queue by repeating an unsettled disposition."""
-    world = World(portion=1)
+    world = World(batch_size=1)
     peer, receiver, held = holding(world)
     state = state or in_transaction(peer.controller().declare(), RELEASED)
     other = world.connect().receiver(credit=10)
     world.connect().sender().send("more", run=False)
-    world.peers[-1].speak()
+    world.peers[-1].flush()
     start_disposition(peer, receiver, held, state, settled=False)
     world.broker.step()
-    other.peer.hear()
+    other.peer.poll()
     assert peer.connection.is_busy and len(other.arrived) == 1
 
 
 def test_jobs_share_each_step() -> None:
-    world = World(portion=4 * MIN_BATCH)
+    world = World(batch_size=4 * MIN_BATCH)
     done: list[str] = []
 
     class Endless:
@@ -435,7 +435,7 @@ def test_jobs_share_each_step() -> None:
 
 
 def test_queue_resumes_before_next_disposition() -> None:
-    world = World(portion=2)
+    world = World(batch_size=2)
     peer, receiver, held = holding(world)
     waiting = world.connect().receiver(credit=10)
     world.connect().sender("r").send(*TEN)
@@ -444,10 +444,10 @@ def test_queue_resumes_before_next_disposition() -> None:
         receiver.session.disposition(delivery, RELEASED, True)
     for delivery in another.take():
         another.session.disposition(delivery, MODIFIED_FAILED, True)
-    peer.speak()
+    peer.flush()
     while not waiting.arrived:
         world.broker.step()
-        waiting.peer.hear()
+        waiting.peer.poll()
     assert len(waiting.arrived) == 10 and world.depth("r") == (0, 10)
     world.run()
     assert world.depth("r") == (10, 0)

@@ -34,7 +34,7 @@ class ModelLink:
 class BatchingMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.world = World({"queues": {name: {"dead_letter": f"dead-{name}"} for name in QUEUES}}, portion=2)
+        self.world = World({"queues": {name: {"dead_letter": f"dead-{name}"} for name in QUEUES}}, batch_size=2)
         self.sender = {name: self.world.connect().sender(name) for name in QUEUES}
         self.sent: dict[str, list[str]] = {name: [] for name in QUEUES}
         self.maybe_gone: set[str] = set()
@@ -58,7 +58,7 @@ class BatchingMachine(RuleBasedStateMachine):
             body = f"{name}{len(self.sent[name])}"
             self.sent[name].append(body)
             self.sender[name].send(body, run=False, priority=priority, settled=True)
-        self.sender[name].peer.speak()
+        self.sender[name].peer.flush()
 
     @rule(pick=picks, which=picks)
     def attach(self, pick: int, which: int) -> None:
@@ -73,7 +73,7 @@ class BatchingMachine(RuleBasedStateMachine):
             session = peer.session
         name = QUEUES[which % 2]
         receiver = Receiver(peer, session, name, {"default_outcome": (RELEASED, MODIFIED_FAILED)[which % 2]})
-        peer.speak()
+        peer.flush()
         self.links.append(ModelLink(peer, receiver, name))
 
     @rule(pick=picks, credit=st.integers(1, 8))
@@ -81,7 +81,7 @@ class BatchingMachine(RuleBasedStateMachine):
         if self.links:
             link = self.links[pick % len(self.links)]
             link.receiver.flow(credit, run=False)
-            link.peer.speak()
+            link.peer.flush()
 
     @rule(pick=picks, number=st.integers(1, 9), outcome=st.sampled_from(OUTCOMES), whole=st.booleans())
     def dispose(self, pick: int, number: int, outcome: DeliveryState, whole: bool) -> None:
@@ -98,7 +98,7 @@ class BatchingMachine(RuleBasedStateMachine):
             elif isinstance(outcome, Rejected):
                 self.maybe_dead.add(body)
             del self.holder[body]
-        link.peer.speak()
+        link.peer.flush()
 
     @rule(pick=picks, how=st.sampled_from(("link", "session", "cut", "close", "forced")))
     def end(self, pick: int, how: str) -> None:
@@ -110,12 +110,12 @@ class BatchingMachine(RuleBasedStateMachine):
             session = link.receiver.session
             (link.receiver.link.detach if how == "link" else session.end)()
             same = [link] if how == "link" else [each for each in same if each.receiver.session is session]
-            link.peer.speak()
+            link.peer.flush()
         elif how == "forced":
             link.peer.connection.close(None)
         else:
             link.peer.engine.close()
-            link.peer.speak() if how == "close" else link.peer.connection.receive_eof()
+            link.peer.flush() if how == "close" else link.peer.connection.receive_eof()
         if how in ("cut", "forced"):
             link.peer.cut_off = True
         for each in same:
@@ -150,7 +150,7 @@ class BatchingMachine(RuleBasedStateMachine):
 
     def _collect_deliveries(self) -> None:
         for peer in self.world.peers:
-            peer.hear()
+            peer.poll()
         for link in self.links:
             for delivery in link.receiver.take():
                 body = body_of(delivery.payload)
@@ -162,7 +162,7 @@ class BatchingMachine(RuleBasedStateMachine):
     def _settle(self) -> None:
         moved = True
         while moved or self.world.broker.unfinished:
-            moved = sum(peer.speak() for peer in self.world.peers) > 0
+            moved = sum(peer.flush() for peer in self.world.peers) > 0
             self.world.broker.step()
             self._collect_deliveries()
         for seconds in (0.0, 2.0):

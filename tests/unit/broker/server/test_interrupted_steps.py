@@ -41,7 +41,7 @@ def test_error_in_one_queue_does_not_stall_others(world: World, monkeypatch: pyt
     monkeypatch.setattr(module, "serve", failing)
     for name, sender in senders.items():
         sender.send(f"one of {name}", run=False)
-    senders["a"].peer.speak()
+    senders["a"].peer.flush()
     with pytest.raises(RuntimeError):
         world.broker.step()
     for name in "bc":
@@ -66,10 +66,10 @@ def test_no_queue_stalls_after_interrupt(world: World, where: str) -> None:
     with pytest.MonkeyPatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(f"jmsish.broker.{where}", interrupted)
         other.flow(10, drain=True, run=False)
-        other.peer.speak()
+        other.peer.flush()
         for name, sender in senders.items():
             sender.send(f"one of {name}", run=False)
-        senders["a"].peer.speak()
+        senders["a"].peer.flush()
         world.broker.step()
     world.broker.interrupted()
     world.run()

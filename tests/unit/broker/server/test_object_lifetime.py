@@ -12,7 +12,7 @@ from jmsish.broker import Broker
 from jmsish.broker.management.operations import process_request
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.codec.transactions import Declare, Discharge, encode_control
-from tests.bench.herd import CLOSE, HUGE, opening
+from tests.support.broker.client_frames import CLOSE, HUGE, opening
 from tests.support.broker.management import request
 from tests.support.broker.policies import config
 from tests.support.broker.world import Clock

@@ -14,14 +14,14 @@ from jmsish.broker.queues.settlement import Settlement
 from jmsish.codec.transactions import MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE
 
 
-class Home:
+class FakeHost:
     """The minimal broker interface that a queue needs."""
 
     def __init__(self) -> None:
         self.time = 1_000_000.0
         self.woken: list[Queue] = []
         self.unfinished: list[Queue] = []
-        self.gone: list[bytes] = []
+        self.expired_payloads: list[bytes] = []
         self.timers = Timers()
         self.settlement = Settlement()
         self.steps = 0
@@ -43,7 +43,7 @@ class Home:
         self.timers.add(due, queue)
 
     def expired(self, queue: Queue, entry: Entry) -> None:
-        self.gone.append(entry.payload)
+        self.expired_payloads.append(entry.payload)
 
     def step(self) -> None:
         """Dispatch the woken queues, like one broker step."""
@@ -68,7 +68,7 @@ class Home:
         self.run()
 
 
-class Taker(Consumer):
+class FakeConsumer(Consumer):
     """A consumer that records its deliveries."""
 
     def __init__(self, queue: Queue, credit: int = 0, *, session: object = None, **options: Any) -> None:
@@ -77,9 +77,9 @@ class Taker(Consumer):
             self.session = session
         self.credit = credit
         self.held: list[Entry] = []
-        self.shown: list[str] = []
-        self.answers = 0
-        self.given: Callable[[Taker, Entry], None] | None = None
+        self.browsed: list[str] = []
+        self.drains = 0
+        self.on_delivery: Callable[[FakeConsumer, Entry], None] | None = None
         add_consumer(self)
         if credit:
             request_messages(self)
@@ -92,17 +92,17 @@ class Taker(Consumer):
 
     def deliver(self, entry: Entry) -> None:
         self.credit -= 1
-        if self.given is not None:
-            self.given(self, entry)
+        if self.on_delivery is not None:
+            self.on_delivery(self, entry)
         self.held.append(entry)
 
     def deliver_copy(self, payload: bytes, count: int, expires: float) -> bool:
         self.credit -= 1
-        self.shown.append(payload.decode())
+        self.browsed.append(payload.decode())
         return True
 
     def drained(self) -> None:
-        self.answers += 1
+        self.drains += 1
         self.credit = 0
 
     # --- Test controls
@@ -134,26 +134,26 @@ class Taker(Consumer):
     def fail(self, *bodies: str, undeliverable: bool = False) -> None:
         outcome = MODIFIED_FAILED_UNDELIVERABLE if undeliverable else MODIFIED_FAILED
         for body in bodies:
-            assert self._home.settlement.apply(self, self._pop(body), outcome)
+            assert self._host.settlement.apply(self, self._pop(body), outcome)
 
     @property
-    def _home(self) -> Home:
-        home = self.queue.host
-        assert isinstance(home, Home)
-        return home
+    def _host(self) -> FakeHost:
+        host = self.queue.host
+        assert isinstance(host, FakeHost)
+        return host
 
 
-class OneQueue:
+class QueueRig:
     """A queue and its fake host."""
 
     def __init__(self, **settings: Any) -> None:
-        self.home = Home()
-        self.queue = Queue("q", QueueSettings(**settings), self.home)
+        self.host = FakeHost()
+        self.queue = Queue("q", QueueSettings(**settings), self.host)
 
-    def taker(self, credit: int = 0, **options: Any) -> Taker:
-        taker = Taker(self.queue, credit, **options)
-        self.home.run()
-        return taker
+    def consumer(self, credit: int = 0, **options: Any) -> FakeConsumer:
+        consumer = FakeConsumer(self.queue, credit, **options)
+        self.host.run()
+        return consumer
 
     def send(self, *bodies: str, priority: int = 4, group: str = "", last: bool = False) -> None:
         for body in bodies:
@@ -163,4 +163,4 @@ class OneQueue:
                 self.queue.append(body.encode(), priority)
 
     def run(self) -> None:
-        self.home.run()
+        self.host.run()
