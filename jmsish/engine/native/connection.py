@@ -564,7 +564,7 @@ class Engine(Endpoint):
         fast = self.fast_links
         report = self.report
         inline = self.backend.inline
-        run_start, first_event = pos, len(self._events)
+        run_start, first_event = pos, 0 if inline else len(self._events)  # The current run of fast or simple transfers.
         while True:
             left = end - pos
             if left >= FAST_LAYOUT_SIZE:
@@ -593,6 +593,8 @@ class Engine(Endpoint):
                         report((DELIVERED, link, delivery))
                         pos = stop
                         continue
+            elif not left and inline:
+                return pos
             size, offset, frame_type, channel = _unpack_header(data, pos) if left >= 8 else (0, 0, 0, 0)
             regular = offset == 2 and frame_type == AMQP_FRAME and 8 <= size <= self.frames_limit
             if regular and 20 < size <= left and data[pos + 8 : pos + 11] == _TRANSFER_DESCRIPTOR:

@@ -78,6 +78,7 @@ class Handshake:
         self.hostname = hostname
         self.output: list[bytes] = []
         self.ready = False
+        self.done = False
         self.offered: tuple[str, ...] = ()
         self._events: list[Event] = []
         self._rounds = 0
@@ -97,11 +98,6 @@ class Handshake:
             self.phase = AMQP_HEADER_AWAITED
             self._write_amqp_header()
 
-    @property
-    def done(self) -> bool:
-        """Whether further input consists of AMQP frames."""
-        return self.phase == DONE
-
     def advance(self, data: bytes, pos: int) -> int:
         """Consume complete headers and frames from ``pos`` and return the new offset. Raises ProtocolError."""
         while self.phase != DONE:
@@ -118,6 +114,7 @@ class Handshake:
             if end == pos:
                 return pos
             pos = end
+        self.done = True
         return pos
 
     def take_events(self) -> list[Event]:

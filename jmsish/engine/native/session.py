@@ -530,9 +530,8 @@ class EngineSession(Endpoint):
         first, last = self.batch_first, (self.batch_next - 1) & _MASK
         self.batch_next = _NO_RANGE
         engine = self.engine
-        engine.out_size += engine.backend.write_disposition(
-            self, self.batch_is_receiver, first, last, self.batch_settled, None if state is _NO_STATE else state
-        )
+        is_receiver, settled, state = self.batch_is_receiver, self.batch_settled, None if state is _NO_STATE else state
+        engine.out_size += engine.backend.write_disposition(self, is_receiver, first, last, settled, state)
 
     def forget(self, delivery: Delivery) -> None:
         """Stop tracking an unsettled delivery without notifying the peer."""
@@ -829,7 +828,7 @@ class EngineSession(Endpoint):
         ):
             # The native layout: five fields, full-width ids and a state.
             state: DeliveryState | None
-            is_receiver, settled = bool(role), settled_code == 0x41
+            is_receiver, settled = role is True, settled_code == 0x41
             state, stop = decode_state(data, pos + 15)
         elif (match := _match_disposition(data, pos, end)) and pos + 2 + data[pos + 1] == end:
             role_code, first_id, last_id, flag = match.groups()
@@ -839,23 +838,24 @@ class EngineSession(Endpoint):
         else:
             fields, stop = read_fields(data, pos, end)
             is_receiver, first, last, settled, state, _ = check_fields(fields, DISPOSITION_FIELDS, "disposition")
+            settled = bool(settled)
         if stop != end:
             raise DecodeError("unexpected bytes after the fields of disposition", stop)
         if last is None or last == first:
             delivery = (self.outgoing if is_receiver else self.incoming).get(first)
             deliveries = [] if delivery is None else [delivery]
         else:
-            deliveries = self._deliveries_in(is_receiver, first, last, bool(settled))
+            deliveries = self._deliveries_in(is_receiver, first, last, settled)
         if not deliveries:
             return
         engine = self.engine
         if not engine.backend.inline:
-            engine.backend.on_disposition(self, deliveries, bool(settled), state)
+            engine.backend.on_disposition(self, deliveries, settled, state)
         if len(deliveries) > engine.limits.most_disposed:
-            engine.rest = PendingDisposition(self, deliveries, state, bool(settled))
+            engine.rest = PendingDisposition(self, deliveries, state, settled)
             engine.rest.report(engine.limits.most_disposed)
         else:
-            self.apply_disposition(deliveries, state, bool(settled))
+            self.apply_disposition(deliveries, state, settled)
 
     def _deliveries_in(self, is_outgoing: bool, first: int, last: int, settled: bool) -> list[Delivery]:
         """Return the unsettled deliveries in a disposition's range.
