@@ -33,7 +33,7 @@ def composite_of(frame: Frame) -> Composite:
 def spec_of(frame: Frame) -> FrameSpec:
     """Convert a decoded frame into a mutable one."""
     if frame.name not in COMPOSITES:
-        return FrameSpec(None, data=frame.octets)
+        return FrameSpec(None, data=frame.data)
     return FrameSpec(composite_of(frame), frame.channel, frame.payload)
 
 

@@ -147,7 +147,7 @@ def encode_field(value: Any, kind: Any, known: IssuedIds) -> bytes:
     if isinstance(value, Composite):
         return encode_composite(value, known)
     if isinstance(value, Raw):
-        return value.octets
+        return value.data
     if isinstance(value, Txn):
         return encode(known.txn(value))
     if isinstance(value, dict):

@@ -271,7 +271,7 @@ def corrupt(rng: Random, data: bytes) -> bytes:
         elif kind == 5:
             data = data[:pos]
         elif kind == 6:
-            data = data[:pos] + rng.choice(RAW).octets + data[pos:]
+            data = data[:pos] + rng.choice(RAW).data + data[pos:]
         else:
             data = data[:pos] + rng.choice((1, 255, 65536, 2**31, 2**32 - 1)).to_bytes(4, "big") + data[pos + 4 :]
     return data

@@ -97,8 +97,8 @@ def _skipped(reason: str) -> str:
 
 FRAME = r"(?:\[\d+\] )?(?P<frame>[a-z-]+)\((?P<fields>.*)"
 SUMMARIES: list[tuple[str, Callable[[re.Match[str]], str]]] = [
-    (r".* expected, and nothing came", lambda found: "no response"),
-    (r".* expected, and the line ended", lambda found: "closes the socket silently"),
+    (r".* expected, and nothing arrived", lambda found: "no response"),
+    (r".* expected, and the connection ended", lambda found: "closes the socket silently"),
     (r".* expected, not silence", lambda found: "keeps the socket open"),
     (r"(?:source|target) of \[\d+\] attach.* should be Ellipsis", lambda found: "refuses the attach"),
     (rf"(?P<field>\w+) of {FRAME} should be .*", lambda found: _frame(found, f" with a different `{found['field']}`")),

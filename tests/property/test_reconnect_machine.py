@@ -1,4 +1,4 @@
-"""Random work on a connection that is cut at random frames, against what the application was told."""
+"""Random work on a connection that breaks at random frames. The queues must agree with the reported results."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SENT, UNKNOWN = "sent", "unknown"
 
 
 class Reconnecting(RuleBasedStateMachine):
-    """One session sends to q; another takes from q and sends to p, in transactions; the wire breaks when it likes."""
+    """One session sends to queue q. A transacted session receives from q and sends to p."""
 
     @initialize()
     def begin(self) -> None:
@@ -32,25 +32,25 @@ class Reconnecting(RuleBasedStateMachine):
         self.producer = self.rig.producer(self.rig.session())
         self.session = self.rig.session(AcknowledgeMode.TRANSACTED)
         self.consumer = self.rig.consumer(self.session)
-        self.maker = self.rig.producer(self.session, "p")
+        self.transacted_producer = self.rig.producer(self.session, "p")
         self.sent: dict[str, str] = {}
         self.taken: list[str] = []
-        self.made: list[str] = []
-        self.done: tuple[list[str], list[str]] = ([], [])
-        self.doubts: list[tuple[list[str], list[str]]] = []
+        self.produced: list[str] = []
+        self.committed: tuple[list[str], list[str]] = ([], [])
+        self.in_doubt: list[tuple[list[str], list[str]]] = []
 
     @rule()
     def send(self) -> None:
         text = f"m{len(self.sent)}"
-        answer: Any = StepFuture()
-        if not self.producer.post(encode(text), answer):
-            self.rig.run(self.producer.send(encode(text), answer))
-        ended = self.rig.wait(answer)
-        if isinstance(ended, BaseException):
-            assert isinstance(ended, ConnectionLostError) and ended.outcome_unknown
+        future: Any = StepFuture()
+        if not self.producer.post(encode(text), future):
+            self.rig.run(self.producer.send(encode(text), future))
+        result = self.rig.wait(future)
+        if isinstance(result, BaseException):
+            assert isinstance(result, ConnectionLostError) and result.outcome_unknown
             self.sent[text] = UNKNOWN
         else:
-            assert error_for_outcome(ended) is None
+            assert error_for_outcome(result) is None
             self.sent[text] = SENT
 
     @rule()
@@ -60,29 +60,29 @@ class Reconnecting(RuleBasedStateMachine):
             self.taken.append(decode(delivery).partition("*")[0])
 
     @rule()
-    def make(self) -> None:
-        text = f"p{len(self.done[1]) + len(self.made) + 100 * len(self.doubts)}-{self.rig.moved[TO_BROKER]}"
-        if not self.maker.post(encode(text), None):
-            self.rig.run(self.maker.send(encode(text), None))
-        self.made.append(text)
+    def send_in_transaction(self) -> None:
+        text = f"p{len(self.committed[1]) + len(self.produced) + 100 * len(self.in_doubt)}-{self.rig.moved[TO_BROKER]}"
+        if not self.transacted_producer.post(encode(text), None):
+            self.rig.run(self.transacted_producer.send(encode(text), None))
+        self.produced.append(text)
 
     @rule()
     def commit(self) -> None:
-        ended = self.rig.outcome(self.session.commit())
-        if ended is None:
-            self.done[0].extend(self.taken)
-            self.done[1].extend(self.made)
-        elif isinstance(ended, TransactionInDoubtError):
-            assert (ended.sent, ended.received) == (len(self.made), len(self.taken))
-            self.doubts.append((self.taken, self.made))
+        result = self.rig.outcome(self.session.commit())
+        if result is None:
+            self.committed[0].extend(self.taken)
+            self.committed[1].extend(self.produced)
+        elif isinstance(result, TransactionInDoubtError):
+            assert (result.sent, result.received) == (len(self.produced), len(self.taken))
+            self.in_doubt.append((self.taken, self.produced))
         else:
-            assert isinstance(ended, TransactionRolledBackError), ended
-        self.taken, self.made = [], []
+            assert isinstance(result, TransactionRolledBackError), result
+        self.taken, self.produced = [], []
 
     @rule()
     def roll_back(self) -> None:
         assert self.rig.outcome(self.session.rollback()) is None
-        self.taken, self.made = [], []
+        self.taken, self.produced = [], []
 
     @rule()
     def cut(self) -> None:
@@ -90,10 +90,10 @@ class Reconnecting(RuleBasedStateMachine):
         self.rig.cut()
         self.rig.pump()
 
-    @rule(way=st.sampled_from((TO_BROKER, TO_CLIENT)), frames=st.integers(0, 12))
-    def cut_soon(self, way: str, frames: int) -> None:
+    @rule(direction=st.sampled_from((TO_BROKER, TO_CLIENT)), frames=st.integers(0, 12))
+    def cut_soon(self, direction: str, frames: int) -> None:
         self.rig.core.now += 5
-        self.rig.cut_at = (way, self.rig.moved[way] + frames)
+        self.rig.cut_at = (direction, self.rig.moved[direction] + frames)
 
     def teardown(self) -> None:
         try:
@@ -103,29 +103,29 @@ class Reconnecting(RuleBasedStateMachine):
             logging.disable(logging.NOTSET)
 
     def _check(self) -> None:
-        """Every message that was said to be sent is there once, or was taken for good; a doubt was all or nothing."""
+        """Check that each confirmed send is queued or consumed once, and that in-doubt commits were atomic."""
         rig = self.rig
         rig.cut_at = None
         rig.pump()
         assert rig.core.failure is None and not rig.core.offline
         rig.close()
-        here, there = Counter(bodies(remaining_messages(rig))), Counter(bodies(remaining_messages(rig, "p")))
-        taken, made = Counter(self.done[0]), Counter(self.done[1])
-        for doubt_taken, doubt_made in self.doubts:
-            was_done = there[doubt_made[0]] == 1 if doubt_made else here[doubt_taken[0]] == 0
-            if was_done and not (doubt_taken and taken[doubt_taken[0]]):
+        on_q, on_p = Counter(bodies(remaining_messages(rig))), Counter(bodies(remaining_messages(rig, "p")))
+        taken, produced = Counter(self.committed[0]), Counter(self.committed[1])
+        for doubt_taken, doubt_produced in self.in_doubt:
+            was_committed = on_p[doubt_produced[0]] == 1 if doubt_produced else on_q[doubt_taken[0]] == 0
+            if was_committed and not (doubt_taken and taken[doubt_taken[0]]):
                 taken.update(doubt_taken)
-                made.update(doubt_made)
-        assert there == made
+                produced.update(doubt_produced)
+        assert on_p == produced
         for text, outcome in self.sent.items():
-            count = here[text] + taken[text]
-            assert count == 1 if outcome == SENT else count <= 1, (text, outcome, here, taken)
-        assert not set(here) - set(self.sent)
+            count = on_q[text] + taken[text]
+            assert count == 1 if outcome == SENT else count <= 1, (text, outcome, on_q, taken)
+        assert not set(on_q) - set(self.sent)
 
 
 Reconnecting.TestCase.settings = settings(
     max_examples=examples(60), stateful_step_count=25, deadline=None, suppress_health_check=list(HealthCheck)
 )
 TestReconnecting = Reconnecting.TestCase
-# A busy machine takes minutes for it, and JMSISH_HYPOTHESIS=explore on any.
+# Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

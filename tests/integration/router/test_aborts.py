@@ -36,7 +36,7 @@ def raw(*urls: str, window: int = 1 << 30) -> Iterator[list[RawClient]]:
     finally:
         for each in made:
             with suppress(OSError):
-                each.line.drop()
+                each.transport.drop()
 
 
 def give_up(sender: RawClient, how: str) -> None:
@@ -44,13 +44,13 @@ def give_up(sender: RawClient, how: str) -> None:
     if how == "abort":
         sender.abort()
     elif how == "detach":
-        sender.say("detach", handle=0, closed=True)
+        sender.send_frame("detach", handle=0, closed=True)
     elif how == "end":
-        sender.say("end")
+        sender.send_frame("end")
     elif how == "close":
-        sender.say("close")
+        sender.send_frame("close")
     else:
-        sender.line.drop()
+        sender.transport.drop()
 
 
 def hear_abort(receiver: RawClient) -> None:

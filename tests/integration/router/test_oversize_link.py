@@ -66,8 +66,8 @@ def test_the_rest_of_it_is_read_over_and_what_follows_goes_through(transport: st
             number = sender.begin_message(*[bytes(4000)] * 14)
             sender.go_on(*[bytes(4000)] * 14, last=True)
             assert sender.outcome_of(number) == "rejected"
-            assert sender.expect("detach", but=("flow",)).condition == EXCEEDED
-            sender.say("detach", handle=0, closed=True)
+            assert sender.expect("detach", skip=("flow",)).condition == EXCEEDED
+            sender.send_frame("detach", handle=0, closed=True)
             sender.sender("orders", 1)
             sender.post(text("after"), handle=1)
             hear_after(receiver)

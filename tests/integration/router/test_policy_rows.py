@@ -260,8 +260,8 @@ def test_a_user_id_behind_annotations_that_fill_the_first_frames_gets_nobody_thr
         sender.go_on(to(None, "ann") + text("x"), last=True)
         sender.post(to(None, "anonymous") + text("y"))
         assert receiver.hear_message().endswith(text("y"))
-        sender.line.drop()
-        receiver.line.drop()
+        sender.transport.drop()
+        receiver.transport.drop()
 
 
 @pytest.mark.parametrize("address", ["a", "orders.1", None])

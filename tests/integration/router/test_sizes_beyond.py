@@ -37,10 +37,10 @@ def expect_forced(sender: RawClient, number: int, *, taken_back: bool = False) -
     One that was taken back in the same moment is settled by that.
     """
     if not taken_back:
-        settled = sender.expect("disposition", but=("flow",), first=number, settled=True)
+        settled = sender.expect("disposition", skip=("flow",), first=number, settled=True)
         assert settled.fields["state"].name == "rejected"
-    assert sender.expect("detach", but=("flow", "disposition"), closed=True).condition == EXCEEDED
-    closed = sender.expect("close", but=("flow", "end"))
+    assert sender.expect("detach", skip=("flow", "disposition"), closed=True).condition == EXCEEDED
+    closed = sender.expect("close", skip=("flow", "end"))
     assert (closed.condition, closed.description) == ("amqp:connection:forced", "Message size exceeded")
 
 

@@ -28,7 +28,7 @@ from jmsish import EmbeddedBroker
 from jmsish.broker import Broker
 from jmsish.drivers.server import connection as outlet
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, composite, read, write
-from tests.support.protocol.raw import MemoryLine, RawPeer, SocketLine
+from tests.support.protocol.raw import MemoryTransport, RawPeer, SocketTransport
 
 transport, mode, frame, limit, gigabyte = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:])
 
@@ -42,9 +42,9 @@ broker = EmbeddedBroker(config=config)
 with broker:
     listener = broker.listen()
     if transport == "tcp":
-        line = SocketLine(listener.host, listener.port)
+        line = SocketTransport(listener.host, listener.port)
     else:
-        line = MemoryLine(Broker("b", config, clock=lambda: 1_700_000_000.0))
+        line = MemoryTransport(Broker("b", config, clock=lambda: 1_700_000_000.0))
     peer = RawPeer(line)
     peer.send(
         AMQP_HEADER, write("open", container_id="c"),

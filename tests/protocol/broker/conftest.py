@@ -36,7 +36,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[BrokerUnderTest]:
             listener = stack.enter_context(EmbeddedBroker()).listen()
             server = socket_broker(queue, f"{listener.host}:{listener.port}")
         else:
-            server = memory_broker(queue, octet_by_octet=request.param == "bytewise")
+            server = memory_broker(queue, bytewise=request.param == "bytewise")
         yield server
         server.disconnect_all()
 
@@ -48,7 +48,7 @@ def configured(request: pytest.FixtureRequest) -> Callable[[dict[str, Any]], Bro
     def create(config: dict[str, Any]) -> BrokerUnderTest:
         if EXTERNAL_TARGET:
             pytest.skip("bundled broker only: needs a custom configuration")
-        return memory_broker("q", octet_by_octet=request.param == "bytewise", config=config)
+        return memory_broker("q", bytewise=request.param == "bytewise", config=config)
 
     return create
 

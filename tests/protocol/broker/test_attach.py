@@ -13,7 +13,7 @@ MODIFIED_FAILED = composite("modified", delivery_failed=True)
 
 
 def test_attach_without_mandatory_fields_is_refused(client: Client) -> None:
-    client.say("attach", client.channel)
+    client.send_frame("attach", client.channel)
     client.expect_refusal("amqp:decode-error", "amqp:invalid-field")
 
 
@@ -34,7 +34,7 @@ def test_receiver_attaches(client: Client, server: BrokerUnderTest) -> None:
 def test_nothing_is_delivered_without_credit(client: Client, server: BrokerUnderTest) -> None:
     server.put("m")
     client.receiver(server.queue)
-    client.quiet()
+    client.expect_silence()
     client.close()
 
 
@@ -49,7 +49,7 @@ def test_sender_without_a_target_is_refused(client: Client) -> None:
     client.attach_sender("q", target=None)
     client.expect("attach", role=RECEIVER, target=None)
     client.expect("detach", closed=True, error=error("amqp:invalid-field"))
-    client.say("detach", client.channel, handle=0, closed=True)
+    client.send_frame("detach", client.channel, handle=0, closed=True)
     client.flow(0, link_credit=1)
     client.expect("end", error=error("amqp:session:unattached-handle"))
 
@@ -58,7 +58,7 @@ def test_receiver_without_a_source_is_refused(client: Client) -> None:
     client.attach_receiver("q", source=None)
     client.expect("attach", role=SENDER, source=None)
     client.expect("detach", closed=True, error=error("amqp:invalid-field", "amqp:not-found"))
-    client.say("detach", client.channel, handle=0, closed=True)
+    client.send_frame("detach", client.channel, handle=0, closed=True)
     client.flow(0, link_credit=1)
     client.expect("end", error=error("amqp:session:unattached-handle"))
 
@@ -86,7 +86,7 @@ def test_detach_echoes_the_closed_flag(client: Client, server: BrokerUnderTest, 
 
 
 def test_detach_of_unknown_handle_ends_the_session(client: Client) -> None:
-    client.say("detach", client.channel, handle=4, closed=True)
+    client.send_frame("detach", client.channel, handle=4, closed=True)
     client.expect("end", error=error("amqp:session:unattached-handle"))
 
 
@@ -107,7 +107,7 @@ def test_link_is_stolen_within_a_session(client: Client, server: BrokerUnderTest
     client.expect("detach", handle=..., error=error("amqp:link:stolen"))
     client.expect("attach")
     client.expect("flow")
-    client.say("detach", client.channel, handle=0, closed=True)
+    client.send_frame("detach", client.channel, handle=0, closed=True)
     client.transfer("m", 1)
     client.expect("disposition", state="accepted")
     client.close()

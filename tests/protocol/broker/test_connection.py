@@ -16,7 +16,7 @@ from tests.support.protocol.steps import BrokerUnderTest, Client
 def test_protocol_header_is_echoed(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.send(AMQP_HEADER)
-    peer.expect("header", octets=AMQP_HEADER)
+    peer.expect("header", data=AMQP_HEADER)
     peer.drop()
 
 
@@ -25,8 +25,8 @@ def test_unsupported_header_gets_a_header_and_disconnect(server: BrokerUnderTest
     peer = server.peer()
     peer.send(header)
     response = peer.expect("header")
-    assert response.octets in (AMQP_HEADER, SASL_HEADER)
-    peer.expect_end()
+    assert response.data in (AMQP_HEADER, SASL_HEADER)
+    peer.expect_eof()
 
 
 @pytest.mark.tcp
@@ -42,15 +42,15 @@ def test_minimal_open_is_accepted(server: BrokerUnderTest) -> None:
 def test_broker_disconnects_after_the_close_handshake(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open()
-    peer.say("close")
+    peer.send_frame("close")
     peer.expect("close", error=None)
-    peer.expect_end()
+    peer.expect_eof()
 
 
 def test_close_does_not_echo_the_error(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open()
-    peer.say("close", error=composite("error", condition="amqp:internal-error", description="mine"))
+    peer.send_frame("close", error=composite("error", condition="amqp:internal-error", description="mine"))
     peer.expect("close", error=None)
 
 
@@ -58,7 +58,7 @@ def test_open_without_container_id_is_refused(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.send(AMQP_HEADER, write("open"))
     peer.expect("header")
-    peer.expect("close", but=("open",), error=error("amqp:decode-error", "amqp:invalid-field"))
+    peer.expect("close", skip=("open",), error=error("amqp:decode-error", "amqp:invalid-field"))
 
 
 @pytest.mark.tcp
@@ -66,13 +66,13 @@ def test_open_on_nonzero_channel_is_refused(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.send(AMQP_HEADER, write("open", 1, container_id="c"))
     peer.expect("header")
-    peer.expect("close", but=("open",), error=error("amqp:connection:framing-error"))
+    peer.expect("close", skip=("open",), error=error("amqp:connection:framing-error"))
 
 
 def test_second_open_is_refused(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open()
-    peer.say("open", container_id="again")
+    peer.send_frame("open", container_id="again")
     peer.expect("close", error=error())
 
 
@@ -82,7 +82,7 @@ def test_max_frame_size_below_512_is_refused(server: BrokerUnderTest, size: int)
     peer = server.peer()
     peer.send(AMQP_HEADER, write("open", container_id="c", max_frame_size=size))
     peer.expect("header")
-    peer.expect("close", but=("open",), error=error("amqp:connection:framing-error"))
+    peer.expect("close", skip=("open",), error=error("amqp:connection:framing-error"))
 
 
 def test_max_frame_size_of_512_is_respected(server: BrokerUnderTest) -> None:
@@ -91,8 +91,8 @@ def test_max_frame_size_of_512_is_respected(server: BrokerUnderTest) -> None:
     client.receiver(server.queue, credit=1)
     encoded, more = b"", True
     while more:
-        frame = client.expect("transfer", but=("flow",))
-        assert len(frame.octets) <= 512
+        frame = client.expect("transfer", skip=("flow",))
+        assert len(frame.data) <= 512
         encoded, more = encoded + frame.payload, bool(frame.more)
     assert encoded.endswith(b"x" * 2000)
 
@@ -105,18 +105,18 @@ def test_oversized_frame_closes_the_connection(server: BrokerUnderTest) -> None:
     client.expect("close", error=error("amqp:connection:framing-error"))
 
 
-@pytest.mark.parametrize("octets", [b"\x00\x00\x00\x07\x02\x00\x00\x00", b"\x00\x00\x00\x08\x01\x00\x00\x00"], ids=repr)
-def test_malformed_frame_header_closes_the_connection(server: BrokerUnderTest, octets: bytes) -> None:
+@pytest.mark.parametrize("data", [b"\x00\x00\x00\x07\x02\x00\x00\x00", b"\x00\x00\x00\x08\x01\x00\x00\x00"], ids=repr)
+def test_malformed_frame_header_closes_the_connection(server: BrokerUnderTest, data: bytes) -> None:
     client = server.peer()
     client.open()
-    client.send(octets)
+    client.send(data)
     client.expect("close", error=error("amqp:connection:framing-error"))
 
 
 def test_invalid_performative_closes_the_connection(server: BrokerUnderTest) -> None:
     client = server.peer()
     client.open()
-    client.send(wrap(composite("accepted").octets))
+    client.send(wrap(composite("accepted").data))
     client.expect("close", error=error("amqp:decode-error", "amqp:connection:framing-error", "amqp:not-allowed"))
 
 
@@ -130,16 +130,16 @@ def test_empty_frames_are_ignored(server: BrokerUnderTest) -> None:
 def test_extended_header_is_skipped(server: BrokerUnderTest) -> None:
     client = server.peer()
     client.open()
-    client.send(wrap(composite("close").octets, offset=4))
+    client.send(wrap(composite("close").data, offset=4))
     client.expect("close", error=None)
 
 
 def test_heartbeats_are_sent_on_request(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open(idle_time_out=1000)
-    peer.line.advance(0)
-    peer.line.advance(0.9)
-    frame = peer.hear()
+    peer.transport.advance(0)
+    peer.transport.advance(0.9)
+    frame = peer.read_frame()
     assert frame is not None and frame.name == "empty"
     peer.close()
 
@@ -150,11 +150,11 @@ def test_short_idle_timeout_is_supported(server: BrokerUnderTest, milliseconds: 
     server.require_bundled("needs a controllable clock")
     peer = server.peer()
     peer.open(idle_time_out=milliseconds)
-    peer.line.advance(0)
+    peer.transport.advance(0)
     for _ in range(3):
-        peer.quiet()
-        peer.line.advance(milliseconds / 2000)
-        frame = peer.hear()
+        peer.expect_silence()
+        peer.transport.advance(milliseconds / 2000)
+        frame = peer.read_frame()
         assert frame is not None and frame.name == "empty"
     peer.close()
 
@@ -164,10 +164,10 @@ def test_idle_peer_is_disconnected(server: BrokerUnderTest) -> None:
     peer = server.peer()
     timeout = peer.open().idle_time_out
     assert timeout
-    peer.line.advance(0)
-    peer.line.advance(timeout / 1000 * 2 + 1)
+    peer.transport.advance(0)
+    peer.transport.advance(timeout / 1000 * 2 + 1)
     peer.expect("close", error=error("amqp:resource-limit-exceeded", "amqp:connection:forced"))
-    peer.expect_end()
+    peer.expect_eof()
 
 
 def test_heartbeats_keep_the_connection_open(server: BrokerUnderTest) -> None:
@@ -175,7 +175,7 @@ def test_heartbeats_keep_the_connection_open(server: BrokerUnderTest) -> None:
     peer = server.peer()
     timeout = peer.open().idle_time_out
     for _ in range(5):
-        peer.line.advance(timeout / 1000 * 0.8)
+        peer.transport.advance(timeout / 1000 * 0.8)
         peer.send(wrap(b""))
     peer.close()
 
@@ -186,17 +186,17 @@ def test_open_handshake_times_out(server: BrokerUnderTest, sent: bytes) -> None:
     server.require_bundled("needs a controllable clock")
     peer = server.peer()
     peer.send(sent[:4])
-    peer.line.advance(9.9)
+    peer.transport.advance(9.9)
     peer.send(sent[4:])
     if sent:
         peer.expect("header")
     if sent == SASL_HEADER:
         peer.expect("sasl-mechanisms")
-    peer.quiet()
-    peer.line.advance(0.2)
-    while (frame := peer.hear()) is not None:
+    peer.expect_silence()
+    peer.transport.advance(0.2)
+    while (frame := peer.read_frame()) is not None:
         assert frame.name in ("header", "open", "close")
-    assert peer.over
+    assert peer.eof
 
 
 def test_any_hostname_is_accepted(server: BrokerUnderTest) -> None:
@@ -275,7 +275,7 @@ def test_session_begins_and_ends(server: BrokerUnderTest) -> None:
     peer.open()
     begun = peer.begin(channel=37, incoming_window=0, outgoing_window=0)
     assert None not in (begun.next_outgoing_id, begun.incoming_window, begun.outgoing_window)
-    peer.say("end", 37)
+    peer.send_frame("end", 37)
     peer.expect("end", error=None)
     peer.close()
 
@@ -283,7 +283,7 @@ def test_session_begins_and_ends(server: BrokerUnderTest) -> None:
 def test_begin_without_mandatory_fields_is_refused(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open()
-    peer.say("begin", 1)
+    peer.send_frame("begin", 1)
     peer.expect_refusal("amqp:decode-error", "amqp:invalid-field")
 
 
@@ -292,7 +292,7 @@ def test_begin_above_channel_max_closes_the_connection(server: BrokerUnderTest) 
     limit = peer.open().channel_max
     if limit in (None, 65535):
         server.require(False, "channel-max")
-    peer.say("begin", limit + 1, next_outgoing_id=0, incoming_window=0, outgoing_window=0)
+    peer.send_frame("begin", limit + 1, next_outgoing_id=0, incoming_window=0, outgoing_window=0)
     peer.expect("close", error=error("amqp:connection:framing-error"))
 
 
@@ -306,20 +306,20 @@ def test_begin_on_the_highest_channel_is_accepted(server: BrokerUnderTest) -> No
 def test_begin_with_unknown_remote_channel_is_refused(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open()
-    peer.say("begin", 1, remote_channel=UShort(5), next_outgoing_id=0, incoming_window=0, outgoing_window=0)
+    peer.send_frame("begin", 1, remote_channel=UShort(5), next_outgoing_id=0, incoming_window=0, outgoing_window=0)
     peer.expect_refusal()
 
 
 def test_frame_on_an_unused_channel_closes_the_connection(server: BrokerUnderTest) -> None:
     peer = server.peer()
     peer.open()
-    peer.say("flow", 3, incoming_window=1, next_outgoing_id=0, outgoing_window=1)
+    peer.send_frame("flow", 3, incoming_window=1, next_outgoing_id=0, outgoing_window=1)
     peer.expect("close", error=error())
 
 
 def test_ending_a_session_frees_its_links(client: Client, server: BrokerUnderTest) -> None:
     client.sender(server.queue)
-    client.say("end", client.channel)
+    client.send_frame("end", client.channel)
     client.expect("end", error=None)
     client.begin()
     client.sender(server.queue)
@@ -328,7 +328,7 @@ def test_ending_a_session_frees_its_links(client: Client, server: BrokerUnderTes
 
 def test_channels_can_be_reused(client: Client) -> None:
     for _ in range(3):
-        client.say("end", client.channel)
+        client.send_frame("end", client.channel)
         client.expect("end", error=None)
         client.begin(client.channel)
     client.close()

@@ -60,7 +60,7 @@ def publish(server: BrokerUnderTest, address: str, *payloads: bytes) -> None:
     client.sender(address)
     for payload in payloads:
         number = client.transfer(payload)
-        client.expect("disposition", but=("flow",), role=RECEIVER, first=number, settled=True)
+        client.expect("disposition", skip=("flow",), role=RECEIVER, first=number, settled=True)
     client.close()
 
 
@@ -194,7 +194,7 @@ def test_dynamic_exchange_is_deleted_with_its_link(client: Client, server: Broke
     other = server.client()
     listen(other, created.address)
     client.transfer(keyed("m1"))
-    client.expect("disposition", but=("flow",), state="accepted")
+    client.expect("disposition", skip=("flow",), state="accepted")
     assert body_of(other.take().payload) == "m1"
     client.detach()
     other.expect("detach", closed=True, error=error("amqp:resource-deleted"))
@@ -235,7 +235,7 @@ def unroutable_sender(
 def test_link_capability_decides_unroutable_outcome(client: Client, capability: str, state: str) -> None:
     unroutable_sender(client, capability=capability)
     client.transfer(keyed("m1", "the.key"))
-    disposition = client.expect("disposition", but=("flow",), role=RECEIVER, settled=True, state=state)
+    disposition = client.expect("disposition", skip=("flow",), role=RECEIVER, settled=True, state=state)
     if state == "rejected":
         assert like("rejected", error=error("amqp:not-found", description=lambda text: "the.key" in text))(
             disposition.state
@@ -248,7 +248,7 @@ def test_unroutable_message_detaches_if_it_cannot_be_rejected(
 ) -> None:
     unroutable_sender(client, outcomes=outcomes)
     client.transfer(keyed("m1", "the.key"), settled=settled)
-    client.expect("detach", but=("flow",), closed=True, error=error("amqp:not-found"))
+    client.expect("detach", skip=("flow",), closed=True, error=error("amqp:not-found"))
 
 
 def test_presettled_unroutable_message_fails_the_commit(client: Client) -> None:

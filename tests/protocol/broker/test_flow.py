@@ -12,7 +12,7 @@ from tests.support.protocol.steps import BrokerUnderTest, Client, body_of, messa
 
 
 def test_flow_without_mandatory_fields_is_refused(client: Client) -> None:
-    client.say("flow", client.channel)
+    client.send_frame("flow", client.channel)
     client.expect_refusal("amqp:decode-error", "amqp:invalid-field")
 
 
@@ -45,7 +45,7 @@ def test_stale_outgoing_id_in_session_flow_ends_the_session(client: Client, serv
     client.sender(server.queue)
     client.transfer("m")
     client.flow(next_outgoing_id=0)
-    client.expect("end", but=("disposition", "flow"), error=error("amqp:session:window-violation"))
+    client.expect("end", skip=("disposition", "flow"), error=error("amqp:session:window-violation"))
 
 
 def test_stale_outgoing_id_in_link_flow_is_tolerated(client: Client, server: BrokerUnderTest) -> None:
@@ -70,7 +70,7 @@ def test_one_credit_delivers_one_message(client: Client, server: BrokerUnderTest
 
 def test_credit_applies_to_later_messages(client: Client, server: BrokerUnderTest) -> None:
     client.receiver(server.queue, credit=1)
-    client.quiet()
+    client.expect_silence()
     server.put("m")
     assert body_of(client.take().payload) == "m"
 
@@ -120,10 +120,10 @@ def test_credit_is_relative_to_the_delivery_count(client: Client, server: Broker
     server.put("m1", "m2", "m3")
     client.receiver(server.queue, credit=1)
     assert body_of(client.take().payload) == "m1"
-    client.quiet()
+    client.expect_silence()
     client.flow(0, link_credit=1, delivery_count=1)
     assert body_of(client.take().payload) == "m2"
-    client.quiet()
+    client.expect_silence()
     client.dispose(0, 1)
     client.close()
     assert server.take() == ["m3"]
@@ -136,7 +136,7 @@ def test_stale_delivery_count_grants_no_extra_credit(client: Client, server: Bro
     client.take()
     client.flow(0, link_credit=2, delivery_count=0)
     assert body_of(client.take().payload) == "m2"
-    client.quiet()
+    client.expect_silence()
 
 
 def test_revoking_credit_stops_the_link_and_is_echoed(client: Client, server: BrokerUnderTest) -> None:
@@ -148,7 +148,7 @@ def test_revoking_credit_stops_the_link_and_is_echoed(client: Client, server: Br
     client.flow(0, link_credit=0, delivery_count=2, echo=True)
     client.expect("flow", handle=attached.handle, link_credit=0)
     server.put("m3")
-    client.quiet()
+    client.expect_silence()
     client.dispose(1)
     client.close()
     assert server.take() == ["m3"]
@@ -159,7 +159,7 @@ def test_closed_session_window_blocks_transfers(client: Client, server: BrokerUn
     client.receiver(server.queue)
     client.flow(0, link_credit=2, delivery_count=0, incoming_window=1)
     assert body_of(client.take().payload) == "m1"
-    client.quiet()
+    client.expect_silence()
     client.flow(incoming_window=1)
     assert body_of(client.take().payload) == "m2"
 
@@ -179,13 +179,13 @@ def test_exceeding_the_incoming_window_ends_the_session(server: BrokerUnderTest,
     """All frames go in one write, so the broker cannot reopen the window in between."""
     server.require_bundled("depends on when the window is reopened")
     client = server.client()
-    client.say("end", 1)
+    client.send_frame("end", 1)
     client.expect("end")
     window = client.begin().incoming_window
     client.sender(server.queue)
     data = b"".join(_frame(client, number) for number in range(window + frames))
-    client.line.write(data)
-    response = client.expect("end", "flow", but=("disposition",))
+    client.transport.write(data)
+    response = client.expect("end", "flow", skip=("disposition",))
     if response.name == "flow":
         return  # With byte-by-byte input, the broker reopens the window in time.
     assert response.condition == "amqp:session:window-violation"

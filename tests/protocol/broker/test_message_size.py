@@ -44,12 +44,12 @@ def send_split(client: Client, payload: bytes, size: int, *, unfinished: bool = 
 def expect_refusal(client: Client, mode: str, *, number: int = 0, settled: bool = False, handle: int = 0) -> None:
     """Expect a rejection, a detach and, in connection mode, a close, in that order."""
     if not settled:
-        client.expect("disposition", but=("flow",), role=RECEIVER, first=number, settled=True, state=REJECTED)
-    client.expect("detach", but=("flow",), handle=handle, closed=True, error=EXCEEDED)
+        client.expect("disposition", skip=("flow",), role=RECEIVER, first=number, settled=True, state=REJECTED)
+    client.expect("detach", skip=("flow",), handle=handle, closed=True, error=EXCEEDED)
     if mode == "connection":
         client.expect("close", error=FORCED)
-        client.say("close")
-        client.expect_end()
+        client.send_frame("close")
+        client.expect_eof()
 
 
 # --- Order of the responses
@@ -66,7 +66,7 @@ def test_oversize_is_rejected_then_detached_then_closed(
     assert client.sender(server.queue).max_message_size == LIMIT
     send_split(client, sized(LIMIT), frame, settled=settled)
     if not settled:
-        client.expect("disposition", but=("flow",), first=0, state="accepted")
+        client.expect("disposition", skip=("flow",), first=0, state="accepted")
     send_split(client, sized(LIMIT + 1), frame, settled=settled)
     expect_refusal(client, mode, number=1, settled=settled)
     assert len(server.take()) == 1
@@ -95,14 +95,14 @@ def test_rejection_does_not_wait_for_the_last_frame(configured: Configured) -> N
     client = limited(configured).client()
     client.sender("q")
     send_split(client, bytes(LIMIT), 100, unfinished=True)
-    client.quiet()
+    client.expect_silence()
     send_continuation(client, 1)
     expect_refusal(client, "connection")
 
 
 def send_continuation(client: Client, size: int, **fields: Any) -> None:
     """Send another transfer of the current delivery."""
-    client.say("transfer", client.channel, bytes(size), **{"handle": 0, "more": True, **fields})
+    client.send_frame("transfer", client.channel, bytes(size), **{"handle": 0, "more": True, **fields})
 
 
 def test_frames_after_the_close_are_discarded(configured: Configured) -> None:
@@ -110,15 +110,15 @@ def test_frames_after_the_close_are_discarded(configured: Configured) -> None:
     client = server.client()
     client.sender(server.queue)
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True)
-    client.expect("disposition", but=("flow",), state=REJECTED)
+    client.expect("disposition", skip=("flow",), state=REJECTED)
     client.expect("detach", error=EXCEEDED)
     client.expect("close", error=FORCED)
     send_continuation(client, 100_000)
     client.transfer("m", handle=0)
-    client.say("begin", 9, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
-    client.say("end", client.channel)
-    client.say("close")
-    client.expect_end()
+    client.send_frame("begin", 9, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
+    client.send_frame("end", client.channel)
+    client.send_frame("close")
+    client.expect_eof()
     assert server.take() == []
 
 
@@ -126,14 +126,14 @@ def test_peer_has_one_second_to_close(configured: Configured) -> None:
     client = limited(configured).client()
     client.sender("q")
     client.transfer(sized(LIMIT + 1))
-    client.expect("disposition", but=("flow",), state=REJECTED)
+    client.expect("disposition", skip=("flow",), state=REJECTED)
     client.expect("detach", error=EXCEEDED)
     client.expect("close", error=FORCED)
-    client.line.advance(0)
-    client.line.advance(0.9)
-    client.quiet()
-    client.line.advance(0.2)
-    client.expect_end()
+    client.transport.advance(0)
+    client.transport.advance(0.9)
+    client.expect_silence()
+    client.transport.advance(0.2)
+    client.expect_eof()
 
 
 # --- Aborts
@@ -145,8 +145,8 @@ def test_abort_below_the_limit_is_ignored(configured: Configured, mode: str) -> 
     client = server.client()
     client.sender(server.queue)
     send_split(client, bytes(LIMIT), 300, unfinished=True)
-    client.say("transfer", client.channel, handle=0, aborted=True)
-    client.quiet()
+    client.send_frame("transfer", client.channel, handle=0, aborted=True)
+    client.expect_silence()
     client.transfer("next")
     client.expect("disposition", first=1, state="accepted")
     client.close()
@@ -163,10 +163,10 @@ def test_abort_above_the_limit_is_still_oversize(configured: Configured, mode: s
     client.send(write("transfer", 1, bytes(LIMIT + 1), handle=0, more=True, **first),
                 write("transfer", 1, handle=0, aborted=True))  # fmt: skip
     if mode == "link":
-        client.expect("detach", but=("flow",), handle=0, closed=True, error=EXCEEDED)
-        client.quiet()
+        client.expect("detach", skip=("flow",), handle=0, closed=True, error=EXCEEDED)
+        client.expect_silence()
     else:
-        response = client.expect("disposition", "detach", but=("flow",))
+        response = client.expect("disposition", "detach", skip=("flow",))
         if response.name == "disposition":
             client.expect("detach", error=EXCEEDED)
         client.expect("close", error=FORCED)
@@ -184,7 +184,7 @@ def test_oversize_is_reported_if_the_peer_leaves_at_once(configured: Configured,
         write("transfer", 1, bytes(LIMIT + 1), handle=0, delivery_id=0, delivery_tag=b"t"),
         write(ending, 0 if ending == "close" else 1, **fields),
     )
-    client.expect("close", but=("flow", "disposition", "detach", "end"), error=FORCED)
+    client.expect("close", skip=("flow", "disposition", "detach", "end"), error=FORCED)
     assert server.broker is not None and server.broker.denials.max_message_size_denied == 1
 
 
@@ -198,19 +198,19 @@ def test_window_stays_open_while_discarding(configured: Configured) -> None:
     client.sender(server.queue)
     client.sender("other", 1, name="second")
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True)
-    client.quiet()
+    client.expect_silence()
     for _ in range(30):
         client.send(*[write("transfer", 1, bytes(10), handle=0, more=True)] * 100)
-        while (flow := client.hear()) is not None:
+        while (flow := client.read_frame()) is not None:
             assert flow.name == "flow" and flow.incoming_window > 1000
     client.transfer("beside", 1)
-    client.expect("disposition", but=("flow",), first=1, state="accepted")
+    client.expect("disposition", skip=("flow",), first=1, state="accepted")
     send_continuation(client, 1, more=False)
-    client.expect("disposition", but=("flow",), first=0, settled=True, state=REJECTED)
+    client.expect("disposition", skip=("flow",), first=0, settled=True, state=REJECTED)
     client.expect("detach", handle=0, closed=True, error=EXCEEDED)
-    client.say("detach", 1, handle=0, closed=True)
+    client.send_frame("detach", 1, handle=0, closed=True)
     client.transfer("on", 1)
-    client.expect("disposition", but=("flow",), state="accepted")
+    client.expect("disposition", skip=("flow",), state="accepted")
     client.close()
     assert server.take() == [] and server.take("other") == ["beside", "on"]
 
@@ -221,22 +221,22 @@ def test_endless_delivery_is_rejected_after_ten_seconds(configured: Configured) 
     client.sender(server.queue)
     client.sender("other", 1, name="second")
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True)
-    client.line.advance(0)
-    client.line.advance(9.9)
-    client.quiet()
-    client.line.advance(0.2)
+    client.transport.advance(0)
+    client.transport.advance(9.9)
+    client.expect_silence()
+    client.transport.advance(0.2)
     client.expect("disposition", first=0, settled=True, state=REJECTED)
     client.expect("detach", handle=0, closed=True, error=EXCEEDED)
     for _ in range(30):
         client.send(*[write("transfer", 1, bytes(10), handle=0, more=True)] * 100)
-        while (flow := client.hear()) is not None:
+        while (flow := client.read_frame()) is not None:
             assert flow.name == "flow" and flow.incoming_window > 1000
     client.transfer("beside", 1)
-    client.expect("disposition", but=("flow",), first=1, state="accepted")
-    client.say("detach", 1, handle=0, closed=True)
+    client.expect("disposition", skip=("flow",), first=1, state="accepted")
+    client.send_frame("detach", 1, handle=0, closed=True)
     client.sender(server.queue)
     client.transfer("again")
-    client.expect("disposition", but=("flow",), state="accepted")
+    client.expect("disposition", skip=("flow",), state="accepted")
     client.close()
 
 
@@ -246,11 +246,11 @@ def test_no_rejection_if_the_link_ends_while_discarding(configured: Configured, 
     client = server.client()
     client.sender(server.queue)
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True)
-    client.say(ending, 1, **({"handle": 0, "closed": True} if ending == "detach" else {}))
-    client.expect(ending, but=("flow",), error=None)
-    client.line.advance(0)
-    client.line.advance(20)
-    client.quiet()
+    client.send_frame(ending, 1, **({"handle": 0, "closed": True} if ending == "detach" else {}))
+    client.expect(ending, skip=("flow",), error=None)
+    client.transport.advance(0)
+    client.transport.advance(20)
+    client.expect_silence()
 
 
 @pytest.mark.parametrize("answered", [False, True])
@@ -260,21 +260,21 @@ def test_discarding_over_64_mib_closes_the_connection(answered: bool) -> None:
     client.sender(server.queue)
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True)
     if answered:
-        client.line.advance(0)
-        client.line.advance(11)
-        client.expect("disposition", but=("flow",), first=0, state=REJECTED)
+        client.transport.advance(0)
+        client.transport.advance(11)
+        client.expect("disposition", skip=("flow",), first=0, state=REJECTED)
         client.expect("detach", error=EXCEEDED)
     frame = write("transfer", 1, bytes(100_000), handle=0, more=True)
     for _ in range((64 << 20) // 100_000):
-        client.line.write(frame)
-    while (flow := client.hear()) is not None:
+        client.transport.write(frame)
+    while (flow := client.read_frame()) is not None:
         assert flow.name == "flow", flow
-    client.line.write(frame)
-    client.line.write(frame)
+    client.transport.write(frame)
+    client.transport.write(frame)
     if answered:
-        client.expect("close", but=("flow",), error=error("amqp:resource-limit-exceeded"))
+        client.expect("close", skip=("flow",), error=error("amqp:resource-limit-exceeded"))
     else:
-        client.expect("disposition", but=("flow",), first=0, state=REJECTED)
+        client.expect("disposition", skip=("flow",), first=0, state=REJECTED)
         client.expect("detach", error=EXCEEDED)
         client.expect("close", error=FORCED)
 
@@ -306,7 +306,7 @@ def test_limit_applies_to_transfers_pipelined_with_the_open(configured: Configur
     client.expect("open")
     client.expect("begin")
     assert client.expect("attach").max_message_size == LIMIT
-    client.expect("disposition", but=("flow",), first=0, state="accepted")
+    client.expect("disposition", skip=("flow",), first=0, state="accepted")
     expect_refusal(client, mode, number=1)
     assert len(server.take()) == 1
 
@@ -323,10 +323,10 @@ def test_discharge_while_discarding_is_an_error(configured: Configured) -> None:
     client.sender(server.queue, 1)
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True, handle=1, state=in_transaction(txn))
     client.transfer(control(composite("discharge", txn_id=txn)))
-    client.expect("detach", but=("flow",), handle=0, error=error("amqp:transaction:rollback"))
-    client.say("detach", 1, handle=0, closed=True)
+    client.expect("detach", skip=("flow",), handle=0, error=error("amqp:transaction:rollback"))
+    client.send_frame("detach", 1, handle=0, closed=True)
     send_continuation(client, 1, handle=1, more=False)
-    client.expect("disposition", but=("flow",), first=1, state=REJECTED)
+    client.expect("disposition", skip=("flow",), first=1, state=REJECTED)
     client.expect("detach", handle=1, error=EXCEEDED)
 
 
@@ -337,11 +337,11 @@ def test_commit_succeeds_after_the_rejection(configured: Configured) -> None:
     txn = client.declare()
     client.sender(server.queue, 1)
     client.transfer("good", 1, state=in_transaction(txn))
-    client.expect("disposition", but=("flow",), first=1, state="transactional-state")
+    client.expect("disposition", skip=("flow",), first=1, state="transactional-state")
     send_split(client, bytes(LIMIT + 1), 500, unfinished=True, handle=1, state=in_transaction(txn))
-    client.line.advance(0)
-    client.line.advance(11)
-    client.expect("disposition", but=("flow",), first=2, state=like("transactional-state", outcome=REJECTED))
+    client.transport.advance(0)
+    client.transport.advance(11)
+    client.expect("disposition", skip=("flow",), first=2, state=like("transactional-state", outcome=REJECTED))
     client.expect("detach", handle=1, error=EXCEEDED)
     client.commit(txn)
     client.close()

@@ -20,16 +20,16 @@ def split_message(body: str, parts: int) -> list[bytes]:
 
 
 def send_part(client: Client, payload: bytes, handle: int = 0, **fields: Any) -> None:
-    client.say("transfer", client.channel, payload, handle=handle, **fields)
+    client.send_frame("transfer", client.channel, payload, handle=handle, **fields)
 
 
 def test_two_frames_form_one_delivery(client: Client, server: BrokerUnderTest) -> None:
     first, second = split_message("two pieces", 2)
     client.sender(server.queue)
     send_part(client, first, delivery_id=0, delivery_tag=b"t", more=True)
-    client.quiet()
+    client.expect_silence()
     send_part(client, second, delivery_id=0, delivery_tag=b"t", more=False)
-    client.expect("disposition", but=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
     client.close()
     assert server.take() == ["two pieces"]
 
@@ -39,7 +39,7 @@ def test_later_frames_may_be_empty(client: Client, server: BrokerUnderTest) -> N
     send_part(client, message("m"), delivery_id=0, delivery_tag=b"t", more=True)
     send_part(client, b"", delivery_id=0, delivery_tag=b"t", more=True)
     send_part(client, b"", delivery_id=0, delivery_tag=b"t", more=False)
-    client.expect("disposition", but=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
     client.close()
     assert server.take() == ["m"]
 
@@ -48,7 +48,7 @@ def test_first_frame_may_be_empty(client: Client, server: BrokerUnderTest) -> No
     client.sender(server.queue)
     send_part(client, b"", delivery_id=0, delivery_tag=b"t", more=True)
     send_part(client, message("m"))
-    client.expect("disposition", but=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
     client.close()
     assert server.take() == ["m"]
 
@@ -61,7 +61,7 @@ def test_later_frames_may_omit_id_and_tag(client: Client, server: BrokerUnderTes
     send_part(client, parts[1], delivery_id=0, more=True)
     send_part(client, parts[2], delivery_tag=b"t", more=True)
     send_part(client, parts[3])
-    client.expect("disposition", but=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
     client.close()
     assert server.take() == ["four pieces of a message"]
 
@@ -72,7 +72,7 @@ def test_aborted_delivery_is_discarded(client: Client, server: BrokerUnderTest, 
     send_part(client, split_message("never", 2)[0], delivery_id=0, delivery_tag=b"t", more=True, settled=True)
     send_part(client, b"", aborted=True, more=more)
     send_part(client, message("after"), delivery_id=1, delivery_tag=b"u")
-    client.expect("disposition", but=("flow",), first=1, last=one_of(None, 1), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=1, last=one_of(None, 1), **ACCEPTANCE)
     client.close()
     assert server.take() == ["after"]
 
@@ -114,9 +114,9 @@ def test_deliveries_of_two_links_may_be_interleaved(client: Client, server: Brok
     send_part(client, one[0], 0, delivery_id=0, delivery_tag=b"t1", more=True)
     send_part(client, two[0], 1, delivery_id=1, delivery_tag=b"t2", more=True)
     send_part(client, one[1], 0, delivery_id=0, delivery_tag=b"t1")
-    client.expect("disposition", but=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=0, last=one_of(None, 0), **ACCEPTANCE)
     send_part(client, two[1], 1, delivery_id=1, delivery_tag=b"t2")
-    client.expect("disposition", but=("flow",), first=1, last=one_of(None, 1), **ACCEPTANCE)
+    client.expect("disposition", skip=("flow",), first=1, last=one_of(None, 1), **ACCEPTANCE)
     client.close()
     assert server.take() == ["message one", "message two"]
 
@@ -165,7 +165,7 @@ def test_incomplete_delivery_is_discarded(client: Client, server: BrokerUnderTes
     client.sender(server.queue)
     send_part(client, message("m"), delivery_id=0, delivery_tag=b"t", more=True, settled=True)
     fields: dict[str, Any] = {"handle": 0, "closed": True} if ending == "detach" else {}
-    client.say(ending, 0 if ending == "close" else client.channel, **fields)
+    client.send_frame(ending, 0 if ending == "close" else client.channel, **fields)
     client.expect(ending, error=None)
     client.drop()
     assert server.take() == []
@@ -177,7 +177,7 @@ def test_message_above_the_advertised_size_detaches(client: Client, server: Brok
     if not limit or limit > 200 << 20:
         return  # No limit, or one too large to test.
     client.transfer("x" * limit, settled=True)
-    client.expect("detach", but=("flow",), error=error("amqp:link:message-size-exceeded"))
+    client.expect("detach", skip=("flow",), error=error("amqp:link:message-size-exceeded"))
 
 
 def test_size_limit_of_the_receiver_is_respected(client: Client, server: BrokerUnderTest) -> None:
@@ -185,5 +185,5 @@ def test_size_limit_of_the_receiver_is_respected(client: Client, server: BrokerU
     server.put("x" * 2000, "small")
     client.receiver(server.queue, credit=5, max_message_size=1000)
     client.take(payload=message("small"))
-    client.quiet()
+    client.expect_silence()
     client.close()

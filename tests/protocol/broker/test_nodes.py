@@ -58,7 +58,7 @@ def test_dynamic_node_is_deleted_with_session_or_connection(
     if ending == "drop":
         client.drop()
     else:
-        client.say(ending, client.channel if ending == "end" else 0)
+        client.send_frame(ending, client.channel if ending == "end" else 0)
         client.expect(ending)
     assert not exists(server, address)
 

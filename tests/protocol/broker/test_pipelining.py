@@ -54,7 +54,7 @@ def test_whole_connection_is_pipelined_in_one_write(server: BrokerUnderTest) -> 
     )
     for name in ("header", "open", "begin", "attach", "flow", "close"):
         peer.expect(name)
-    peer.expect_end()
+    peer.expect_eof()
     assert server.take() == ["m"]
 
 
@@ -69,7 +69,7 @@ def test_transfer_is_pipelined_ahead_of_credit(server: BrokerUnderTest) -> None:
     )
     for name in ("header", "open", "begin", "attach"):
         peer.expect(name)
-    peer.expect("disposition", but=("flow",), role=RECEIVER, first=0, settled=True, state="accepted")
+    peer.expect("disposition", skip=("flow",), role=RECEIVER, first=0, settled=True, state="accepted")
     assert server.take() == ["m"]
 
 
@@ -91,7 +91,7 @@ def test_receiver_and_credit_are_pipelined(server: BrokerUnderTest) -> None:
 def test_pipelined_declare_and_attach_are_answered_in_order(client: Client, server: BrokerUnderTest) -> None:
     client.controller(0)
     client.send(
-        write("transfer", 1, b"\x00\x53\x77" + composite("declare").octets, handle=0, delivery_id=0, delivery_tag=b"d"),
+        write("transfer", 1, b"\x00\x53\x77" + composite("declare").data, handle=0, delivery_id=0, delivery_tag=b"d"),
         write("attach", 1, **attach(client.terminus("target", server.queue), handle=1)),
     )
     client.sent = 1
@@ -106,7 +106,7 @@ def test_detach_end_and_close_are_pipelined(client: Client, server: BrokerUnderT
     client.send(write("detach", 1, handle=0, closed=True), write("end", 1), write("close"))
     for name in ("detach", "end", "close"):
         client.expect(name, error=None)
-    client.expect_end()
+    client.expect_eof()
 
 
 def test_many_transfers_are_pipelined(client: Client, server: BrokerUnderTest) -> None:
@@ -117,7 +117,7 @@ def test_many_transfers_are_pipelined(client: Client, server: BrokerUnderTest) -
             for n in range(10)
         ]
     )
-    client.expect("disposition", but=("flow",), first=9, last=one_of(None, 9), settled=True, state="accepted")
+    client.expect("disposition", skip=("flow",), first=9, last=one_of(None, 9), settled=True, state="accepted")
     assert server.take() == [f"m{n}" for n in range(10)]
 
 
@@ -141,7 +141,7 @@ def test_performatives_with_symbolic_descriptors(server: BrokerUnderTest) -> Non
     )
     for name in ("header", "open", "begin", "attach"):
         peer.expect(name)
-    peer.expect("disposition", but=("flow",), settled=True, state="accepted")
+    peer.expect("disposition", skip=("flow",), settled=True, state="accepted")
     assert server.take() == ["m"]
 
 
@@ -177,7 +177,7 @@ def test_widest_encodings_are_accepted(server: BrokerUnderTest) -> None:
     )
     for name in ("header", "open", "begin", "attach"):
         peer.expect(name)
-    peer.expect("disposition", but=("flow",), settled=True, state="accepted")
+    peer.expect("disposition", skip=("flow",), settled=True, state="accepted")
     assert server.take() == ["m"]
 
 
@@ -198,7 +198,7 @@ def test_serial_numbers_start_anywhere_and_wrap(server: BrokerUnderTest, start: 
         peer.transfer(f"m{number}", delivery_id=UInt((start + number) & 0xFFFFFFFF))
     accepted = 0
     while accepted < 5:
-        frame = peer.expect("disposition", but=("flow",), state="accepted", settled=True)
+        frame = peer.expect("disposition", skip=("flow",), state="accepted", settled=True)
         last = frame.first if frame.last is None else frame.last
         accepted += ((last - frame.first) & 0xFFFFFFFF) + 1
     assert server.take() == [f"m{number}" for number in range(5)]
@@ -233,7 +233,7 @@ def test_batchable_disposition_with_explicit_last(client: Client, server: Broker
     server.put("m")
     client.receiver(server.queue, credit=1)
     number = client.take().delivery_id
-    client.say(
+    client.send_frame(
         "disposition", client.channel, role=RECEIVER, first=number, last=number, settled=True, state=ACCEPTED,
         batchable=True,
     )  # fmt: skip

@@ -50,7 +50,7 @@ def test_orderly_close_requeues_unsettled_messages(client: Client, server: Broke
     client.dispose(client.take().delivery_id)
     client.take()
     fields: dict[str, Any] = {"handle": 0, "closed": True} if ending == "detach" else {}
-    client.say(ending, 0 if ending == "close" else client.channel, **fields)
+    client.send_frame(ending, 0 if ending == "close" else client.channel, **fields)
     client.expect(ending)
     client.drop()
     assert server.take() == ["m2"]
@@ -194,7 +194,7 @@ def test_outcome_applies_after_a_received_state(client: Client, server: BrokerUn
     client.receiver(server.queue, credit=1)
     number = client.take().delivery_id
     client.dispose(number, state=composite("received", section_number=0, section_offset=0), settled=False)
-    client.quiet()
+    client.expect_silence()
     client.dispose(number)
     client.close()
     assert server.take() == []
@@ -207,7 +207,7 @@ def test_received_state_is_allowed_in_mid_delivery(server: BrokerUnderTest) -> N
     client.flow(0, link_credit=1, delivery_count=0, incoming_window=1)
     first = client.expect("transfer", more=True)
     client.received += 1
-    client.say(
+    client.send_frame(
         "disposition", client.channel, role=RECEIVER, first=first.delivery_id, settled=False,
         state=composite("received", section_number=0, section_offset=len(first.payload)),
     )  # fmt: skip
@@ -215,7 +215,7 @@ def test_received_state_is_allowed_in_mid_delivery(server: BrokerUnderTest) -> N
     more: bool | None = True
     while more:
         client.flow(incoming_window=1)
-        frame = client.expect("transfer", but=("flow",))
+        frame = client.expect("transfer", skip=("flow",))
         client.received += 1
         chunks.append(frame.payload)
         more = frame.more
@@ -245,7 +245,7 @@ def test_default_outcome_applies_to_presettled_delivery(server: BrokerUnderTest,
     outcome = composite("modified", delivery_failed=True) if default == "failed" else composite(default)
     client.receiver(server.queue, credit=1, snd_settle_mode=1, default_outcome=outcome)
     assert body_of(client.take(settled=True).payload) == "m"
-    client.quiet()
+    client.expect_silence()
     reader = server.client()
     reader.receiver(server.queue, credit=1)
     assert delivery_count_of(reader.take().payload) == count

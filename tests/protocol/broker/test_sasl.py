@@ -28,7 +28,7 @@ def sasl_client(secured: BrokerUnderTest) -> Client:
     """A client that has received the mechanism list."""
     peer = secured.peer()
     peer.send(SASL_HEADER)
-    peer.expect("header", octets=SASL_HEADER)
+    peer.expect("header", data=SASL_HEADER)
     offered = peer.expect("sasl-mechanisms").sasl_server_mechanisms
     assert "PLAIN" in offered and "ANONYMOUS" not in offered
     return peer
@@ -48,7 +48,7 @@ def test_plain_authenticates(sasl_client: Client) -> None:
 def test_plain_without_initial_response_gets_a_challenge(sasl_client: Client) -> None:
     sasl_client.send(init("PLAIN"))
     sasl_client.expect("sasl-challenge", challenge=b"")
-    sasl_client.say("sasl-response", response=GUEST)
+    sasl_client.send_frame("sasl-response", response=GUEST)
     sasl_client.expect("sasl-outcome", code=OK)
     sasl_client.open()
     sasl_client.close()
@@ -57,10 +57,10 @@ def test_plain_without_initial_response_gets_a_challenge(sasl_client: Client) ->
 def test_handshake_can_be_pipelined(secured: BrokerUnderTest) -> None:
     peer = secured.peer()
     peer.send(SASL_HEADER, init("PLAIN", GUEST), AMQP_HEADER, write("open", container_id="eager"))
-    peer.expect("header", octets=SASL_HEADER)
+    peer.expect("header", data=SASL_HEADER)
     peer.expect("sasl-mechanisms")
     peer.expect("sasl-outcome", code=OK)
-    peer.expect("header", octets=AMQP_HEADER)
+    peer.expect("header", data=AMQP_HEADER)
     peer.expect("open")
     peer.close()
 
@@ -73,7 +73,7 @@ def test_handshake_can_be_pipelined(secured: BrokerUnderTest) -> None:
 def test_wrong_credentials_are_rejected(sasl_client: Client, response: bytes) -> None:
     sasl_client.send(init("PLAIN", response))
     sasl_client.expect("sasl-outcome", code=AUTH)
-    sasl_client.expect_end()
+    sasl_client.expect_eof()
 
 
 def test_pipelined_open_is_ignored_after_failed_login(secured: BrokerUnderTest) -> None:
@@ -82,32 +82,32 @@ def test_pipelined_open_is_ignored_after_failed_login(secured: BrokerUnderTest) 
     peer.expect("header")
     peer.expect("sasl-mechanisms")
     peer.expect("sasl-outcome", code=AUTH)
-    peer.expect_end()
+    peer.expect_eof()
 
 
 @pytest.mark.parametrize("mechanism", ["ANONYMOUS", "EXTERNAL", "CRAM-MD5", "plain", ""])
 def test_unoffered_mechanism_is_rejected(sasl_client: Client, mechanism: str) -> None:
     sasl_client.send(init(mechanism, GUEST))
     sasl_client.expect("sasl-outcome", code=AUTH)
-    sasl_client.expect_end()
+    sasl_client.expect_eof()
 
 
 def test_skipping_required_sasl_disconnects(secured: BrokerUnderTest) -> None:
     peer = secured.peer()
     peer.send(AMQP_HEADER)
-    peer.expect("header", octets=SASL_HEADER)
-    peer.expect_end()
+    peer.expect("header", data=SASL_HEADER)
+    peer.expect_eof()
 
 
 def test_pipelined_open_cannot_skip_required_sasl(secured: BrokerUnderTest) -> None:
     peer = secured.peer()
     peer.send(AMQP_HEADER, write("open", container_id="c"))
-    peer.expect("header", octets=SASL_HEADER)
-    peer.expect_end()
+    peer.expect("header", data=SASL_HEADER)
+    peer.expect_eof()
 
 
 @pytest.mark.parametrize(
-    "octets",
+    "data",
     [
         write("open", container_id="c"),
         AMQP_HEADER,
@@ -121,13 +121,13 @@ def test_pipelined_open_cannot_skip_required_sasl(secured: BrokerUnderTest) -> N
     ],
     ids=["open", "header", "mechanisms", "challenge", "outcome", "response", "no mechanism", "empty", "heartbeat"],
 )
-def test_frame_other_than_init_disconnects(sasl_client: Client, octets: bytes) -> None:
-    sasl_client.send(octets)
-    frame = sasl_client.hear()
+def test_frame_other_than_init_disconnects(sasl_client: Client, data: bytes) -> None:
+    sasl_client.send(data)
+    frame = sasl_client.read_frame()
     assert frame is None or (frame.name == "sasl-outcome" and frame.code != OK)
     if frame is not None:
-        sasl_client.expect_end()
-    assert sasl_client.over
+        sasl_client.expect_eof()
+    assert sasl_client.eof
 
 
 def test_sasl_frame_after_open_is_a_framing_error(sasl_client: Client) -> None:
@@ -141,7 +141,7 @@ def test_sasl_frame_after_open_is_a_framing_error(sasl_client: Client) -> None:
 def test_broker_without_users_accepts_anonymous(configured: Callable[[dict[str, Any]], BrokerUnderTest]) -> None:
     peer = configured({}).peer()
     peer.send(SASL_HEADER)
-    peer.expect("header", octets=SASL_HEADER)
+    peer.expect("header", data=SASL_HEADER)
     assert "ANONYMOUS" in peer.expect("sasl-mechanisms").sasl_server_mechanisms
     peer.send(init("ANONYMOUS"))
     peer.expect("sasl-outcome", code=OK)

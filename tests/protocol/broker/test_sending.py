@@ -130,7 +130,9 @@ def test_broker_settles_second(client: Client, server: BrokerUnderTest) -> None:
     server.require(attached.rcv_settle_mode == 1, "rcv-settle-mode second")
     number = client.transfer("m")
     client.expect("disposition", role=RECEIVER, first=number, settled=False, state="accepted")
-    client.say("disposition", client.channel, role=SENDER, first=number, settled=True, state=composite("accepted"))
+    client.send_frame(
+        "disposition", client.channel, role=SENDER, first=number, settled=True, state=composite("accepted")
+    )
     client.close()
     assert server.take() == ["m"]
 
@@ -174,7 +176,9 @@ def test_transacted_and_plain_sends_are_settled_in_order(
     client.transfer("m3", 1, state=in_transaction(txn), settled=settled)
     settled_ids: list[int] = []
     while len(settled_ids) < (2 if settled else 3):
-        settled_ids += delivery_ids(client.expect("disposition", but=("flow",), role=RECEIVER, settled=True, state=...))
+        settled_ids += delivery_ids(
+            client.expect("disposition", skip=("flow",), role=RECEIVER, settled=True, state=...)
+        )
     assert settled_ids == list(range(1, 3 if settled else 4))
     client.commit(txn)
     client.close()
@@ -209,7 +213,7 @@ def test_exceeding_credit_detaches_the_link(client: Client, server: BrokerUnderT
     assert credit == 2
     for number in range(credit + 1):
         client.transfer(f"m{number}")
-    client.expect("detach", but=("disposition", "flow"), error=error("amqp:link:transfer-limit-exceeded"))
+    client.expect("detach", skip=("disposition", "flow"), error=error("amqp:link:transfer-limit-exceeded"))
     assert server.take() == ["m0", "m1"]
 
 
@@ -229,7 +233,7 @@ def test_exceeding_credit_detaches_the_link(client: Client, server: BrokerUnderT
 def test_malformed_message_is_refused(client: Client, server: BrokerUnderTest, payload: bytes, settled: bool) -> None:
     client.sender(server.queue, outcomes=ALL_OUTCOMES)
     client.transfer(payload, settled=settled)
-    response = client.expect("detach", "end", "close", "disposition", but=("flow",))
+    response = client.expect("detach", "end", "close", "disposition", skip=("flow",))
     if response.name == "disposition":
         assert response.state.name == "rejected" and response.state.condition == "amqp:decode-error"
     assert server.take() == []

@@ -114,7 +114,7 @@ def test_unsubscribe_is_refused_while_in_use(client: Client, server: BrokerUnder
     subscribe(client, "sub|global", server.queue, durable=True, shared=("shared", "global"))
     other = server.client()
     assert look_up(other, "sub|global", desired=["shared", "global"]).source is not None
-    other.say("detach", other.channel, handle=0, closed=True)
+    other.send_frame("detach", other.channel, handle=0, closed=True)
     other.expect("detach", closed=True, error=error("amqp:resource-locked"))
     client.detach()
 
@@ -171,7 +171,7 @@ def test_temporary_topic_lifecycle(client: Client, server: BrokerUnderTest) -> N
     other.expect("attach", source=None)
     other.expect("detach", closed=True)
     client.dispose(0)
-    client.say("detach", client.channel, handle=1, closed=True)
+    client.send_frame("detach", client.channel, handle=1, closed=True)
     client.expect("detach", closed=True)
     client.detach()
     other.attach_sender(None, 1, name="late", target=composite("target", address=created.address, capabilities="topic"))

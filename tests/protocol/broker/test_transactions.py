@@ -144,7 +144,7 @@ def test_send_commits_in_settle_mode_second(client: Client, server: BrokerUnderT
     number = client.transfer("m", 1, state=in_transaction(txn))
     reported = client.expect("disposition", role=RECEIVER, first=number, state=enlisted(txn))
     assert reported.settled is False
-    client.say(
+    client.send_frame(
         "disposition", client.channel, role=SENDER, first=number, settled=True, state=in_transaction(txn, ACCEPTED)
     )
     client.commit(txn)
@@ -204,8 +204,8 @@ def test_losing_the_control_link_rolls_back(client: Client, server: BrokerUnderT
         client.drop()
     else:
         fields: dict[str, Any] = {"handle": 0, "closed": True} if ending == "detach" else {}
-        client.say(ending, 0 if ending == "close" else client.channel, **fields)
-        client.expect(ending, error=None, but=("flow",))
+        client.send_frame(ending, 0 if ending == "close" else client.channel, **fields)
+        client.expect(ending, error=None, skip=("flow",))
         if ending == "detach":
             client.detach(1)
     assert server.take() == ["m1"]
@@ -241,7 +241,7 @@ def test_acknowledgement_commits_in_settle_mode_second(client: Client, server: B
     response = None
     command = client.transfer(_discharge(txn), 0)
     while response is None or not reported:
-        frame = client.expect("disposition", but=("flow",))
+        frame = client.expect("disposition", skip=("flow",))
         if frame.role == RECEIVER:
             assert frame.first == command and frame.state.name == "accepted"
             response = frame
@@ -253,7 +253,7 @@ def test_acknowledgement_commits_in_settle_mode_second(client: Client, server: B
 
 
 def _discharge(txn: bytes) -> bytes:
-    return b"\x00\x53\x77" + composite("discharge", txn_id=txn, fail=False).octets
+    return b"\x00\x53\x77" + composite("discharge", txn_id=txn, fail=False).data
 
 
 def test_acknowledgement_in_unknown_transaction_is_refused(client: Client, server: BrokerUnderTest) -> None:
@@ -298,7 +298,7 @@ def test_uncommitted_send_is_invisible_to_its_own_session(client: Client, server
     client.sender(server.queue, 1)
     client.transfer("m", 1, state=in_transaction(txn), settled=True)
     client.receiver(server.queue, 2, name="reader", credit=1)
-    client.quiet()
+    client.expect_silence()
     client.commit(txn)
     assert body_of(client.take().payload) == "m"
 
@@ -307,7 +307,7 @@ def test_presettled_control_message_detaches(client: Client, server: BrokerUnder
     """4.2: "this message MUST NOT be sent settled"."""
     server.require_bundled("other brokers process or ignore it")
     client.controller()
-    client.transfer(b"\x00\x53\x77" + composite("declare").octets, settled=True)
+    client.transfer(b"\x00\x53\x77" + composite("declare").data, settled=True)
     client.expect("detach", closed=True, error=error("amqp:not-allowed"))
 
 

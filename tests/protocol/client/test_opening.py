@@ -49,7 +49,7 @@ def test_max_frame_size_of_the_broker_is_respected() -> None:
     peer.core.engine.max_frame_out = 512
     producer = peer.producer(peer.session(AcknowledgeMode.AUTO))
     peer.run(producer.send(b"\x00\x53\x75\xb0\x00\x00\x04\x00" + bytes(1024), None))
-    sizes = [len(frame.octets) for frame in peer.frames if frame.name == "transfer"]
+    sizes = [len(frame.data) for frame in peer.frames if frame.name == "transfer"]
     assert len(sizes) == 3 and max(sizes) <= 512
 
 

@@ -19,8 +19,8 @@ def test_commit_applies_all_work_in_one_step(harness: RecordingHarness) -> None:
         senders[n % 5].send(f"r{n}", state=in_transaction(client.txn))
     client.control.command(Discharge(client.txn), run=False)
     seen = set()
-    for octet in client.peer.engine.take_output():
-        client.peer.connection.receive(bytes([octet]))
+    for byte in client.peer.engine.take_output():
+        client.peer.connection.receive(bytes([byte]))
         harness.broker.step()
         seen.add((harness.queue().depth, *[harness.queue(f"out-{n}").depth for n in range(5)]))
     assert seen == {(20, 0, 0, 0, 0, 0), (0, 4, 4, 4, 4, 4)}

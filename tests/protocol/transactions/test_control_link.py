@@ -55,7 +55,7 @@ def test_capabilities_may_be_symbol_array_or_null(harness: RecordingHarness, req
     coordinator = composite("coordinator", capabilities=None if data is None else Raw(data))
     fields: dict[str, Any] = {"name": "control", "handle": 7, "role": SENDER, "initial_delivery_count": 0}
     # The client engine does not know this link, so intercept the response.
-    peer.engine.write(peer.session.channel, composite("attach", target=coordinator, **fields).octets)
+    peer.engine.write(peer.session.channel, composite("attach", target=coordinator, **fields).data)
     peer.flush()
     harness.broker.step()
     peer.connection.take_output()
@@ -77,7 +77,7 @@ def test_resuming_a_control_link_is_refused(harness: RecordingHarness) -> None:
         composite(
             "attach", name="control", handle=7, role=SENDER, initial_delivery_count=0, unsettled=unsettled,
             source=composite("source"), target=composite("coordinator"),
-        ).octets,
+        ).data,
     )  # fmt: skip
     peer.flush()
     harness.broker.step()
@@ -92,7 +92,7 @@ def test_stealing_the_control_link_rolls_back(harness: RecordingHarness) -> None
     second = client.peer.begin()
     fields: dict[str, Any] = {"handle": 9, "role": SENDER, "initial_delivery_count": 0}
     body = composite("attach", name=client.control.link.name, target=composite("coordinator"), **fields)
-    client.peer.engine.write(second.channel, body.octets)
+    client.peer.engine.write(second.channel, body.data)
     client.peer.flush()
     assert harness.broker.transactions() == []
 

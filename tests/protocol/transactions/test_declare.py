@@ -21,7 +21,7 @@ from tests.support.transactions.harness import (
 )
 
 AMQP_VALUE = b"\x00\x53\x77"
-DECLARE = AMQP_VALUE + composite("declare").octets
+DECLARE = AMQP_VALUE + composite("declare").data
 
 
 @pytest.mark.parametrize("command", [Declare(), Discharge(b"any")], ids=["declare", "discharge"])
@@ -58,7 +58,7 @@ def test_response_is_settled_in_mode_first(harness: RecordingHarness) -> None:
     number = harness.transfer(control, DECLARE)
     ((settled, state),) = states(harness.frames(peer), number)
     assert settled and state.name == "declared"
-    number = harness.transfer(control, AMQP_VALUE + composite("discharge", txn_id=b"none").octets)
+    number = harness.transfer(control, AMQP_VALUE + composite("discharge", txn_id=b"none").data)
     ((settled, state),) = states(harness.frames(peer), number)
     assert settled and state.name == "rejected"
 
@@ -97,7 +97,7 @@ def test_message_format_may_be_omitted(harness: RecordingHarness) -> None:
 INVALID_COMMANDS: dict[str, bytes] = {
     "a string": AMQP_VALUE + encode("declare"),
     "a list": AMQP_VALUE + encode_list([]),
-    "another described type": AMQP_VALUE + composite("accepted").octets,
+    "another described type": AMQP_VALUE + composite("accepted").data,
     "an unknown described type": AMQP_VALUE + encode_described(0x99, encode_list([])),
     "a data section": b"\x00\x53\x75\xa0\x01x",
     "a sequence section": b"\x00\x53\x76" + encode_list([]),
@@ -105,7 +105,7 @@ INVALID_COMMANDS: dict[str, bytes] = {
     "no body": b"\x00\x53\x70\xc0\x02\x01\x41",
     "half a body": DECLARE[:-1],
     "nothing at all": b"",
-    "a discharge without an id": AMQP_VALUE + composite("discharge").octets,
+    "a discharge without an id": AMQP_VALUE + composite("discharge").data,
     "a discharge of a number": AMQP_VALUE + encode_described(0x32, encode_list([encode(7)])),
 }
 

@@ -48,10 +48,10 @@ def test_numeric_and_symbolic_descriptors_are_accepted(
     peer = harness.connect()
     control = peer.controller()
     head = b"\x00" + encode(section)
-    declaring = harness.transfer(control, head + composite("declare", symbolic=symbolic).octets)
+    declaring = harness.transfer(control, head + composite("declare", symbolic=symbolic).data)
     ((settled, state),) = states(harness.frames(peer), declaring)
     assert settled and state.name == "declared"
-    body = composite("discharge", symbolic=symbolic, txn_id=state.txn_id, fail=False).octets
+    body = composite("discharge", symbolic=symbolic, txn_id=state.txn_id, fail=False).data
     discharging = harness.transfer(control, head + body)
     ((settled, state),) = states(harness.frames(peer), discharging)
     assert settled and state.name == "accepted"
@@ -59,7 +59,7 @@ def test_numeric_and_symbolic_descriptors_are_accepted(
 
 def test_other_sections_of_a_control_message_are_ignored(harness: RecordingHarness) -> None:
     peer = harness.connect()
-    body = AMQP_VALUE + composite("declare").octets
+    body = AMQP_VALUE + composite("declare").data
     payload = HEADER + PROPERTIES + APPLICATION_PROPERTIES + body + FOOTER
     number = harness.transfer(peer.controller(), payload)
     ((_, state),) = states(harness.frames(peer), number)
@@ -69,7 +69,7 @@ def test_other_sections_of_a_control_message_are_ignored(harness: RecordingHarne
 def test_discharge_without_fail_commits(harness: RecordingHarness) -> None:
     client = TxnClient(harness)
     client.peer.sender().send("m1", state=in_transaction(client.txn))
-    number = harness.transfer(client.control, AMQP_VALUE + composite("discharge", txn_id=client.txn).octets)
+    number = harness.transfer(client.control, AMQP_VALUE + composite("discharge", txn_id=client.txn).data)
     assert [state.name for _, state in states(harness.frames(client.peer), number)] == ["accepted"]
     assert harness.bodies() == ["m1"]
 

@@ -123,7 +123,7 @@ class RawPeer:
         return self.engine.take_events()
 
     def trace(self) -> str:
-        return trace(b"".join(frame.octets for frame in self.frames))
+        return trace(b"".join(frame.data for frame in self.frames))
 
     def open(self, **fields: Any) -> RawPeer:
         self.raw(AMQP_HEADER)

@@ -1,4 +1,4 @@
-"""AMQP frames by hand, in both directions, for tests that look at the wire.
+"""Encode and decode AMQP frames, valid or not, independently of the engine.
 
 Writing::
 
@@ -6,16 +6,14 @@ Writing::
     write("transfer", payload=b"...", handle=0, delivery_id=0, delivery_tag=b"t")
     write("attach", name="x", handle=0, role=RECEIVER, source=composite("source", address="q"))
 
-Fields are named as in the standard, with underscores. A plain value is given the type the standard has for the field;
-one that is typed already (``UInt(5)``, ``Symbol("x")``, ``Raw(octets)``) travels as it is, so that wrong ones can be
-made as well. Fields left out are null, and nulls at the end are left out.
+Fields have their specification names, with underscores. A plain value takes the type of its field. A typed value
+(``UInt(5)``, ``Symbol("x")``, ``Raw(data)``) is encoded unchanged, which allows invalid frames. Omitted fields are
+null, and trailing nulls are dropped.
 
-Reading::
+Reading, which also handles protocol headers and SASL frames::
 
-    for frame in read(octets):
+    for frame in read(data):
         frame.name, frame.channel, frame.fields["handle"], frame.payload
-
-``read`` takes protocol headers and SASL frames as well. ``trace`` makes lines to read of them.
 """
 
 from __future__ import annotations
@@ -34,11 +32,11 @@ SASL_HEADER = b"AMQP\x03\x01\x00\x00"
 
 
 def symbols(value: Any) -> Any:
-    """A field of several symbols."""
+    """Convert a string or a list of strings for a multi-valued symbol field."""
     return Symbol(value) if isinstance(value, str) else Array([Symbol(item) for item in value], 0xA3)
 
 
-def _same(value: Any) -> Any:
+def _unchanged(value: Any) -> Any:
     return value
 
 
@@ -64,7 +62,7 @@ COMPOSITES: dict[str, tuple[int, list[tuple[str, Any]]]] = {
     ]),
     "attach": (0x12, [
         ("name", str), ("handle", UInt), ("role", bool), ("snd_settle_mode", UByte), ("rcv_settle_mode", UByte),
-        ("source", _same), ("target", _same), ("unsettled", _same), ("incomplete_unsettled", bool),
+        ("source", _unchanged), ("target", _unchanged), ("unsettled", _unchanged), ("incomplete_unsettled", bool),
         ("initial_delivery_count", UInt), ("max_message_size", ULong), ("offered_capabilities", symbols),
         ("desired_capabilities", symbols), ("properties", _symbol_keys),
     ]),
@@ -75,33 +73,33 @@ COMPOSITES: dict[str, tuple[int, list[tuple[str, Any]]]] = {
     ]),
     "transfer": (0x14, [
         ("handle", UInt), ("delivery_id", UInt), ("delivery_tag", bytes), ("message_format", UInt), ("settled", bool),
-        ("more", bool), ("rcv_settle_mode", UByte), ("state", _same), ("resume", bool), ("aborted", bool),
+        ("more", bool), ("rcv_settle_mode", UByte), ("state", _unchanged), ("resume", bool), ("aborted", bool),
         ("batchable", bool),
     ]),
     "disposition": (0x15, [
-        ("role", bool), ("first", UInt), ("last", UInt), ("settled", bool), ("state", _same), ("batchable", bool),
+        ("role", bool), ("first", UInt), ("last", UInt), ("settled", bool), ("state", _unchanged), ("batchable", bool),
     ]),
-    "detach": (0x16, [("handle", UInt), ("closed", bool), ("error", _same)]),
-    "end": (0x17, [("error", _same)]),
-    "close": (0x18, [("error", _same)]),
+    "detach": (0x16, [("handle", UInt), ("closed", bool), ("error", _unchanged)]),
+    "end": (0x17, [("error", _unchanged)]),
+    "close": (0x18, [("error", _unchanged)]),
     "error": (0x1D, [("condition", Symbol), ("description", str), ("info", _symbol_keys)]),
     "received": (0x23, [("section_number", UInt), ("section_offset", ULong)]),
     "accepted": (0x24, []),
-    "rejected": (0x25, [("error", _same)]),
+    "rejected": (0x25, [("error", _unchanged)]),
     "released": (0x26, []),
     "modified": (0x27, [
         ("delivery_failed", bool), ("undeliverable_here", bool), ("message_annotations", _symbol_keys),
     ]),
     "source": (0x28, [
-        *_TERMINUS, ("distribution_mode", Symbol), ("filter", _symbol_keys), ("default_outcome", _same),
+        *_TERMINUS, ("distribution_mode", Symbol), ("filter", _symbol_keys), ("default_outcome", _unchanged),
         ("outcomes", symbols), ("capabilities", symbols),
     ]),
     "target": (0x29, [*_TERMINUS, ("capabilities", symbols)]),
     "coordinator": (0x30, [("capabilities", symbols)]),
-    "declare": (0x31, [("global_id", _same)]),
+    "declare": (0x31, [("global_id", _unchanged)]),
     "discharge": (0x32, [("txn_id", bytes), ("fail", bool)]),
     "declared": (0x33, [("txn_id", bytes)]),
-    "transactional-state": (0x34, [("txn_id", bytes), ("outcome", _same)]),
+    "transactional-state": (0x34, [("txn_id", bytes), ("outcome", _unchanged)]),
     "sasl-mechanisms": (0x40, [("sasl_server_mechanisms", symbols)]),
     "sasl-init": (0x41, [("mechanism", Symbol), ("initial_response", bytes), ("hostname", str)]),
     "sasl-challenge": (0x42, [("challenge", bytes)]),
@@ -116,28 +114,28 @@ for _name, (_code, _) in COMPOSITES.items():
 
 
 class Raw:
-    """Octets put into a frame as they are."""
+    """Bytes that are inserted into a frame unchanged."""
 
-    def __init__(self, octets: bytes) -> None:
-        self.octets = octets
+    def __init__(self, data: bytes) -> None:
+        self.data = data
 
 
-def _octets(value: Any, kind: Any) -> bytes:
+def _encode_field(value: Any, kind: Any) -> bytes:
     if isinstance(value, Raw):
-        return value.octets
-    # Values that have a wire type of their own keep it, right or wrong.
+        return value.data
+    # Explicitly typed values keep their type, even if it is wrong for the field.
     if value is None or type(value) in (UInt, ULong, UByte, UShort, Symbol, Described, Array):
         return encode(value)
     return encode(kind(value))
 
 
 def composite(name: str, /, *, symbolic: bool = False, wide: bool = False, **fields: Any) -> Raw:
-    """A described list, encoded. ``symbolic``: its descriptor is the symbol; ``wide``: a list32."""
-    code, kinds = COMPOSITES[name]
-    unknown = set(fields) - {field for field, _ in kinds}
+    """Encode a described list. ``symbolic`` uses the symbolic descriptor, and ``wide`` forces a list32."""
+    code, schema = COMPOSITES[name]
+    unknown = set(fields) - {field for field, _ in schema}
     if unknown:
         raise TypeError(f"{name} has no field {', '.join(sorted(unknown))}")
-    parts = [_octets(fields.get(field), kind) for field, kind in kinds]
+    parts = [_encode_field(fields.get(field), kind) for field, kind in schema]
     while parts and parts[-1] == b"\x40":
         parts.pop()
     descriptor = encode(Symbol(f"amqp:{name}:list") if symbolic else ULong(code))
@@ -149,38 +147,38 @@ def composite(name: str, /, *, symbolic: bool = False, wide: bool = False, **fie
 
 
 def wrap(body: bytes, channel: int = 0, kind: int = 0, *, offset: int = 2) -> bytes:
-    """A frame around a body; ``offset`` is the data offset, in words, and the extended header is zeros."""
+    """Add a frame header. ``offset`` is the data offset in 4-byte words; any extended header is zeroed."""
     return struct.pack(">IBBH", offset * 4 + len(body), offset, kind, channel) + bytes(offset * 4 - 8) + body
 
 
 def write(
     name: str, /, channel: int = 0, payload: bytes = b"", *, symbolic: bool = False, wide: bool = False, **fields: Any
 ) -> bytes:
-    """The octets of a frame."""
-    body = composite(name, symbolic=symbolic, wide=wide, **fields).octets
+    """Encode a frame."""
+    body = composite(name, symbolic=symbolic, wide=wide, **fields).data
     return wrap(body + payload, channel, 1 if name.startswith("sasl-") else 0)
 
 
 @dataclass
 class Frame:
-    """A frame read back; ``name`` is ``header`` for a protocol header and ``empty`` for a heartbeat."""
+    """A decoded frame. ``name`` is ``header`` for a protocol header and ``empty`` for a heartbeat."""
 
     name: str
     channel: int = 0
     fields: dict[str, Any] = field(default_factory=dict)
     payload: bytes = b""
-    octets: bytes = b""
+    data: bytes = b""
 
     def __getattr__(self, name: str) -> Any:
-        """The fields as attributes; those that were left out are ``None``."""
-        kinds = COMPOSITES.get(self.__dict__["name"], (0, []))[1]
-        if name in [field for field, _ in kinds]:
+        """Return a field, or None if it was omitted."""
+        schema = COMPOSITES.get(self.__dict__["name"], (0, []))[1]
+        if name in [field for field, _ in schema]:
             return self.fields.get(name)
         raise AttributeError(name)
 
     @property
     def condition(self) -> str | None:
-        """The condition of the error in the frame, where it has one."""
+        """The condition of the frame's error, if any."""
         error = self.fields.get("error")
         return None if error is None else str(error.fields["condition"])
 
@@ -192,10 +190,10 @@ class Frame:
 
     def __str__(self) -> str:
         if self.name == "header":
-            return f"header {self.octets!r}"
-        said = ", ".join(f"{key}={_short(value)}" for key, value in self.fields.items())
-        load = f" + {len(self.payload)} octets" if self.payload else ""
-        return f"[{self.channel}] {self.name}({said}){load}"
+            return f"header {self.data!r}"
+        fields = ", ".join(f"{key}={_short(value)}" for key, value in self.fields.items())
+        payload = f" + {len(self.payload)} bytes" if self.payload else ""
+        return f"[{self.channel}] {self.name}({fields}){payload}"
 
 
 def _short(value: Any) -> str:
@@ -208,8 +206,8 @@ def _short(value: Any) -> str:
     return str(value) if isinstance(value, int) else repr(str(value))
 
 
-def _known(value: Any) -> Any:
-    """Described values of known kinds become frames without a channel, all the way down."""
+def _as_frame(value: Any) -> Any:
+    """Recursively convert known described types to `Frame` objects."""
     if isinstance(value, Described) and isinstance(value.value, list):
         name = _NAMES.get(value.descriptor)
         if name is not None:
@@ -218,34 +216,34 @@ def _known(value: Any) -> Any:
 
 
 def _fields(name: str, values: list[Any]) -> dict[str, Any]:
-    kinds = COMPOSITES[name][1]
-    assert len(values) <= len(kinds), f"{name} has too many fields"
-    return {kind[0]: _known(value) for kind, value in zip(kinds, values, strict=False) if value is not None}
+    schema = COMPOSITES[name][1]
+    assert len(values) <= len(schema), f"{name} has too many fields"
+    return {kind[0]: _as_frame(value) for kind, value in zip(schema, values, strict=False) if value is not None}
 
 
-def read(octets: bytes) -> list[Frame]:
-    """All frames and headers in ``octets``, which must end with a whole one."""
+def read(data: bytes) -> list[Frame]:
+    """Decode a sequence of complete frames and protocol headers."""
     frames, pos = [], 0
-    while pos < len(octets):
-        if octets[pos : pos + 4] == b"AMQP":
-            frames.append(Frame("header", octets=octets[pos : pos + 8]))
+    while pos < len(data):
+        if data[pos : pos + 4] == b"AMQP":
+            frames.append(Frame("header", data=data[pos : pos + 8]))
             pos += 8
             continue
-        size, offset, kind, channel = struct.unpack_from(">IBBH", octets, pos)
-        assert pos + size <= len(octets), "the octets end in the middle of a frame"
-        whole = octets[pos : pos + size]
+        size, offset, kind, channel = struct.unpack_from(">IBBH", data, pos)
+        assert pos + size <= len(data), "the data ends in the middle of a frame"
+        encoded = data[pos : pos + size]
         pos += size
-        body = whole[offset * 4 :]
+        body = encoded[offset * 4 :]
         if not body:
-            frames.append(Frame("empty", channel, octets=whole))
+            frames.append(Frame("empty", channel, data=encoded))
             continue
         value, end = decode(body, 0)
         name = _NAMES[value.descriptor]
         assert (kind == 1) == name.startswith("sasl-")
-        frames.append(Frame(name, channel, _fields(name, value.value), body[end:], whole))
+        frames.append(Frame(name, channel, _fields(name, value.value), body[end:], encoded))
     return frames
 
 
-def trace(octets: bytes, arrow: str = "->") -> str:
-    """The frames in ``octets`` as lines to read."""
-    return "\n".join(f"{arrow} {frame}" for frame in read(octets))
+def trace(data: bytes, arrow: str = "->") -> str:
+    """Format frames as text, one per line."""
+    return "\n".join(f"{arrow} {frame}" for frame in read(data))

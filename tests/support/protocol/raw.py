@@ -1,14 +1,14 @@
-"""A client that is nothing but frames: it sends any octets, expects frames by pattern, and shows the talk if one fails.
+"""A client that sends arbitrary bytes and matches the responses against patterns.
 
-The line below it is one of two: a broker in this memory (`MemoryLine`), fed whole writes or one octet at a time, or a
-socket to any broker (`SocketLine`). A pattern names some fields of a frame::
+It connects to an in-memory broker (`MemoryTransport`) or to any broker over TCP (`SocketTransport`). A failed
+expectation shows the whole frame trace. A pattern lists some fields of a frame::
 
     peer.expect("disposition", role=RECEIVER, first=0, settled=True, state="accepted")
     peer.expect("detach", error=error("amqp:not-found"))
     peer.expect("transfer", state=like("transactional-state", txn_id=txn), payload=...)
 
-`None` wants the field absent, `...` wants it there, a function is asked, a string is compared with the name of a
-described value. What is false may as well be left out.
+`None` matches an absent field, `...` any present one, and `False` a false or absent one. A callable is a predicate.
+A string also matches the name of a described value.
 """
 
 from __future__ import annotations
@@ -25,45 +25,45 @@ from jmsish.types import Array
 from tests.support.protocol.frames import Frame, read, write
 from tests.support.relay import undelayed
 
-SOCKET_PATIENCE = 5.0
-"""Seconds in which a broker behind a socket has to say what is expected."""
-SOCKET_QUIET = 0.2
-"""Seconds without a word that count as silence."""
+SOCKET_TIMEOUT = 5.0
+"""Seconds to wait for an expected frame over TCP."""
+SILENCE_SECONDS = 0.2
+"""Seconds without input that count as silence."""
 
 Pattern = Callable[[Any], bool]
 
 
-class Line(Protocol):
-    def write(self, octets: bytes) -> None: ...
+class Transport(Protocol):
+    def write(self, data: bytes) -> None: ...
 
-    def read(self, *, patient: bool = True) -> bytes | None:
-        """What came; nothing (`b""`) at the end of the line, `None` where nothing comes any more."""
+    def read(self, *, wait: bool = True) -> bytes | None:
+        """Return the next bytes, `b""` at EOF, or None on timeout."""
 
     def drop(self) -> None:
-        """Cut the line without a word."""
+        """Disconnect without a close frame."""
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, where it is ours to pass."""
+        """Advance the broker's clock, if it is simulated."""
 
 
-class MemoryLine:
-    """A connection of a broker in this memory."""
+class MemoryTransport:
+    """A connection to an in-memory broker, fed with whole writes or byte by byte."""
 
-    def __init__(self, broker: Broker, *, octet_by_octet: bool = False, trusted: bool = False) -> None:
+    def __init__(self, broker: Broker, *, bytewise: bool = False, trusted: bool = False) -> None:
         self._broker = broker
         self._connection = broker.accept(trusted=trusted, peer="memory")
-        self._piece = 1 if octet_by_octet else 1 << 30
+        self._chunk_size = 1 if bytewise else 1 << 30
         self._now = 1000.0
         self._connection.tick(self._now)
 
-    def write(self, octets: bytes) -> None:
-        for start in range(0, len(octets), self._piece):
+    def write(self, data: bytes) -> None:
+        for start in range(0, len(data), self._chunk_size):
             if self._connection.closed:
                 return
-            self._connection.receive(octets[start : start + self._piece])
+            self._connection.receive(data[start : start + self._chunk_size])
             self._broker.step()
 
-    def read(self, *, patient: bool = True) -> bytes | None:
+    def read(self, *, wait: bool = True) -> bytes | None:
         self._broker.step()
         return self._connection.take_output() or (b"" if self._connection.closed else None)
 
@@ -77,21 +77,21 @@ class MemoryLine:
         self._broker.step()
 
 
-class SocketLine:
+class SocketTransport:
     """A connection over TCP."""
 
-    def __init__(self, host: str, port: int, patience: float = SOCKET_PATIENCE) -> None:
-        self._patience = patience
-        self._socket = undelayed(socket.create_connection((host, port), timeout=patience))
+    def __init__(self, host: str, port: int, timeout: float = SOCKET_TIMEOUT) -> None:
+        self._timeout = timeout
+        self._socket = undelayed(socket.create_connection((host, port), timeout=timeout))
 
-    def write(self, octets: bytes) -> None:
+    def write(self, data: bytes) -> None:
         try:
-            self._socket.sendall(octets)
+            self._socket.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
-            pass  # Whoever expects an answer sees the end of the line.
+            pass  # The next read reports EOF.
 
-    def read(self, *, patient: bool = True) -> bytes | None:
-        self._socket.settimeout(self._patience if patient else SOCKET_QUIET)
+    def read(self, *, wait: bool = True) -> bytes | None:
+        self._socket.settimeout(self._timeout if wait else SILENCE_SECONDS)
         try:
             return self._socket.recv(1 << 16)
         except TimeoutError:
@@ -103,126 +103,126 @@ class SocketLine:
         self._socket.close()
 
     def advance(self, seconds: float) -> None:
-        """It passes by itself."""
+        """Do nothing: the broker uses real time."""
 
 
 class RawPeer:
-    """One end of a connection, by its frames."""
+    """One end of a connection, driven frame by frame."""
 
-    def __init__(self, line: Line, name: str = "") -> None:
-        self.line = line
+    def __init__(self, transport: Transport, name: str = "") -> None:
+        self.transport = transport
         self.name = name
-        self.over = False
-        """The line has ended."""
-        self._talk: list[str] = []
+        self.eof = False
+        self._trace: list[str] = []
         self._frames: deque[Frame] = deque()
         self._rest = b""
 
-    # -- saying --------------------------------------------------------------------------------------------------------
+    # --- Sending
 
-    def send(self, *octets: bytes) -> None:
-        """All of it in one write."""
-        for each in octets:
-            self._note("->", each)
-        self.line.write(b"".join(octets))
+    def send(self, *data: bytes) -> None:
+        """Send all arguments in one write."""
+        for item in data:
+            self._record("->", item)
+        self.transport.write(b"".join(data))
 
-    def say(self, name: str, /, channel: int = 0, payload: bytes = b"", **fields: Any) -> None:
-        """One frame."""
+    def send_frame(self, name: str, /, channel: int = 0, payload: bytes = b"", **fields: Any) -> None:
         self.send(write(name, channel, payload, **fields))
 
-    # -- hearing -------------------------------------------------------------------------------------------------------
+    # --- Receiving
 
-    def hear(self, *, patient: bool = True) -> Frame | None:
-        """The next frame or header; `None` at the end of the line, or where nothing comes."""
-        while not self._frames and not self.over:
-            octets = self.line.read(patient=patient)
-            if octets is None:
+    def read_frame(self, *, wait: bool = True) -> Frame | None:
+        """Return the next frame or header, or None at EOF or on timeout."""
+        while not self._frames and not self.eof:
+            data = self.transport.read(wait=wait)
+            if data is None:
                 return None
-            self.over = not octets
-            whole, self._rest = split(self._rest + octets)
-            self._note("<-", whole)
-            self._frames.extend(frame for frame in read(whole))
+            self.eof = not data
+            encoded, self._rest = split(self._rest + data)
+            self._record("<-", encoded)
+            self._frames.extend(frame for frame in read(encoded))
         return self._frames.popleft() if self._frames else None
 
-    def expect(self, *names: str, but: tuple[str, ...] = (), **pattern: Any) -> Frame:
-        """The next frame, of one of these names and of the pattern; heartbeats, and those in `but`, are passed over."""
-        frame = self.hear()
-        while frame is not None and self.passes_over(frame, names, but, pattern):
-            frame = self.hear()
+    def expect(self, *names: str, skip: tuple[str, ...] = (), **pattern: Any) -> Frame:
+        """Expect one of the named frames, matching the pattern. Ignore heartbeats and the frames in `skip`."""
+        frame = self.read_frame()
+        while frame is not None and self.should_skip(frame, names, skip, pattern):
+            frame = self.read_frame()
         if frame is None:
-            self.fail(f"{' or '.join(names)} was expected, and {'the line ended' if self.over else 'nothing came'}")
+            self.fail(
+                f"{' or '.join(names)} was expected, and {'the connection ended' if self.eof else 'nothing arrived'}"
+            )
         if frame.name not in names:
             self.fail(f"{' or '.join(names)} was expected, not {frame}")
-        for field, wanted in pattern.items():
-            actual = getattr(frame, field) if field in ("payload", "octets", "channel") else frame.fields.get(field)
-            if not matches(actual, wanted):
-                self.fail(f"{field} of {frame} should be {wanted}")
+        for field, expected in pattern.items():
+            actual = getattr(frame, field) if field in ("payload", "data", "channel") else frame.fields.get(field)
+            if not matches(actual, expected):
+                self.fail(f"{field} of {frame} should be {expected}")
         return frame
 
-    def passes_over(self, frame: Frame, names: tuple[str, ...], but: tuple[str, ...], pattern: dict[str, Any]) -> bool:
-        return frame.name in ("empty", *but) and frame.name not in names
+    def should_skip(self, frame: Frame, names: tuple[str, ...], skip: tuple[str, ...], pattern: dict[str, Any]) -> bool:
+        return frame.name in ("empty", *skip) and frame.name not in names
 
-    def expect_end(self) -> None:
-        """The line ends, and nothing is said before."""
-        frame = self.hear()
+    def expect_eof(self) -> None:
+        """Expect the connection to end with no further frames."""
+        frame = self.read_frame()
         while frame is not None and frame.name == "empty":
-            frame = self.hear()
-        if frame is not None or not self.over:
-            self.fail(f"the end of the line was expected, not {frame or 'silence'}")
+            frame = self.read_frame()
+        if frame is not None or not self.eof:
+            self.fail(f"EOF was expected, not {frame or 'silence'}")
 
     def expect_refusal(self, *conditions: str, at: tuple[str, ...] = ("detach", "end", "close")) -> Frame:
-        """An error, at whatever level, before which only flows and outcomes come. A socket may just end (2.4.1)."""
-        frame = self.expect(*at, but=("flow", "disposition", "open"))
+        """Expect a detach, end or close with one of the conditions, ignoring open, flow and disposition."""
+        frame = self.expect(*at, skip=("flow", "disposition", "open"))
         if conditions and frame.condition not in conditions:
             self.fail(f"{' or '.join(conditions)} was expected, not {frame.condition}: {frame.description}")
         return frame
 
-    def quiet(self) -> None:
-        """Nothing is said."""
-        frame = self.hear(patient=False)
+    def expect_silence(self) -> None:
+        """Expect no frames other than heartbeats."""
+        frame = self.read_frame(wait=False)
         while frame is not None and frame.name == "empty":
-            frame = self.hear(patient=False)
+            frame = self.read_frame(wait=False)
         if frame is not None:
             self.fail(f"silence was expected, not {frame}")
 
     def fail(self, reason: str) -> NoReturn:
-        raise AssertionError("\n  ".join([f"{self.name}: {reason}", *self._talk]))
+        raise AssertionError("\n  ".join([f"{self.name}: {reason}", *self._trace]))
 
-    def _note(self, arrow: str, octets: bytes) -> None:
+    def _record(self, arrow: str, data: bytes) -> None:
         try:
-            self._talk += [f"{arrow} {frame}" for frame in read(octets)]
+            self._trace += [f"{arrow} {frame}" for frame in read(data)]
         except (DecodeError, KeyError, AssertionError, struct.error):
-            self._talk.append(f"{arrow} {octets!r}")
+            self._trace.append(f"{arrow} {data!r}")
 
 
-def split(octets: bytes) -> tuple[bytes, bytes]:
-    """What is whole, and the rest."""
+def split(data: bytes) -> tuple[bytes, bytes]:
+    """Split the input into complete frames and the remainder."""
     end = 0
-    while end + 8 <= len(octets):
-        size = 8 if octets[end : end + 4] == b"AMQP" else struct.unpack_from(">I", octets, end)[0]
-        if end + size > len(octets):
+    while end + 8 <= len(data):
+        size = 8 if data[end : end + 4] == b"AMQP" else struct.unpack_from(">I", data, end)[0]
+        if end + size > len(data):
             break
         end += max(size, 8)
-    return octets[:end], octets[end:]
+    return data[:end], data[end:]
 
 
-# -- patterns ----------------------------------------------------------------------------------------------------------
+# --- Patterns
 
 
-def matches(actual: Any, wanted: Any) -> bool:
-    if wanted is ...:
+def matches(actual: Any, expected: Any) -> bool:
+    if expected is ...:
         return actual is not None
-    if callable(wanted):
-        return bool(wanted(actual))
-    if wanted is False:
+    if callable(expected):
+        return bool(expected(actual))
+    if expected is False:
         return actual is None or actual is False
-    if isinstance(actual, Frame) and isinstance(wanted, str):
-        return actual.name == wanted
-    return bool(actual == wanted)
+    if isinstance(actual, Frame) and isinstance(expected, str):
+        return actual.name == expected
+    return bool(actual == expected)
 
 
-class like:  # noqa: N801 - reads as a word of the pattern
-    """A described value of that name, with these fields."""
+class like:  # noqa: N801 - used like a function
+    """Matches a described value by name and fields."""
 
     def __init__(self, name: str, /, **fields: Any) -> None:
         self.name, self.fields = name, fields
@@ -230,14 +230,14 @@ class like:  # noqa: N801 - reads as a word of the pattern
     def __call__(self, actual: Any) -> bool:
         if not isinstance(actual, Frame) or actual.name != self.name:
             return False
-        return all(matches(actual.fields.get(field), wanted) for field, wanted in self.fields.items())
+        return all(matches(actual.fields.get(field), expected) for field, expected in self.fields.items())
 
     def __repr__(self) -> str:
         return f"{self.name}({', '.join(f'{key}={value}' for key, value in self.fields.items())})"
 
 
-class one_of:  # noqa: N801 - likewise
-    """Any of these."""
+class one_of:  # noqa: N801
+    """Matches any of the choices."""
 
     def __init__(self, *choices: Any) -> None:
         self.choices = choices
@@ -250,7 +250,7 @@ class one_of:  # noqa: N801 - likewise
 
 
 def error(*conditions: str, **fields: Any) -> Pattern:
-    """An error with one of these conditions, or with any where none is named."""
+    """Match an error with one of the conditions, or any error if none is given."""
     return like("error", condition=one_of(*conditions) if conditions else ..., **fields)
 
 

@@ -14,7 +14,7 @@ from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.message import ReceivedMessage
 from jmsish.types import Described, ULong
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, Raw, composite, write
-from tests.support.protocol.raw import Line, MemoryLine, RawPeer, SocketLine, like
+from tests.support.protocol.raw import MemoryTransport, RawPeer, SocketTransport, Transport, like
 
 EXTERNAL_TARGET = os.environ.get("JMSISH_WIRE_TARGET")
 """The host:port of a broker to test instead of the bundled one."""
@@ -45,7 +45,7 @@ def in_transaction(txn: bytes, outcome: Raw | None = None) -> Raw:
 
 def control(body: Raw) -> bytes:
     """Encode a message for the transaction coordinator."""
-    return encode_described(0x77, body.octets)
+    return encode_described(0x77, body.data)
 
 
 ACCEPTED = composite("accepted")
@@ -56,8 +56,8 @@ RELEASED = composite("released")
 class Client(RawPeer):
     """A raw peer that fills in default fields and tracks the transfer ids of one session."""
 
-    def __init__(self, line: Line, name: str, *, external: bool = False) -> None:
-        super().__init__(line, name)
+    def __init__(self, transport: Transport, name: str, *, external: bool = False) -> None:
+        super().__init__(transport, name)
         self.external = external
         self.channel = 1
         self.sent = 0
@@ -66,8 +66,8 @@ class Client(RawPeer):
         """Id of the next incoming transfer frame."""
         self._controls = count()
 
-    def passes_over(self, frame: Frame, names: tuple[str, ...], but: tuple[str, ...], pattern: dict[str, Any]) -> bool:
-        if super().passes_over(frame, names, but, pattern):
+    def should_skip(self, frame: Frame, names: tuple[str, ...], skip: tuple[str, ...], pattern: dict[str, Any]) -> bool:
+        if super().should_skip(frame, names, skip, pattern):
             return True
         # A flow may arrive at any time (2.7.4). Some brokers grant coordinator credit after every command.
         expected = "flow" in names and pattern.get("handle", frame.fields.get("handle")) == frame.fields.get("handle")
@@ -77,13 +77,13 @@ class Client(RawPeer):
 
     def open(self, **fields: Any) -> Frame:
         self.send(AMQP_HEADER, write("open", **{"container_id": self.name, **fields}))
-        self.expect("header", octets=AMQP_HEADER)
+        self.expect("header", data=AMQP_HEADER)
         return self.expect("open")
 
     def begin(self, channel: int = 1, **fields: Any) -> Frame:
         self.channel = channel
         defaults: dict[str, Any] = {"next_outgoing_id": 0, "incoming_window": WINDOW, "outgoing_window": WINDOW}
-        self.say("begin", channel, **{**defaults, **fields})
+        self.send_frame("begin", channel, **{**defaults, **fields})
         begun = self.expect("begin", remote_channel=channel)
         self.received = begun.next_outgoing_id
         return begun
@@ -102,7 +102,7 @@ class Client(RawPeer):
             "name": "testLink", "role": SENDER, "initial_delivery_count": 0,
             "source": composite("source", outcomes=outcomes), "target": self.terminus("target", address),
         }  # fmt: skip
-        self.say("attach", self.channel, handle=handle, **{**defaults, **fields})
+        self.send_frame("attach", self.channel, handle=handle, **{**defaults, **fields})
 
     def sender(self, address: str | None, handle: int = 0, **fields: Any) -> Frame:
         self.attach_sender(address, handle, **fields)
@@ -118,7 +118,7 @@ class Client(RawPeer):
             "name": "testLink", "role": RECEIVER,
             "source": self.terminus("source", address, **source), "target": composite("target"),
         }  # fmt: skip
-        self.say("attach", self.channel, handle=handle, **{**defaults, **fields})
+        self.send_frame("attach", self.channel, handle=handle, **{**defaults, **fields})
 
     def receiver(self, address: str | None, handle: int = 0, *, credit: int = 0, **fields: Any) -> Frame:
         self.attach_receiver(address, handle, **fields)
@@ -132,11 +132,11 @@ class Client(RawPeer):
             "next_incoming_id": self.received, "incoming_window": WINDOW, "next_outgoing_id": self.sent,
             "outgoing_window": WINDOW,
         }  # fmt: skip
-        self.say("flow", self.channel, handle=handle, **{**defaults, **fields})
+        self.send_frame("flow", self.channel, handle=handle, **{**defaults, **fields})
 
     def detach(self, handle: int = 0, *, closed: bool = True) -> None:
-        self.say("detach", self.channel, handle=handle, closed=closed)
-        self.expect("detach", but=UNSOLICITED, closed=closed, error=None)
+        self.send_frame("detach", self.channel, handle=handle, closed=closed)
+        self.expect("detach", skip=UNSOLICITED, closed=closed, error=None)
 
     # --- Deliveries
 
@@ -145,18 +145,20 @@ class Client(RawPeer):
         number, self.sent = self.sent, self.sent + 1
         defaults: dict[str, Any] = {"delivery_id": number, "delivery_tag": b"tag-%d" % number, "message_format": 0}
         data = message(payload) if isinstance(payload, str) else payload
-        self.say("transfer", self.channel, data, handle=handle, **{**defaults, **fields})
+        self.send_frame("transfer", self.channel, data, handle=handle, **{**defaults, **fields})
         return number
 
     def take(self, **pattern: Any) -> Frame:
         """Expect a single-frame delivery."""
         self.received += 1
-        return self.expect("transfer", but=("flow",), more=False, **pattern)
+        return self.expect("transfer", skip=("flow",), more=False, **pattern)
 
     def dispose(
         self, first: int, last: int | None = None, *, state: Raw | None = ACCEPTED, settled: bool = True
     ) -> None:
-        self.say("disposition", self.channel, role=RECEIVER, first=first, last=last, settled=settled, state=state)
+        self.send_frame(
+            "disposition", self.channel, role=RECEIVER, first=first, last=last, settled=settled, state=state
+        )
 
     # --- Transactions
 
@@ -167,7 +169,7 @@ class Client(RawPeer):
     def command(self, body: Raw, handle: int = 0) -> Frame:
         """Send a control message and return the response: a settled disposition or a detach."""
         number = self.transfer(control(body), handle, delivery_tag=b"c-%d" % next(self._controls), message_format=None)
-        response = self.expect("disposition", "detach", but=("flow",))
+        response = self.expect("disposition", "detach", skip=("flow",))
         if response.name == "disposition" and (response.role, response.first, response.settled) != (
             RECEIVER,
             number,
@@ -197,20 +199,20 @@ class Client(RawPeer):
 
     def close(self) -> None:
         """Close the connection, and fail if any other frame arrives first (external brokers may send flows)."""
-        self.say("close")
-        self.expect("close", error=None, but=("flow",) if self.external else ())
-        self.line.drop()
+        self.send_frame("close")
+        self.expect("close", error=None, skip=("flow",) if self.external else ())
+        self.transport.drop()
 
     def drop(self) -> None:
         """Disconnect without a close frame."""
-        self.line.drop()
+        self.transport.drop()
 
 
 class BrokerUnderTest:
     """The broker under test, with a queue name that is unique to the test."""
 
-    def __init__(self, line: Callable[[], Line], queue: str, *, broker: Broker | None = None) -> None:
-        self._line = line
+    def __init__(self, transport: Callable[[], Transport], queue: str, *, broker: Broker | None = None) -> None:
+        self._connect = transport
         self.queue = queue
         self.broker = broker
         self.external = broker is None
@@ -224,7 +226,7 @@ class BrokerUnderTest:
 
     def peer(self) -> Client:
         """Connect without sending anything."""
-        peer = Client(self._line(), f"{self.queue}-{next(self._count)}", external=self.external)
+        peer = Client(self._connect(), f"{self.queue}-{next(self._count)}", external=self.external)
         self._peers.append(peer)
         return peer
 
@@ -242,7 +244,7 @@ class BrokerUnderTest:
             client.transfer(body)
         unsettled = set(range(len(bodies)))
         while unsettled:
-            disposition = client.expect("disposition", but=("flow",), role=RECEIVER, settled=True, state="accepted")
+            disposition = client.expect("disposition", skip=("flow",), role=RECEIVER, settled=True, state="accepted")
             unsettled -= set(
                 range(disposition.first, (disposition.first if disposition.last is None else disposition.last) + 1)
             )
@@ -254,13 +256,13 @@ class BrokerUnderTest:
         client.receiver(queue or self.queue, snd_settle_mode=1)
         client.flow(0, link_credit=100, delivery_count=0, drain=True)
         bodies = []
-        while (frame := client.expect("transfer", "flow", but=("disposition",))).name == "transfer":
+        while (frame := client.expect("transfer", "flow", skip=("disposition",))).name == "transfer":
             bodies.append(body_of(frame.payload))
             client.received += 1
             if not frame.settled:
                 client.dispose(frame.delivery_id)
-        client.say("close")
-        client.expect("close", but=("flow", "disposition"))
+        client.send_frame("close")
+        client.expect("close", skip=("flow", "disposition"))
         client.drop()
         return bodies
 
@@ -277,14 +279,14 @@ class BrokerUnderTest:
         return self.broker
 
 
-def memory_broker(queue: str, *, octet_by_octet: bool = False, config: dict[str, Any] | None = None) -> BrokerUnderTest:
+def memory_broker(queue: str, *, bytewise: bool = False, config: dict[str, Any] | None = None) -> BrokerUnderTest:
     broker = Broker("wire", config, clock=lambda: 1_700_000_000.0)
-    return BrokerUnderTest(lambda: MemoryLine(broker, octet_by_octet=octet_by_octet), queue, broker=broker)
+    return BrokerUnderTest(lambda: MemoryTransport(broker, bytewise=bytewise), queue, broker=broker)
 
 
 def socket_broker(queue: str, target: str) -> BrokerUnderTest:
     host, _, port = target.rpartition(":")
-    return BrokerUnderTest(lambda: SocketLine(host, int(port)), queue)
+    return BrokerUnderTest(lambda: SocketTransport(host, int(port)), queue)
 
 
 def create_dynamic_node(client: Client, kind: str = "source", *, capability: str | None = None) -> str:

@@ -41,7 +41,7 @@ class Pouring(RawClient):
     def wait_for_room(self) -> None:
         """Until a flow opens the window."""
         while self.room <= 0 and not self.closed:
-            data = self.line.read()
+            data = self.transport.read()
             assert data, "the line ended, or no window was opened"
             self.arrived += data
             whole = self._whole()
@@ -73,7 +73,7 @@ class Pouring(RawClient):
         while left:
             self.wait_for_room()
             count = min(self.room, left)
-            self.line.write(frame * count)
+            self.transport.write(frame * count)
             self.sent += count
             self.room -= count
             left -= count
@@ -92,7 +92,7 @@ class Counting(Thread):
         self.heard = Condition()
 
     def run(self) -> None:
-        while data := self.client.line.read():
+        while data := self.client.transport.read():
             with self.heard:
                 self.octets += len(data)
                 self.heard.notify_all()

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from jmsish.drivers.server.registry import connect_vm
 from jmsish.errors import ConnectionLostError
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, composite, write
-from tests.support.protocol.raw import RawPeer, SocketLine
+from tests.support.protocol.raw import RawPeer, SocketTransport
 
 PATIENCE = 30.0
 _names = count(1)
@@ -27,9 +27,9 @@ class PipeLine:
         except ConnectionLostError:
             pass  # whoever expects an answer sees the end of the line
 
-    def read(self, *, patient: bool = True) -> bytes | None:
+    def read(self, *, wait: bool = True) -> bytes | None:
         try:
-            return self._pipe.recv(PATIENCE) if patient else self._pipe.recv_nowait()
+            return self._pipe.recv(PATIENCE) if wait else self._pipe.recv_nowait()
         except TimeoutError:
             return None
         except ConnectionLostError:
@@ -51,11 +51,11 @@ class RawClient(RawPeer):
             line: Any = PipeLine(url)
         else:
             assert parts.hostname is not None and parts.port is not None
-            line = SocketLine(parts.hostname, parts.port, PATIENCE)
+            line = SocketTransport(parts.hostname, parts.port, PATIENCE)
         super().__init__(line, url)
         opened: dict[str, Any] = {} if max_frame_size is None else {"max_frame_size": max_frame_size}
         self.send(AMQP_HEADER, write("open", container_id=f"raw-{next(_names)}", **opened))
-        self.say("begin", next_outgoing_id=0, incoming_window=window, outgoing_window=1 << 30)
+        self.send_frame("begin", next_outgoing_id=0, incoming_window=window, outgoing_window=1 << 30)
         self.expect("header")
         self.expect("open")
         self._room = self.expect("begin").fields["incoming_window"]
@@ -81,11 +81,13 @@ class RawClient(RawPeer):
         target = composite("target", **(there if role == SENDER else {}))
         if role == SENDER:
             fields["initial_delivery_count"] = 0
-        self.say("attach", name=f"link-{handle}", handle=handle, role=role, source=source, target=target, **fields)
-        return self.expect("attach", but=("flow",), name=f"link-{handle}")
+        self.send_frame(
+            "attach", name=f"link-{handle}", handle=handle, role=role, source=source, target=target, **fields
+        )
+        return self.expect("attach", skip=("flow",), name=f"link-{handle}")
 
     def flow(self, credit: int, handle: int = 0, *, window: int = 1 << 30, next_incoming: int = 0) -> None:
-        self.say(
+        self.send_frame(
             "flow", next_incoming_id=next_incoming, incoming_window=window, next_outgoing_id=0,
             outgoing_window=1 << 30, handle=handle, delivery_count=0, link_credit=credit,
         )  # fmt: skip
@@ -110,7 +112,7 @@ class RawClient(RawPeer):
         """Send one when the session's window is open; what is heard meanwhile is kept."""
         kept = []
         while not self._room:
-            heard = self.hear()
+            heard = self.read_frame()
             if heard is None:
                 break
             kept.append(heard)
@@ -119,8 +121,8 @@ class RawClient(RawPeer):
         self._sent += 1
         self.send(frame)
 
-    def hear(self, *, patient: bool = True) -> Frame | None:
-        frame = super().hear(patient=patient)
+    def read_frame(self, *, wait: bool = True) -> Frame | None:
+        frame = super().read_frame(wait=wait)
         if frame is not None and frame.name == "flow" and frame.fields.get("next_incoming_id") is not None:
             self._room = max(frame.fields["next_incoming_id"] + frame.fields["incoming_window"] - self._sent, 0)
         return frame
@@ -135,7 +137,7 @@ class RawClient(RawPeer):
         return number
 
     def hear_transfer(self, **pattern: Any) -> Frame:
-        return self.expect("transfer", but=("flow", "disposition"), **pattern)
+        return self.expect("transfer", skip=("flow", "disposition"), **pattern)
 
     def hear_message(self) -> bytes:
         """The octets of the next message; its last transfer was there."""
@@ -148,10 +150,10 @@ class RawClient(RawPeer):
                 return octets
 
     def accept(self, first: int, last: int | None = None) -> None:
-        self.say("disposition", role=RECEIVER, first=first, last=last, settled=True, state=composite("accepted"))
+        self.send_frame("disposition", role=RECEIVER, first=first, last=last, settled=True, state=composite("accepted"))
 
     def outcome_of(self, number: int) -> str:
-        frame = self.expect("disposition", but=("flow", "detach"), first=lambda first: first <= number)
+        frame = self.expect("disposition", skip=("flow", "detach"), first=lambda first: first <= number)
         return str(frame.fields["state"].name)
 
 

@@ -46,7 +46,7 @@ class RecordingHarness(World):
     def send_frame(self, peer: Peer, name: str, payload: bytes = b"", *, session: Any = None, **fields: Any) -> None:
         """Inject a frame, which may be invalid, and run until idle."""
         channel = (session or peer.session).channel
-        peer.engine.write(channel, composite(name, **fields).octets + payload)
+        peer.engine.write(channel, composite(name, **fields).data + payload)
         self.run()
 
     def transfer(self, end: Sender | Controller, payload: bytes, *, number: int | None = None, **fields: Any) -> int:

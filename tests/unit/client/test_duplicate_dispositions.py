@@ -34,7 +34,7 @@ class RewritingRig(Rig):
                     moved = True
 
     def rewrite(self, frame: Frame) -> bytes:
-        return self.replace(frame) if frame.name == "disposition" else frame.octets
+        return self.replace(frame) if frame.name == "disposition" else frame.data
 
 
 def disposition(frame: Frame, settled: bool, outcome: str) -> bytes:

@@ -50,7 +50,7 @@ def test_common_states_are_the_one_object(symbolic: bool, wide: bool) -> None:
         ("modified", {"delivery_failed": True}, MODIFIED_FAILED),
         ("modified", {"delivery_failed": True, "undeliverable_here": True}, MODIFIED_FAILED_UNDELIVERABLE),
     ]:
-        octets = composite(name, symbolic=symbolic, wide=wide, **fields).octets
+        octets = composite(name, symbolic=symbolic, wide=wide, **fields).data
         found, end = decode_state(b"xx" + octets + b"yy", 2)
         assert found is state and end == 2 + len(octets)
 
@@ -58,12 +58,12 @@ def test_common_states_are_the_one_object(symbolic: bool, wide: bool) -> None:
 @pytest.mark.parametrize(
     "octets",
     [
-        composite("rejected", error=5).octets,
-        composite("rejected", error=composite("accepted")).octets,
-        composite("received", section_number=1).octets,
-        composite("transactional-state", txn_id=Raw(b"\xa1\x01x")).octets,
-        composite("modified", delivery_failed=Raw(b"\x52\x01")).octets,
-        composite("modified", message_annotations=Raw(b"\x45")).octets,
+        composite("rejected", error=5).data,
+        composite("rejected", error=composite("accepted")).data,
+        composite("received", section_number=1).data,
+        composite("transactional-state", txn_id=Raw(b"\xa1\x01x")).data,
+        composite("modified", delivery_failed=Raw(b"\x52\x01")).data,
+        composite("modified", message_annotations=Raw(b"\x45")).data,
         encode(Described(ULong(0x24), "no list")),
         b"\x00\x53\x24\xc0\x05\x01",
     ],
@@ -117,12 +117,12 @@ def test_controls_round_trip(command: Declare | Discharge) -> None:
 
 def test_controls_of_other_peers() -> None:
     """T2, T3, T4: symbolic descriptors, other sections, fail left out."""
-    body = composite("discharge", symbolic=True, txn_id=b"id").octets
+    body = composite("discharge", symbolic=True, txn_id=b"id").data
     header = encode(Described(ULong(0x70), [True]))
     properties = encode(Described(Symbol("amqp:properties:list"), ["id"]))
     symbolic = b"\x00" + encode(Symbol("amqp:amqp-value:*"))
     assert decode_control(header + properties + symbolic + body) == Discharge(b"id", False)
-    assert decode_control(b"\x00\x80\0\0\0\0\0\0\0\x77" + composite("declare", wide=True).octets) == Declare()
+    assert decode_control(b"\x00\x80\0\0\0\0\0\0\0\x77" + composite("declare", wide=True).data) == Declare()
 
 
 @pytest.mark.parametrize(
@@ -135,9 +135,9 @@ def test_controls_of_other_peers() -> None:
         b"\x00\x53\x75\xa0\x01x",
         b"\xa1\x02hi",
         b"\x00\x53\x99\x45",
-        b"\x00\x53\x77" + composite("accepted").octets,
-        b"\x00\x53\x77" + composite("discharge").octets,
-        b"\x00\x53\x77" + composite("discharge", txn_id=b"x", fail=Raw(b"\x43")).octets,
+        b"\x00\x53\x77" + composite("accepted").data,
+        b"\x00\x53\x77" + composite("discharge").data,
+        b"\x00\x53\x77" + composite("discharge", txn_id=b"x", fail=Raw(b"\x43")).data,
         encode_control(Declare()) * 2,
         encode_control(Declare())[:-1],
     ],

@@ -59,7 +59,7 @@ def test_consecutive_dispositions_make_one_range() -> None:
     assert (frame.role, frame.first, frame.last, frame.settled) == (RECEIVER, 0, 4, True)
     if ON_PROTON:
         return  # Only the native engine uses the fixed layout.
-    assert frame.octets == write("disposition", role=RECEIVER, first=Raw(b"\x70\0\0\0\0"), last=Raw(b"\x70\0\0\0\4"),
+    assert frame.data == write("disposition", role=RECEIVER, first=Raw(b"\x70\0\0\0\0"), last=Raw(b"\x70\0\0\0\4"),
                                  settled=True, state=composite("accepted"))  # fmt: skip
 
 

@@ -291,7 +291,7 @@ def test_oversize_error_is_truncated() -> None:
     link = peer.attach(role=RECEIVER)
     link.detach(error=AmqpError("amqp:internal-error", "é" * 1000, {"more": "x" * 1000}))
     [detach] = peer.read()
-    assert len(detach.octets) <= 512 and detach.condition == "amqp:internal-error"
+    assert len(detach.data) <= 512 and detach.condition == "amqp:internal-error"
     assert detach.description.startswith("é" * 100)
 
 

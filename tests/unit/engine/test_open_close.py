@@ -18,7 +18,7 @@ def test_client_writes_its_header_and_open_at_once() -> None:
     client = create_engine(server=False, container_id="c", hostname="h")
     client.open()
     header, frame = read(client.take_output())
-    assert header.octets == AMQP_HEADER
+    assert header.data == AMQP_HEADER
     assert (frame.name, frame.container_id, frame.hostname, frame.channel) == ("open", "c", "h", 0)
 
 
@@ -201,7 +201,7 @@ def test_minimum_frame_size_is_respected() -> None:
               delivery_count=0, link_credit=10)  # fmt: skip
     link.send(b"x" * 2000)
     frames = peer.read()
-    assert all(len(frame.octets) <= 512 for frame in frames)
+    assert all(len(frame.data) <= 512 for frame in frames)
     assert b"".join(frame.payload for frame in frames) == b"x" * 2000
 
 
@@ -215,7 +215,7 @@ def test_oversize_open_raises() -> None:
 def test_empty_frames_and_extended_headers_are_ignored() -> None:
     peer = RawPeer()
     peer.raw(AMQP_HEADER)
-    peer.raw(wrap(composite("open", container_id="c").octets, offset=4))
+    peer.raw(wrap(composite("open", container_id="c").data, offset=4))
     peer.raw(wrap(b"", 5))
     assert event_names(peer.engine) == ["OPENED"]
 

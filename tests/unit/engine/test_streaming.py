@@ -109,7 +109,7 @@ def test_largest_part_fits_a_transactional_frame() -> None:
     out = stream(sender, state=TransactionalState(bytes(32)), settled=True)
     assert out.put(bytes(out.max_part_size), last=False) and out.put(bytes(out.max_part_size), last=True)
     pair.pump()
-    assert all(len(frame.octets) <= FRAME for frame in pair.sent(">", "transfer"))
+    assert all(len(frame.data) <= FRAME for frame in pair.sent(">", "transfer"))
     ((_, _, delivery),) = expect(pair.server, events.DELIVERED)
     assert delivery.remote_settled and delivery.remote_state == TransactionalState(bytes(32))
 

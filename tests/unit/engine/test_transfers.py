@@ -141,7 +141,7 @@ def test_large_message_is_split_and_reassembled() -> None:
     link.send(b"small")
     pair.pump()
     frames = pair.sent(">", "transfer")
-    assert max(len(frame.octets) for frame in frames) == 600 - pair.client.backend.size_margin
+    assert max(len(frame.data) for frame in frames) == 600 - pair.client.backend.size_margin
     assert all(frame.state is not None for frame in frames[:-1]), "Part 4, 4.4.1: every frame names the transaction"
     first, second = (event[2] for event in expect(pair.server, events.DELIVERED, events.DELIVERED))
     assert first.payload == body and first.remote_state == state and not first.mixed_states

@@ -169,14 +169,14 @@ def test_frame_limit_allows_long_tokens() -> None:
 def test_server_requires_sasl_by_default() -> None:
     peer = RawPeer(sasl=SaslServer(["PLAIN"], users))
     [header] = peer.raw(AMQP_HEADER)
-    assert header.octets == SASL_HEADER and peer.engine.closed
+    assert header.data == SASL_HEADER and peer.engine.closed
     assert "SASL" in str(peer.engine.error)
 
 
 def test_server_can_allow_clients_without_sasl() -> None:
     peer = RawPeer(sasl=SaslServer(["PLAIN"], users, allow_no_sasl=True))
     [header] = peer.raw(AMQP_HEADER)
-    assert header.octets == AMQP_HEADER and not peer.engine.closed
+    assert header.data == AMQP_HEADER and not peer.engine.closed
     peer.send("open", container_id="c")
     assert event_names(peer.engine) == ["OPENED"]
 
@@ -184,7 +184,7 @@ def test_server_can_allow_clients_without_sasl() -> None:
 def test_server_without_sasl_refuses_it() -> None:
     peer = RawPeer()
     [header] = peer.raw(SASL_HEADER)
-    assert header.octets == AMQP_HEADER and peer.engine.closed
+    assert header.data == AMQP_HEADER and peer.engine.closed
 
 
 @pytest.mark.parametrize(("header", "text"), [(AMQP_HEADER, "no SASL"), (b"AMQP\x00\x00\x09\x01", "AMQP 0-9-1")])

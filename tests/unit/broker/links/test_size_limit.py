@@ -24,7 +24,7 @@ from tests.support.broker.pubsub import subscriber
 from tests.support.broker.sizes import closed_for_size, post, sized
 from tests.support.broker.world import World, in_transaction, properties
 from tests.support.protocol.frames import composite, write
-from tests.support.protocol.raw import MemoryLine, RawPeer, error
+from tests.support.protocol.raw import MemoryTransport, RawPeer, error
 
 LIMIT = 1000
 EXCEEDED = "amqp:link:message-size-exceeded"
@@ -199,7 +199,7 @@ def test_group_owner_skips_oversized_messages() -> None:
 def test_aborted_transfer_pipelined_with_open_is_measured(mode: str, size: int, counted: int) -> None:
     """The transfer arrives before the connection's limit is known."""
     world = limited(on_oversize=mode)
-    peer = RawPeer(MemoryLine(world.broker, trusted=True))
+    peer = RawPeer(MemoryTransport(world.broker, trusted=True))
     target = composite("target", address="q")
     peer.send(
         b"AMQP\x00\x01\x00\x00",
@@ -211,7 +211,7 @@ def test_aborted_transfer_pipelined_with_open_is_measured(mode: str, size: int, 
     )
     passed = ("header", "open", "begin", "attach", "flow")
     if counted:
-        peer.expect("detach", but=passed, error=error(EXCEEDED))
+        peer.expect("detach", skip=passed, error=error(EXCEEDED))
         if mode == "connection":
             peer.expect("close", error=error("amqp:connection:forced"))
     assert world.broker.denials.max_message_size_denied == counted
