@@ -605,7 +605,7 @@ class ClientSession:
                 self.engine_session.end()
                 for consumer in (*self.consumers, *self.lingering):
                     self.connection.subscriptions.unregister(consumer)
-            if self.engine_session.engine.mute:
+            if self.engine_session.engine.output_closed:
                 complete(self.ended)  # The connection is lost, so no response will arrive.
             try:
                 yield self.ended, self.connection.close_deadline()

@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar, runtime_checkable
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import JMSError
 from jmsish.options import ConnectionTarget
-from jmsish.sasl.negotiation import Question, Verdict
+from jmsish.sasl.negotiation import DeferredStep, Verdict
 
 
 class ServerConnection(Protocol):
@@ -57,7 +57,7 @@ class Login(Protocol):
 class BrokerCore(Protocol):
     """A sans-I/O broker. All access requires the broker lock."""
 
-    questions: list[tuple[Any, Question]]
+    questions: list[tuple[Any, DeferredStep]]
     """Authentication steps, with their connections, that the driver must run outside the lock."""
 
     dials: list[Any]

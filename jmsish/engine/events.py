@@ -40,9 +40,9 @@ ARRIVED = 15
 """``link, delivery``. An incoming stream received its last frame, or a frame that its reader was waiting for."""
 SENT = 16
 """``link, delivery``. The queued part of an outgoing stream was written."""
-ASKED = 17
+SASL_DEFERRED = 17
 """``step``. Call ``step()`` without holding a lock, and pass its result to ``engine.resume_sasl``."""
-JUDGED = 18
+SASL_DECIDED = 18
 """``verdict``. Authentication has finished. ``engine.resume_sasl(verdict)`` notifies the peer, now or later."""
 MISSED = 19
 """``session, where, state``. Transactional work was discarded on the closed link or session described by ``where``."""

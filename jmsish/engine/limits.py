@@ -27,7 +27,7 @@ class Limits:
     max_unfinished: int = 0
     """Total bytes of incomplete messages, excluding the largest; 0 means unlimited."""
 
-    most_disposed: int = maxsize
+    disposition_batch: int = maxsize
     """Deliveries per DISPOSED event. A larger range is not an error; it is reported in batches."""
 
 

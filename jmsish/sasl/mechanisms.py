@@ -24,7 +24,7 @@ __all__ = [
     "ExternalServer",
     "PlainClient",
     "PlainServer",
-    "Question",
+    "DeferredStep",
     "ServerMechanism",
     "Verdict",
 ]
@@ -149,10 +149,10 @@ class Verdict:
     """The reason for a rejection, for the local log. The peer receives only the code."""
 
 
-Question = Callable[[], "bytes | Verdict"]
+DeferredStep = Callable[[], "bytes | Verdict"]
 """A step that is slow or runs application code, and must be called without a lock. Returns a challenge or verdict."""
 
-StepResult = bytes | Verdict | Question
+StepResult = bytes | Verdict | DeferredStep
 
 Authenticate = Callable[[str, "str | None", "str | None"], "str | Callable[[], str | None] | None"]
 """Takes the mechanism, user name and password. Returns the identity, None to reject, or, if the check is slow, a
@@ -160,7 +160,7 @@ function that returns one of those.
 """
 
 
-def _to_verdict(identity: str | Callable[[], str | None] | None) -> Verdict | Question:
+def _to_verdict(identity: str | Callable[[], str | None] | None) -> Verdict | DeferredStep:
     return (lambda: Verdict(identity())) if callable(identity) else Verdict(identity)
 
 

@@ -444,7 +444,7 @@ def apply_disposition(
     deliveries = [delivery for delivery in deliveries if not _is_decided(delivery)]
     if not deliveries:
         return
-    rest = session.engine.rest
+    rest = session.engine.pending_disposition
     excess = annotation_limit_error(state, len(deliveries) if rest is None else len(deliveries) + len(rest))
     if excess is not None:
         _abandon(connection, deliveries)

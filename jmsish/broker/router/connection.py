@@ -164,7 +164,7 @@ class RouterConnection(BaseConnection):
         """Identify the peer from its open frame, and accept or reject it."""
         engine, connector = self.engine, self.connector
         remote = engine.remote
-        if remote is None or engine.mute:
+        if remote is None or engine.output_closed:
             return
         self.container_id = remote.container_id
         if not engine.shares_windows:
@@ -542,7 +542,7 @@ _EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.PARTIAL: RouterConnection._partial,
     events.ARRIVED: RouterConnection._arrived,
     events.SENT: RouterConnection._sent,
-    events.ASKED: lambda connection, question: connection.login.defer_check(question),
-    events.JUDGED: lambda connection, verdict: connection.login.complete(verdict),
+    events.SASL_DEFERRED: lambda connection, question: connection.login.defer_check(question),
+    events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
 }
 RouterConnection.acts = _EVENT_HANDLERS

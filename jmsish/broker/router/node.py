@@ -43,7 +43,7 @@ from jmsish.sasl.negotiation import SaslClient
 if TYPE_CHECKING:
     from jmsish.broker.config import BrokerConfig
     from jmsish.broker.router.interfaces import LinkHost
-    from jmsish.sasl.mechanisms import Question
+    from jmsish.sasl.mechanisms import DeferredStep
     from jmsish.sasl.oauth import TokenAuthenticator
 
 MAX_FRAME_SIZE = 1 << 14
@@ -99,7 +99,7 @@ class RouterNode:
         self.link_routes = LinkRoutes(self)
         self.authentication = Authentication(config.authentication, config.users, authenticator)
         self.login_throttle = LoginThrottle()
-        self.questions: list[tuple[RouterConnection, Question]] = []
+        self.questions: list[tuple[RouterConnection, DeferredStep]] = []
         """Credential checks for the driver to run outside the lock."""
         self.high_water = HIGH_WATER
         self.admission = Admission(config, self.denials)

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from jmsish.broker.security.interfaces import SecurityContext
 from jmsish.broker.security.throttle import throttle_key
 from jmsish.engine.native.connection import Engine
-from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, Question, Verdict
+from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, DeferredStep, Verdict
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -47,7 +47,7 @@ class Login:
         connection = self._connection
         return "" if connection.is_trusted else throttle_key(connection.peer)
 
-    def defer_check(self, check: Question) -> None:
+    def defer_check(self, check: DeferredStep) -> None:
         """Queue a slow check, such as key derivation, for the driver to run outside the broker lock."""
         if self._is_blocked():
             self.complete(THROTTLED)

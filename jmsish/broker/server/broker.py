@@ -50,7 +50,7 @@ from jmsish.codec.transactions import AmqpError
 from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
 from jmsish.errors import InvalidDestinationError
-from jmsish.sasl.negotiation import Question
+from jmsish.sasl.negotiation import DeferredStep
 from jmsish.sasl.oauth import TokenAuthenticator
 
 HIGH_WATER = 1 << 20
@@ -94,7 +94,7 @@ class Broker:
         self._backend = load_backend(engine)
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
         self.login_throttle = LoginThrottle()
-        self.questions: list[tuple[ServerConnection, Question]] = []
+        self.questions: list[tuple[ServerConnection, DeferredStep]] = []
         """Credential checks for the driver to run outside the broker lock."""
         self.dials: list[Any] = []
         self.denials = Denials()
@@ -111,7 +111,7 @@ class Broker:
         self._numbers = count(1)
         self.jobs = JobScheduler()
         self.queries = QueryRunner(self.jobs)
-        self._engine_limits = replace(self.config.caps.engine_limits(), most_disposed=DISPOSITION_BATCH)
+        self._engine_limits = replace(self.config.caps.engine_limits(), disposition_batch=DISPOSITION_BATCH)
         self.memory = MemoryBudget(self.config.limits.max_memory, available_memory)
         self._memory_logged_at = -WINDOW_SECONDS
         self._catalog = None if stored is None else Catalog(self.config, self.memory, stored.definitions)

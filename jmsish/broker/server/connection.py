@@ -74,11 +74,11 @@ class _DispositionJob:
 
     def run_batch(self, budget: int) -> int:
         connection = self._connection
-        rest = connection.engine.rest
+        rest = connection.engine.pending_disposition
         if rest is None:
             self._end()
             return 0
-        cost = min(len(rest), connection.engine.limits.most_disposed)
+        cost = min(len(rest), connection.engine.limits.disposition_batch)
         try:
             connection.engine.continue_disposition()
             connection.process_events()
@@ -86,7 +86,7 @@ class _DispositionJob:
                 self._pause.lift()  # before later input, which may be another large disposition
         except BaseException:
             _log.exception("closing %s after an internal broker error", connection)
-            connection.engine.rest = None
+            connection.engine.pending_disposition = None
             connection.close(AmqpError("amqp:internal-error", "internal broker error; see the broker's log"))
             self._end()
             raise
@@ -123,7 +123,7 @@ def open_with_limits(engine: Engine, grant: Grant) -> None:
     if grant.max_session_window:
         # The window is counted in frames, so a single frame must not exceed it.
         size = min(size, max(grant.max_session_window, MIN_MAX_FRAME_SIZE))
-    engine.max_frame_size = engine.frames_limit = size
+    engine.max_frame_size = engine.max_frame_in = size
     broker_limit = engine.channel_max
     if grant.max_sessions:
         engine.channel_max = grant.max_sessions - 1
@@ -286,7 +286,7 @@ class ServerConnection(BaseConnection):
     def _answer_open(self) -> None:
         """Accept or refuse the connection, checking the admission policy first and the container id second."""
         engine, broker = self.engine, self.broker
-        if engine.mute:
+        if engine.output_closed:
             return
         remote = engine.remote
         assert remote is not None
@@ -337,7 +337,7 @@ class ServerConnection(BaseConnection):
             self._clean_up_session(session)
 
     def _attached(self, link: Link) -> None:
-        if self.ended or link.session.silent:
+        if self.ended or link.session.output_closed:
             return  # a later frame of the same batch has ended the session
         link.context = handler = answer_attach(self, link)
         if handler is not None:
@@ -414,7 +414,7 @@ class ServerConnection(BaseConnection):
     def _disposed(
         self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool, sender_role: bool
     ) -> None:
-        if self.engine.rest is not None:
+        if self.engine.pending_disposition is not None:
             self._defer_remainder(deliveries, may_requeue(state, settled))
         # A sender's dispositions change nothing: its deliveries were decided on arrival.
         if not sender_role:
@@ -519,7 +519,7 @@ class ServerConnection(BaseConnection):
         """End all sessions and delete the temporary nodes."""
         if self.ended:
             return
-        if self.engine.rest is not None:
+        if self.engine.pending_disposition is not None:
             for event in self.engine.finish_disposition():  # a disposition frame applies in full or not at all
                 self._disposed(*event[1:])
         self.ended = True
@@ -567,8 +567,8 @@ HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.MISSED: ServerConnection.missed,
     events.FAILED: ServerConnection._failed,
     events.AUTHENTICATED: ServerConnection._authenticated,
-    events.ASKED: lambda connection, question: connection.login.defer_check(question),
-    events.JUDGED: lambda connection, verdict: connection.login.complete(verdict),
+    events.SASL_DEFERRED: lambda connection, question: connection.login.defer_check(question),
+    events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
     events.OVERSIZE: ServerConnection._too_large,
     events.OVERSIZE_ENDED: ServerConnection._too_large_ended,
 }

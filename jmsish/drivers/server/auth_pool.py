@@ -15,7 +15,7 @@ from typing import Any
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection
 from jmsish.drivers.threads import log_exception, start_daemon
 from jmsish.engine.native.handshake import error_verdict
-from jmsish.sasl.negotiation import Question
+from jmsish.sasl.negotiation import DeferredStep
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -131,7 +131,7 @@ class BlockingTasks:
         tasks.clear()
         dials.clear()
 
-    def _authenticate(self, connection: ServerConnection, task: Question) -> None:
+    def _authenticate(self, connection: ServerConnection, task: DeferredStep) -> None:
         """Run an authentication step in a worker thread and pass its result to the connection."""
         if connection.closed:
             return  # skip logins that were abandoned while queued

@@ -123,8 +123,8 @@ class Engine(Endpoint):
 
     # Defaults are class attributes to keep the instance dictionary small.
     input_closed = False
-    mute = False
-    rest: PendingDisposition | None = None
+    output_closed = False
+    pending_disposition: PendingDisposition | None = None
     """A large disposition that is being reported in batches. Input is buffered until it is finished."""
 
     def __init__(
@@ -166,7 +166,7 @@ class Engine(Endpoint):
         self.max_message_size = 0  # For incoming links that the peer attaches; 0 means unlimited.
         self.remote: Open | None = None
         self.error: AmqpError | None = None
-        self.max_frame_out = self.frames_limit = MIN_MAX_FRAME_SIZE  # Until the peer's open arrives (Part 2, 2.4.1).
+        self.max_frame_out = self.max_frame_in = MIN_MAX_FRAME_SIZE  # Until the peer's open arrives (Part 2, 2.4.1).
         self.sessions: dict[int, EngineSession] = {}
         self.remote_sessions: dict[int, EngineSession] = {}
         self.awaiting_begin: list[tuple[int, EngineSession]] = []  # Unanswered begins and their channels, oldest first.
@@ -206,7 +206,10 @@ class Engine(Endpoint):
     def closed(self) -> bool:
         """Whether both directions are closed and all output has been taken."""
         return (
-            self.input_closed and self.mute and not self._handshake.output and not (self.out and self._handshake.ready)
+            self.input_closed
+            and self.output_closed
+            and not self._handshake.output
+            and not (self.out and self._handshake.ready)
         )
 
     @property
@@ -265,10 +268,10 @@ class Engine(Endpoint):
 
     def tick(self, now: float) -> float | None:
         """Send a heartbeat or enforce a timeout if one is due. Return the next deadline, if any."""
-        if self.mute:
+        if self.output_closed:
             return None
         heartbeat, partial = self._heartbeat, bool(self._chunks)
-        if self.rest is not None:
+        if self.pending_disposition is not None:
             heartbeat.read, partial = True, False  # Reading is paused locally; the peer is not idle.
         try:
             if not self.local_open:
@@ -286,13 +289,13 @@ class Engine(Endpoint):
         """Explain why nothing can be written, or return ``default`` if the connection is not the cause."""
         if self.error is not None:
             return f"the connection has failed: {self.error}"
-        return "the connection is closed" if self.mute else default
+        return "the connection is closed" if self.output_closed else default
 
     # Operations
 
     def open(self) -> None:
         """Send the open frame. Raise PeerLimitError if it exceeds 512 bytes."""
-        if self.mute:
+        if self.output_closed:
             if self.error is not None and not self.local_open:
                 raise EngineStateError(self.closed_reason("closed"))
             return
@@ -318,7 +321,7 @@ class Engine(Endpoint):
 
     def close(self, error: AmqpError | None = None) -> None:
         """Send the close frame, unless already closed. Nothing is written after it."""
-        if self.mute:
+        if self.output_closed:
             return
         if self.allows(LOCAL_OPEN):
             if not self._handshake.done:
@@ -339,7 +342,7 @@ class Engine(Endpoint):
         self._stop_writing()
 
     def _stop_writing(self) -> None:
-        self.mute = True
+        self.output_closed = True
         self.fast_links.clear()
         for session in {*self.sessions.values(), *self.remote_sessions.values()}:
             session.stop_writing()
@@ -353,12 +356,12 @@ class Engine(Endpoint):
     def _stop_reading(self) -> None:
         self.input_closed = True
         self._chunks = []
-        if self.mute:
+        if self.output_closed:
             self.backend.close()
 
     def dispose(self) -> None:
         """Break the reference cycles of a closed connection. Do nothing while either direction is open."""
-        if not (self.input_closed and self.mute):
+        if not (self.input_closed and self.output_closed):
             return
         for session in {*self.sessions.values(), *self.remote_sessions.values()}:
             session.dispose()
@@ -369,7 +372,7 @@ class Engine(Endpoint):
 
     def begin(self, context: Any = None, *, next_outgoing_id: int = 0) -> EngineSession:
         """Begin a session."""
-        if self.mute:
+        if self.output_closed:
             raise EngineStateError(self.closed_reason("closed"))
         session = EngineSession(self, context, next_outgoing_id)
         session.open_local()
@@ -412,17 +415,17 @@ class Engine(Endpoint):
 
     def continue_disposition(self) -> None:
         """Report the next batch of the pending disposition, or resume reading if none is left."""
-        if self.rest:
-            self.rest.report(self.limits.most_disposed)
+        if self.pending_disposition:
+            self.pending_disposition.report(self.limits.disposition_batch)
         else:
-            self.rest = None
+            self.pending_disposition = None
             self._resume_reading()
 
     def finish_disposition(self) -> list[Event]:
         """Return the events for all that remains of the pending disposition. Reading stays paused."""
         earlier = self.take_events()
-        if self.rest:
-            self.rest.report(len(self.rest))
+        if self.pending_disposition:
+            self.pending_disposition.report(len(self.pending_disposition))
         events = self.take_events()
         self._events += earlier
         return events
@@ -518,7 +521,7 @@ class Engine(Endpoint):
         except Exception as error:  # A bug in the engine must affect only this connection.
             self.fail(INTERNAL_ERROR, f"{type(error).__name__}: {error}")
             return
-        if (pos < len(data) or self.rest is not None) and not self.input_closed:
+        if (pos < len(data) or self.pending_disposition is not None) and not self.input_closed:
             if pos or not continues_frame:
                 self._heartbeat.begin_frame()
             self._buffer(data[pos:])
@@ -531,7 +534,7 @@ class Engine(Endpoint):
         """Buffer unprocessed input and note how many bytes are needed before parsing again."""
         self._chunks.append(data)
         self._buffered_bytes = len(data)
-        self._needed_bytes = len(data) + 1 if self.rest is None else 1 << 62
+        self._needed_bytes = len(data) + 1 if self.pending_disposition is None else 1 << 62
         if self._handshake.done and len(data) >= 4:
             self._needed_bytes = max(self._needed_bytes, _unpack_uint(data)[0])
 
@@ -596,7 +599,7 @@ class Engine(Endpoint):
             elif not left and inline:
                 return pos
             size, offset, frame_type, channel = _unpack_header(data, pos) if left >= 8 else (0, 0, 0, 0)
-            regular = offset == 2 and frame_type == AMQP_FRAME and 8 <= size <= self.frames_limit
+            regular = offset == 2 and frame_type == AMQP_FRAME and 8 <= size <= self.max_frame_in
             if regular and 20 < size <= left and data[pos + 8 : pos + 11] == _TRANSFER_DESCRIPTOR:
                 try:
                     if self._on_simple_transfer(channel, data, pos + 11, pos + size):
@@ -608,17 +611,17 @@ class Engine(Endpoint):
                 self.backend.on_deliveries(data[run_start:pos], [event[2] for event in self._events[first_event:]])
             if left < 8:
                 if left >= 4:  # An invalid size is rejected without waiting for the rest of the frame.
-                    check_frame(_unpack_uint(data, pos)[0], 2, AMQP_FRAME, self.frames_limit, self.remote is not None)
+                    check_frame(_unpack_uint(data, pos)[0], 2, AMQP_FRAME, self.max_frame_in, self.remote is not None)
                 return pos
             if not regular:
-                check_frame(size, offset, frame_type, self.frames_limit, self.remote is not None)
+                check_frame(size, offset, frame_type, self.max_frame_in, self.remote is not None)
             if size > left:
                 return pos
             body = pos + offset * 4
             pos += size
             if body != pos:
                 self._on_frame(channel, data, body, pos)
-                if self.input_closed or self.rest is not None:
+                if self.input_closed or self.pending_disposition is not None:
                     return int(pos)
             if not inline:
                 run_start, first_event = pos, len(self._events)
@@ -701,7 +704,7 @@ class Engine(Endpoint):
                 _CONNECTION_HANDLERS[code](self, channel, decode_list(data, pos, end, NAMES[code]), data[pos:end])
                 return
             session = self.remote_sessions.get(channel)
-            if session is None or self.mute:
+            if session is None or self.output_closed:
                 self._on_stray_frame(NAMES[code], channel)
             elif not session.discarding and (not session.muted or code == DISPOSITION):
                 # Dispositions still apply between our end and the peer's (Part 2, 2.5.5).
@@ -741,7 +744,7 @@ class Engine(Endpoint):
         self.advance(REMOTE_OPEN)
         self.remote = remote
         self.max_frame_out = max(min(remote.max_frame_size, MAX_OUTGOING_FRAME), MIN_MAX_FRAME_SIZE)
-        self.frames_limit = self.max_frame_size
+        self.max_frame_in = self.max_frame_size
         self.negotiate_shared_windows()
         if not self.local_closed:
             self.backend.on_open(encoded)
@@ -824,7 +827,7 @@ class Engine(Endpoint):
             return
         error = AmqpError(condition, description)
         self.error = self.error or error
-        if self._handshake.done and not self.mute:
+        if self._handshake.done and not self.output_closed:
             # A close must be preceded by an open (Part 2, 2.4.3).
             try:
                 if self.allows(LOCAL_OPEN):

@@ -31,7 +31,7 @@ from jmsish.codec.frames import (
 from jmsish.codec.performatives import decode_list
 from jmsish.codec.states import composite, typed_field
 from jmsish.codec.termini import to_symbols
-from jmsish.engine.events import ASKED, AUTHENTICATED, JUDGED, Event
+from jmsish.engine.events import AUTHENTICATED, SASL_DECIDED, SASL_DEFERRED, Event
 from jmsish.sasl.mechanisms import SYSTEM_ERROR
 from jmsish.sasl.negotiation import ClientMechanism, SaslClient, SaslServer, ServerMechanism, StepResult, Verdict
 from jmsish.types import Symbol
@@ -325,12 +325,12 @@ class Handshake:
         assert self.server is not None
         if isinstance(result, Verdict) and self.server.defer_verdict:
             self.phase = WAITING
-            self._events.append((JUDGED, result))
+            self._events.append((SASL_DECIDED, result))
         elif isinstance(result, (bytes, Verdict)):
             self._send_result(result)
         else:
             self.phase = WAITING
-            self._events.append((ASKED, result))
+            self._events.append((SASL_DEFERRED, result))
 
     def resume(self, result: bytes | Verdict) -> None:
         """Send the challenge or outcome that the exchange is waiting for. Raises ProtocolError."""

@@ -234,7 +234,7 @@ class Link(Endpoint):
         self.detach(closed=True, error=error)
 
     def _respond(self) -> None:
-        if self.session.silent:
+        if self.session.output_closed:
             return
         if self.allows(LOCAL_OPEN):
             try:
@@ -322,11 +322,11 @@ class Link(Endpoint):
         """Send the detach frame, unless already detached. Queued deliveries move to ``unsent``."""
         if self.allows(LOCAL_CLOSE):
             self._close_local(closed, error)
-        elif self.allows(LOCAL_OPEN) and self.state != endpoint.UNMAPPED and not self.session.silent:
+        elif self.allows(LOCAL_OPEN) and self.state != endpoint.UNMAPPED and not self.session.output_closed:
             self.refuse(error)
 
     def _close_local(self, closed: bool, error: AmqpError | None) -> None:
-        silent = self.session.silent
+        silent = self.session.output_closed
         self.advance(LOCAL_CLOSE)
         self.stop_writing()
         self.discarding = True
@@ -385,7 +385,7 @@ class Link(Endpoint):
         """Set a receiver's credit to the absolute value ``credit``."""
         if self.is_sender:
             raise EngineStateError("only a receiver grants credit")
-        if not self.attached and not (self.muted or self.session.silent):
+        if not self.attached and not (self.muted or self.session.output_closed):
             raise EngineStateError(f"the link {self.name!r} is not attached")
         self.limit = (self.delivery_count + credit) & _MASK
         if serial_difference(self.limit, self.granted) > 0:
@@ -494,8 +494,8 @@ class Link(Endpoint):
         delivery.state = state
         if message_format:
             delivery.message_format = message_format
-        if self.muted or self.session.silent:
-            if self.local_closed and self.error is None and not self.session.silent and not self.remote_closed:
+        if self.muted or self.session.output_closed:
+            if self.local_closed and self.error is None and not self.session.output_closed and not self.remote_closed:
                 raise EngineStateError(f"the link {self.name!r} is detached")
             self.unsent.append(delivery)
             return delivery

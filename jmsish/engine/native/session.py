@@ -186,9 +186,9 @@ class EngineSession(Endpoint):
         return f"<EngineSession channel={self.channel} remote={self.remote_channel} state={self.state}>"
 
     @property
-    def silent(self) -> bool:
+    def output_closed(self) -> bool:
         """Whether the session has ended locally or the connection has closed."""
-        return self.muted or self.engine.mute
+        return self.muted or self.engine.output_closed
 
     @property
     def next_incoming_id(self) -> int:
@@ -242,7 +242,7 @@ class EngineSession(Endpoint):
 
     def accept_begin(self) -> None:
         """Respond to the peer's begin."""
-        if self.muted or self.engine.mute:
+        if self.muted or self.engine.output_closed:
             return
         try:
             self.open_local(self.remote_channel)
@@ -273,7 +273,7 @@ class EngineSession(Endpoint):
 
     def end(self, error: AmqpError | None = None) -> None:
         """Send the end frame, unless already ended."""
-        if self.allows(LOCAL_CLOSE) and not self.engine.mute:
+        if self.allows(LOCAL_CLOSE) and not self.engine.output_closed:
             self._close_local(error)
         self.stop_writing()
 
@@ -371,7 +371,7 @@ class EngineSession(Endpoint):
         return self._attach(link, 0)
 
     def _attach(self, link: Link, initial_delivery_count: int) -> Link:
-        if self.muted or self.engine.mute:
+        if self.muted or self.engine.output_closed:
             raise EngineStateError(self.engine.closed_reason("the session has ended"))
         key = (link.name, link.is_sender)
         other = self.engine.link_names.get(key)
@@ -496,7 +496,7 @@ class EngineSession(Endpoint):
             if settled:
                 self.abort(delivery)
             return
-        if self.muted or self.engine.mute:
+        if self.muted or self.engine.output_closed:
             return
         if state is not None and len(state.encoded) + _DISPOSITION_OVERHEAD > self.engine.max_frame_out:
             raise EngineStateError(
@@ -569,7 +569,7 @@ class EngineSession(Endpoint):
         backlog, share = self.backlog, self.share
         skipped: list[OutgoingTransfer] = []
         blocked: set[Link] = set()
-        while backlog and self.remote_left > 0 and not self.silent:
+        while backlog and self.remote_left > 0 and not self.output_closed:
             item = backlog[0]
             link = item.delivery.link
             if link in blocked:
@@ -851,9 +851,9 @@ class EngineSession(Endpoint):
         engine = self.engine
         if not engine.backend.inline:
             engine.backend.on_disposition(self, deliveries, settled, state)
-        if len(deliveries) > engine.limits.most_disposed:
-            engine.rest = PendingDisposition(self, deliveries, state, settled)
-            engine.rest.report(engine.limits.most_disposed)
+        if len(deliveries) > engine.limits.disposition_batch:
+            engine.pending_disposition = PendingDisposition(self, deliveries, state, settled)
+            engine.pending_disposition.report(engine.limits.disposition_batch)
         else:
             self.apply_disposition(deliveries, state, settled)
 

@@ -51,7 +51,7 @@ class World:
         self.broker = create_broker("test", config, clock=self.clock, **options)
         if batch_size:
             self.broker.jobs.size = batch_size
-            self.broker._engine_limits = replace(self.broker._engine_limits, most_disposed=batch_size)
+            self.broker._engine_limits = replace(self.broker._engine_limits, disposition_batch=batch_size)
         self.peers: list[Peer] = []
         self.monotonic = 1000.0
 

@@ -95,9 +95,9 @@ class CuttingRig:
             self.core.now = max(self.core.now, self._wait[1])
 
     def _busy(self) -> bool:
-        return bool(self.server is not None and self.core.engine.output_size and not self.core.engine.mute) or (
-            self._wait is not None and self._wait[0].done()
-        )
+        return bool(
+            self.server is not None and self.core.engine.output_size and not self.core.engine.output_closed
+        ) or (self._wait is not None and self._wait[0].done())
 
     def _run_callbacks(self) -> None:
         calls, self.core.calls[:] = list(self.core.calls), []

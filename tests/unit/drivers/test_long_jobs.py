@@ -47,7 +47,7 @@ class Peer:
 def broker() -> Broker:
     broker = Broker("long", clock=lambda: 1000.0)
     broker.jobs.size = 2
-    broker._engine_limits = replace(broker._engine_limits, most_disposed=2)
+    broker._engine_limits = replace(broker._engine_limits, disposition_batch=2)
     return broker
 
 

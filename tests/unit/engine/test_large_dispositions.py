@@ -14,7 +14,7 @@ from jmsish.engine.native.session import EngineSession
 from tests.support.engine.pair import RawPeer, event_names, expect
 from tests.support.protocol.frames import RECEIVER, SENDER, composite, write
 
-BATCHES_OF_THREE = Limits(most_disposed=3)
+BATCHES_OF_THREE = Limits(disposition_batch=3)
 
 
 def with_unsettled(count: int = 10, **options: Any) -> tuple[RawPeer, EngineSession, list[Delivery]]:
@@ -44,7 +44,7 @@ def test_range_is_reported_in_batches(settled: bool) -> None:
     peer, session, deliveries = with_unsettled()
     peer.raw(disposition(0, 9, settled=settled))
     found = disposed(peer)
-    while peer.engine.rest is not None:
+    while peer.engine.pending_disposition is not None:
         assert not peer.engine.has_events
         peer.engine.continue_disposition()
         found += disposed(peer)
@@ -56,7 +56,7 @@ def test_range_is_reported_in_batches(settled: bool) -> None:
 def test_range_within_the_limit_is_one_event() -> None:
     peer, _, _ = with_unsettled(3)
     peer.raw(disposition(0, 2))
-    assert disposed(peer) == [[0, 1, 2]] and peer.engine.rest is None
+    assert disposed(peer) == [[0, 1, 2]] and peer.engine.pending_disposition is None
 
 
 def test_sender_dispositions_are_batched_too() -> None:
@@ -81,12 +81,12 @@ def test_later_frames_wait_for_the_last_batch(cut: int) -> None:
     peer.raw(disposition(0, 4, "released") + later[:cut])
     assert disposed(peer) == [[0, 1, 2]]
     peer.raw(later[cut:])
-    assert not peer.events() and peer.engine.rest is not None
+    assert not peer.events() and peer.engine.pending_disposition is not None
     peer.engine.continue_disposition()
     assert event_names(peer.engine) == ["DISPOSED"]
     peer.engine.continue_disposition()
     assert event_names(peer.engine) == ["BEGUN", "ENDED"]
-    assert peer.engine.rest is None and len(session.outgoing) == 5
+    assert peer.engine.pending_disposition is None and len(session.outgoing) == 5
 
 
 def test_consecutive_ranges_keep_their_order() -> None:
@@ -109,7 +109,7 @@ def test_forgotten_delivery_is_skipped() -> None:
     peer.raw(disposition(0, 9))
     session.forget(deliveries[4])
     found = disposed(peer)
-    while peer.engine.rest is not None:
+    while peer.engine.pending_disposition is not None:
         peer.engine.continue_disposition()
         found += disposed(peer)
     assert found == [[0, 1, 2], [3, 5], [6, 7, 8], [9]]
@@ -120,7 +120,7 @@ def test_failed_session_gets_no_more_batches() -> None:
     peer.raw(disposition(0, 9) + disposition(0, 9))
     session.fail(AmqpError("amqp:internal-error", "for a reason"))
     assert event_names(peer.engine) == ["DISPOSED", "ENDED"]
-    while peer.engine.rest is not None:
+    while peer.engine.pending_disposition is not None:
         peer.engine.continue_disposition()
     assert not peer.events() and len(session.outgoing) == 7
 
@@ -143,7 +143,7 @@ def test_idle_timeout_is_suspended_while_paused() -> None:
     for second in range(200):
         peer.engine.tick(101.0 + second)
     assert peer.engine.error is None
-    while peer.engine.rest is not None:
+    while peer.engine.pending_disposition is not None:
         peer.engine.continue_disposition()
     peer.engine.tick(400.0)
     peer.engine.tick(402.0)

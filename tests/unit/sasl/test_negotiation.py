@@ -155,7 +155,7 @@ def test_frame_limit_allows_long_tokens() -> None:
     peer.raw(SASL_HEADER)
     long = b"user=u\x01auth=Bearer " + b"t" * 10_000 + b"\x01\x01"
     assert peer.send("sasl-init", mechanism="XOAUTH2", initial_response=long) == []
-    [(_, step)] = expect(peer.engine, events.ASKED)
+    [(_, step)] = expect(peer.engine, events.SASL_DEFERRED)
     peer.engine.resume_sasl(step())
     [outcome] = peer.read()
     assert outcome.code == 0 and tokens == [long]
@@ -299,7 +299,7 @@ def slow(mechanism: str, username: str | None, password: str | None) -> Any:
 def test_deferred_step_resumes_the_exchange() -> None:
     peer = RawPeer(sasl=SaslServer(["PLAIN"], slow))
     kind, step = start_login(peer)
-    assert kind == events.ASKED
+    assert kind == events.SASL_DEFERRED
     peer.engine.resume_sasl(step())
     [outcome] = peer.read()
     assert outcome.code == 0 and peer.events() == [(events.AUTHENTICATED, "u", "PLAIN")]
@@ -336,7 +336,7 @@ def test_eof_during_authentication_fails() -> None:
 def test_owner_controls_when_the_verdict_is_sent() -> None:
     peer = RawPeer(sasl=SaslServer(["PLAIN"], users, defer_verdict=True))
     kind, verdict = start_login(peer)
-    assert (kind, verdict.identity) == (events.JUDGED, "u")
+    assert (kind, verdict.identity) == (events.SASL_DECIDED, "u")
     peer.engine.resume_sasl(verdict)
     peer.engine.resume_sasl(verdict)
     [outcome] = peer.read()
@@ -412,7 +412,7 @@ def test_unoffered_mechanism_is_a_failed_login(mechanism: str, text: str) -> Non
     peer.raw(SASL_HEADER)
     assert peer.send("sasl-init", mechanism=mechanism, initial_response=b"") == []
     [(kind, verdict)] = peer.events()
-    assert (kind, verdict.identity) == (events.JUDGED, None)
+    assert (kind, verdict.identity) == (events.SASL_DECIDED, None)
     assert verdict.reason == f"the mechanism {text} was not offered"
     peer.engine.resume_sasl(verdict)
     [outcome] = peer.read()

@@ -27,7 +27,7 @@ def opened(mechanism: str, token: str) -> Pair:
     pair = Pair(client={"sasl": SaslClient(username="a=b,c", token=token, host="h", port=1)}, server={"sasl": server})
     pair.client.open()
     pair.pump()
-    [(_, step)] = expect(pair.server, events.ASKED)
+    [(_, step)] = expect(pair.server, events.SASL_DEFERRED)
     pair.server.resume_sasl(step())
     pair.pump()
     return pair

@@ -44,7 +44,7 @@ def opened(users: dict[str, User], **client: Any) -> Pair:
 
 def identity(pair: Pair) -> tuple[Any, ...]:
     received = pair.server.take_events()
-    while received and received[0][0] == events.ASKED:
+    while received and received[0][0] == events.SASL_DEFERRED:
         pair.server.resume_sasl(received[0][1]())
         pair.pump()
         received = pair.server.take_events()
@@ -302,7 +302,7 @@ def test_long_credentials_skip_saslprep(
     peer.raw(SASL_HEADER)
     peer.send("sasl-init", mechanism=mechanism, initial_response=response.encode())
     for event in peer.events():
-        if event[0] == events.ASKED:
+        if event[0] == events.SASL_DEFERRED:
             peer.engine.resume_sasl(event[1]())
     peer.read()
     outcome = peer.frames[-1]
