@@ -152,7 +152,7 @@ class LinkRouting(RuleBasedStateMachine):
                 self.declare(len(self.controllers) - 1)
 
     def session(self, peer: Peer, own: bool) -> Any:
-        if own or peer.session.mute:
+        if own or peer.session.muted:
             return peer.begin()
         return peer.session
 
@@ -323,7 +323,7 @@ class LinkRouting(RuleBasedStateMachine):
 
     def end_session(self, number: int) -> None:
         peer = self.some(self.peers, number)
-        if not peer.session.mute:
+        if not peer.session.muted:
             for end in self.ends_of(peer):
                 if end.link.session is peer.session:
                     end.detached = True
@@ -417,7 +417,7 @@ class LinkRouting(RuleBasedStateMachine):
             return
         asked, self.asked = self.asked, []
         for end in asked:
-            gone = end.peer.cut_off or end.peer.closed or end.detached or end.link.session.mute
+            gone = end.peer.cut_off or end.peer.closed or end.detached or end.link.session.muted
             assert gone or end.link.remote_attached, "an attach was not answered"
         for peer in self.peers:
             assert not peer.failed
