@@ -82,5 +82,5 @@ def test_invalid_inject_option() -> None:
 def test_invalid_tracing_option() -> None:
     with pytest.raises(TypeError, match="tracing.*Telemetry.*True"):
         jmsish.connect("vm://nowhere", tracing=True)
-    with pytest.raises(ValueError, match="URL"):
+    with pytest.raises(ValueError, match="tracing.*keyword"):
         jmsish.connect("vm://nowhere?jms.tracing=yes")

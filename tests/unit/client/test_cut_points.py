@@ -370,7 +370,7 @@ def check(name: str, cut: Any, **options: Any) -> None:
     history = run_conversation(CONVERSATIONS[name], cut, **options)
     rig = history.rig
     if name in ("sending", "sending_async"):
-        check_sends(history, remaining_messages(rig), [], may_double=bool(options))
+        check_sends(history, remaining_messages(rig), [], allow_duplicates=bool(options))
         if options:
             assert set(history.sends.values()) == {SENT}
         assert list(history.sends.values()).count(UNKNOWN) <= (1 if name == "sending" else 5)

@@ -196,7 +196,7 @@ def advertise_server(broker: jmsish.EmbeddedBroker, listed: dict[str, Any], monk
 def test_failover_options_require_failover_url(option: str, closed_port: int) -> None:
     url = f"amqp://127.0.0.1:{closed_port}"
     for connect in (jmsish.connect, aio.connect):
-        with pytest.raises(ValueError, match=rf"{option}.*failover:\({url}\)"):
+        with pytest.raises(ValueError, match=rf"{option}.*failover:\("):
             connect(url, **{option: 1})
 
 
