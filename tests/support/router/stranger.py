@@ -78,7 +78,7 @@ class Stranger(Peer):
         (error,) = self.closed
         return str(error)
 
-    def _note(self, event: tuple[Any, ...]) -> None:
+    def _record(self, event: tuple[Any, ...]) -> None:
         kind = event[0]
         if kind == events.BEGUN and not event[1].local_open:
             event[1].accept_begin()
@@ -103,7 +103,7 @@ class Stranger(Peer):
         elif kind == events.DISPOSED:
             pass
         else:
-            super()._note(event)
+            super()._record(event)
 
 
 def refusing(condition: str = "test:no", text: str = "not here") -> Callable[[Any], None]:
