@@ -18,15 +18,40 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING
 
-from jmsish._api.session import ConnectionMetaData
+from jmsish._api.metadata import ConnectionMetaData
 from jmsish._logging import install_log_escaping as _install_log_escaping
 from jmsish._version import VERSION as __version__
+from jmsish.app import ListenerContext, WorkerHealth
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.embedded import Binding, EmbeddedBroker
-from jmsish.errors import *  # noqa: F403
-from jmsish.errors import __all__ as _errors
+from jmsish.errors import (
+    ConcurrencyError,
+    ConnectionLostError,
+    FreezeExpiredError,
+    FreezeReentryError,
+    FreezeTimeoutError,
+    IllegalStateError,
+    InvalidClientIDError,
+    InvalidDestinationError,
+    InvalidSelectorError,
+    JMSError,
+    JMSSecurityError,
+    MessageEOFError,
+    MessageFormatError,
+    MessageNotReadableError,
+    MessageNotWriteableError,
+    NumberFormatError,
+    OperationTimeoutError,
+    ResourceAllocationError,
+    SendRejectedError,
+    TransactionInDoubtError,
+    TransactionInProgressError,
+    TransactionRolledBackError,
+    UnsupportedFeatureError,
+    error_for,
+)
 from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
 from jmsish.modes import AcknowledgeMode, DeliveryMode
 from jmsish.selector import Selector
@@ -36,10 +61,13 @@ from jmsish.sync import (
     JMSConsumer,
     JMSContext,
     JMSProducer,
+    JMSTemplate,
     MessageConsumer,
     MessageProducer,
     QueueBrowser,
     Session,
+    TemplateTransaction,
+    Worker,
     connect,
     create_context,
 )
@@ -51,48 +79,77 @@ __all__ = [
     "Byte",
     "BytesMessage",
     "Char",
+    "ConcurrencyError",
     "Connection",
     "ConnectionFactory",
+    "ConnectionLostError",
     "ConnectionMetaData",
     "DeliveryMode",
     "Destination",
     "Double",
     "EmbeddedBroker",
     "Float",
+    "FreezeExpiredError",
+    "FreezeReentryError",
+    "FreezeTimeoutError",
+    "IllegalStateError",
     "Int",
+    "InvalidClientIDError",
+    "InvalidDestinationError",
+    "InvalidSelectorError",
     "JMSConsumer",
     "JMSContext",
+    "JMSError",
     "JMSProducer",
+    "JMSSecurityError",
+    "JMSTemplate",
+    "ListenerContext",
     "Long",
     "MapMessage",
     "Message",
     "MessageConsumer",
+    "MessageEOFError",
+    "MessageFormatError",
+    "MessageNotReadableError",
+    "MessageNotWriteableError",
     "MessageProducer",
+    "NumberFormatError",
     "ObjectMessage",
+    "OperationTimeoutError",
     "Queue",
     "QueueBrowser",
+    "ResourceAllocationError",
     "Selector",
+    "SendRejectedError",
     "Session",
     "Short",
     "StreamMessage",
+    "TemplateTransaction",
     "TemporaryQueue",
     "TemporaryTopic",
     "TextMessage",
     "Topic",
+    "TransactionInDoubtError",
+    "TransactionInProgressError",
+    "TransactionRolledBackError",
+    "UnsupportedFeatureError",
+    "Worker",
+    "WorkerHealth",
     "__version__",
     "connect",
     "create_context",
-    *_errors,
+    "error_for",
 ]
 
-_ON_REQUEST = ("aio", "testing")
-"""Rooms that not everybody needs, and that would make the import slower: loaded when somebody names them."""
+if TYPE_CHECKING:  # a visible __getattr__ would make type checkers accept misspelled names
+    from jmsish import aio as aio
+    from jmsish import testing as testing
+else:
 
-
-def __getattr__(name: str) -> Any:
-    if name in _ON_REQUEST:
-        return import_module(f"jmsish.{name}")
-    raise AttributeError(f"module 'jmsish' has no attribute {name!r}")
+    def __getattr__(name):
+        if name in ("aio", "testing"):  # loaded on first use, to keep ``import jmsish`` fast
+            return import_module(f"jmsish.{name}")
+        raise AttributeError(f"module 'jmsish' has no attribute {name!r}")
 
 
 _install_log_escaping()

@@ -1,4 +1,4 @@
-"""`python -m jmsish` is the command `jmsish`."""
+"""Runs the ``jmsish`` command for ``python -m jmsish``."""
 
 import sys
 

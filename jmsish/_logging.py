@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 
-_LOGGERS = ("jmsish.broker", "jmsish.client", "jmsish.drivers", "jmsish.frames", "jmsish.trace")
+_LOGGERS = ("jmsish.app", "jmsish.broker", "jmsish.client", "jmsish.drivers", "jmsish.frames", "jmsish.trace")
 # C0 and C1 controls, line separators and bidirectional overrides.
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 

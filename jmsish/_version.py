@@ -1,3 +1,3 @@
-"""The version, as pyproject.toml has it (`tests/house` compares the two)."""
+"""The package version. It must match pyproject.toml."""
 
 VERSION = "0.1.0"

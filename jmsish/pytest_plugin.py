@@ -1,21 +1,20 @@
-"""Fixtures for tests of programs that use JMS: a fresh broker in memory for each test, and a connection and
-sessions on it.
+"""pytest fixtures that give each test its own in-memory broker. Installing jmsish registers them.
 
-Installed with the product (entry point `pytest11`), so a test only names what it wants:
+::
 
-    def test_orders_are_confirmed(jms_broker, jms_session):
-        orders = jms_session.create_queue("orders")
-        jms_session.create_producer(orders).send("one order")
-        assert jms_broker.queue("orders").depth == 1
+    def test_order_is_queued(jms_broker, jms_template):
+        jms_template.send("orders", json={"id": 7})
+        jms_broker.queue("orders").wait_for_depth(1)
 
-Two marks change what a fixture makes: `@pytest.mark.jms_broker(config={"queues": {"orders":
-{"max_delivery_attempts": 3}}})` takes the arguments of `EmbeddedBroker`, and
-`@pytest.mark.jms_connection(prefetch=1)` those of `connect`.
+The mark ``jms_broker`` takes the keyword arguments of ``EmbeddedBroker``, and ``jms_connection`` those of ``connect``.
+The ``jms_aio_*`` fixtures require pytest-asyncio or AnyIO's plugin.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from importlib import import_module
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -41,52 +40,101 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", f"{name}(**arguments): {meaning}")
 
 
-def marked(request: pytest.FixtureRequest, name: str) -> dict[str, Any]:
-    """The arguments of the marks of this name, the nearest to the test winning."""
+@pytest.hookimpl(trylast=True)  # after skip marks have been applied
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    # A mark on a class or module may also cover tests that need no broker.
+    for mark in item.own_markers:
+        if mark.name in MARKS and "jms_broker" not in getattr(item, "fixturenames", ()):
+            pytest.fail(f"the {mark.name} mark has no effect: add a jms_* fixture to the test", pytrace=False)
+
+
+def _mark_arguments(request: pytest.FixtureRequest, name: str) -> dict[str, Any]:
+    """Merge the arguments of all marks called ``name``. The mark closest to the test takes precedence."""
     arguments: dict[str, Any] = {}
     if engine := request.config.getoption("jms_engine", None):
         arguments["engine"] = engine
     for mark in reversed(list(request.node.iter_markers(name))):
+        if mark.args:
+            pytest.fail(f"the {name} mark takes keyword arguments only: {MARKS[name]}", pytrace=False)
         arguments.update(mark.kwargs)
     return arguments
 
 
 @pytest.fixture
 def jms_broker(request: pytest.FixtureRequest) -> Iterator[jmsish.EmbeddedBroker]:
-    """A broker in memory for this test alone: `.url` to connect to, `.queue(name)` to look at, `.listen()` for a port.
+    """An in-memory broker for this test. Configure it with ``@pytest.mark.jms_broker(config={...})``.
 
-    Queues are made on first use; `.declare_queue(name, max_delivery_attempts=3)` declares one with settings. The mark
-    `@pytest.mark.jms_broker(config={...})` starts it with a configuration.
+    Queues are created on first use. To assert that a queue stays empty, create it first with ``declare_queue``.
     """
-    with jmsish.EmbeddedBroker(**marked(request, "jms_broker")) as broker:
+    with jmsish.EmbeddedBroker(**_mark_arguments(request, "jms_broker")) as broker:
         yield broker
 
 
 @pytest.fixture
 def jms_url(jms_broker: jmsish.EmbeddedBroker) -> str:
-    """The URL of this test's broker, for code that connects by itself: `jmsish.aio.connect(jms_url)` as well."""
+    """The URL of this test's broker."""
     return jms_broker.url
 
 
 @pytest.fixture
 def jms_connection(request: pytest.FixtureRequest, jms_url: str) -> Iterator[jmsish.Connection]:
-    """A started connection to this test's broker, closed at the end of the test.
-
-    The mark `@pytest.mark.jms_connection(prefetch=1)` gives it options.
-    """
-    with jmsish.connect(jms_url, **marked(request, "jms_connection")) as connection:
+    """A started connection to this test's broker. Set options with ``@pytest.mark.jms_connection(prefetch=1)``."""
+    with jmsish.connect(jms_url, **_mark_arguments(request, "jms_connection")) as connection:
         yield connection
 
 
 @pytest.fixture
 def jms_session(jms_connection: jmsish.Connection) -> Iterator[jmsish.Session]:
-    """A session that acknowledges by itself (AUTO) on this test's connection."""
+    """A session in AUTO mode on ``jms_connection``."""
     with jms_connection.create_session() as session:
         yield session
 
 
 @pytest.fixture
 def jms_transacted_session(jms_connection: jmsish.Connection) -> Iterator[jmsish.Session]:
-    """A transacted session on this test's connection; what is not committed at the end of the test is rolled back."""
+    """A transacted session on ``jms_connection``. Uncommitted work is rolled back after the test."""
     with jms_connection.create_session(transacted=True) as session:
         yield session
+
+
+@pytest.fixture
+def jms_template(request: pytest.FixtureRequest, jms_url: str) -> Iterator[jmsish.JMSTemplate]:
+    """A template for this test's broker. The ``jms_connection`` mark sets its options."""
+    with jmsish.JMSTemplate(jms_url, **_mark_arguments(request, "jms_connection")) as template:
+        yield template
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Register the async fixtures, now that it is known which plugin will run them."""
+    plugins = session.config.pluginmanager
+    fixture = pytest.fixture
+    if plugins.has_plugin("asyncio") or plugins.has_plugin("pytest_asyncio.plugin"):
+        fixture = import_module("pytest_asyncio").fixture  # its strict mode ignores ordinary fixtures
+    fixtures = ModuleType("jmsish_async_fixtures")
+    for function in (jms_aio_connection, jms_aio_session, jms_aio_transacted_session, jms_aio_template):
+        setattr(fixtures, function.__name__, fixture(function))
+    plugins.register(fixtures)
+
+
+async def jms_aio_connection(request: pytest.FixtureRequest, jms_url: str) -> AsyncIterator[jmsish.aio.Connection]:
+    """The asyncio version of ``jms_connection``."""
+    async with jmsish.aio.connect(jms_url, **_mark_arguments(request, "jms_connection")) as connection:
+        yield connection
+
+
+async def jms_aio_session(jms_aio_connection: jmsish.aio.Connection) -> AsyncIterator[jmsish.aio.Session]:
+    """The asyncio version of ``jms_session``."""
+    async with await jms_aio_connection.create_session() as session:
+        yield session
+
+
+async def jms_aio_transacted_session(jms_aio_connection: jmsish.aio.Connection) -> AsyncIterator[jmsish.aio.Session]:
+    """The asyncio version of ``jms_transacted_session``."""
+    async with await jms_aio_connection.create_session(transacted=True) as session:
+        yield session
+
+
+async def jms_aio_template(request: pytest.FixtureRequest, jms_url: str) -> AsyncIterator[jmsish.aio.JMSTemplate]:
+    """The asyncio version of ``jms_template``."""
+    async with jmsish.aio.JMSTemplate(jms_url, **_mark_arguments(request, "jms_connection")) as template:
+        yield template

@@ -1,0 +1,1 @@
+"""Base classes and helpers shared by the threaded and asyncio APIs."""

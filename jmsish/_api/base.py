@@ -1,13 +1,10 @@
-"""What sessions and contexts make without asking anybody: destinations and messages.
-
-What an application may set on the objects it works with: what they have, and nothing else.
-"""
+"""Base classes that reject misspelled attributes, and that create messages and destinations."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from difflib import get_close_matches
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from jmsish.destination import Queue, Topic
 from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
@@ -15,31 +12,33 @@ from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, Str
 _M = TypeVar("_M", bound=Message)
 
 
-class KnownAttributes:
-    """Refuses attributes that its class does not have: `consumer.message_listener = …` would else be silence.
+class StrictAttributes:
+    """Rejects assignment to unknown public attributes, which would otherwise be ignored silently.
 
-    A method can be replaced, as tests of applications do.  Private names are the class's own affair.
+    Existing methods can be replaced, so that tests can mock them.
     """
 
-    def __setattr__(self, name: str, value: Any) -> None:
-        if name[0] != "_" and not hasattr(type(self), name):
-            raise AttributeError(_unknown(type(self), name))
-        object.__setattr__(self, name, value)
+    if not TYPE_CHECKING:  # a visible __setattr__ would make type checkers accept any name
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            if name[0] != "_" and not hasattr(type(self), name):
+                raise AttributeError(_unknown_attribute(type(self), name))
+            object.__setattr__(self, name, value)
 
 
-def _unknown(kind: type, name: str) -> str:
-    near = get_close_matches(name, [known for known in dir(kind) if known[0] != "_"], n=1)
-    return f"a {kind.__name__} has no {name!r}" + (f": did you mean {near[0]!r}?" if near else "")
+def _unknown_attribute(cls: type, name: str) -> str:
+    matches = get_close_matches(name, [known for known in dir(cls) if known[0] != "_"], n=1)
+    return f"{cls.__name__} has no attribute {name!r}" + (f": did you mean {matches[0]!r}?" if matches else "")
 
 
-class Creators:
-    """The creators of a session or a context that do not wait.
+class FactoryMethods:
+    """The factory methods of sessions and contexts that need no broker.
 
-    All raise `IllegalStateError` once it is closed (JMS 3.1, 6.2.15); what they made before stays usable.
+    They raise ``IllegalStateError`` after close (JMS 3.1, 6.2.15). Objects created earlier remain usable.
     """
 
     def _check_open(self) -> None:
-        raise NotImplementedError(f"{type(self).__name__} does not say whether it is open")
+        raise NotImplementedError
 
     def _validates_property_names(self) -> bool:
         raise NotImplementedError
@@ -49,41 +48,62 @@ class Creators:
         return message
 
     def create_queue(self, name: str) -> Queue:
-        """The queue of this name.  It is a value: nothing is asked of, or made at, the broker."""
+        """Return a ``Queue`` called ``name``. This does not create or check the queue on the broker."""
         self._check_open()
         return Queue(name)
 
     def create_topic(self, name: str) -> Topic:
-        """The topic of this name.  It is a value: nothing is asked of, or made at, the broker."""
+        """Return a ``Topic`` called ``name``. This does not create or check the topic on the broker."""
         self._check_open()
         return Topic(name)
 
     def create_message(self) -> Message:
-        """A message without a body."""
+        """Create a message without a body."""
         self._check_open()
         return self._apply_options(Message())
 
     def create_text_message(self, text: str | None = None) -> TextMessage:
-        """A message whose body is a text."""
+        """Create a message whose body is the string ``text``."""
         self._check_open()
         return self._apply_options(TextMessage(text))
 
     def create_bytes_message(self, data: bytes = b"") -> BytesMessage:
-        """A message whose body is octets."""
+        """Create a message whose body is the bytes ``data``."""
         self._check_open()
         return self._apply_options(BytesMessage(data))
 
     def create_map_message(self, mapping: Mapping[str, Any] | None = None) -> MapMessage:
-        """A message whose body maps names to values."""
+        """Create a message whose body maps names to simple values.
+
+        Args:
+            mapping: The initial entries. Values are booleans, numbers, strings, bytes or None.
+
+        Raises:
+            MessageFormatError: A value has another type.
+        """
         self._check_open()
         return self._apply_options(MapMessage(mapping))
 
     def create_stream_message(self, items: Any = ()) -> StreamMessage:
-        """A message whose body is a sequence of values."""
+        """Create a message whose body is a sequence of simple values.
+
+        Args:
+            items: The initial items: booleans, numbers, strings, bytes or None.
+
+        Raises:
+            MessageFormatError: An item has another type.
+        """
         self._check_open()
         return self._apply_options(StreamMessage(items))
 
     def create_object_message(self, value: Any = None) -> ObjectMessage:
-        """A message whose body is a value that AMQP has a type for, lists and maps included."""
+        """Create a message whose body is an AMQP value.
+
+        Args:
+            value: The body, which may contain nested lists and dictionaries.
+
+        Raises:
+            MessageFormatError: Part of the value has no AMQP type.
+        """
         self._check_open()
         return self._apply_options(ObjectMessage(value))

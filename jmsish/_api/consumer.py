@@ -1,39 +1,41 @@
-"""What the consumers of both faces share: everything that does not wait."""
+"""The parts of consumers and browsers that both APIs share."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from jmsish._api.arguments import (
+    check_integer,
+    check_selector,
+    to_destination,
+    to_topic,
+)
+from jmsish._api.session import BaseSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
 from jmsish.destination import Destination
 from jmsish.engine.native.delivery import Delivery
-from jmsish.errors import InvalidDestinationError, MessageFormatError
+from jmsish.errors import IllegalStateError, InvalidDestinationError, MessageFormatError
 from jmsish.message import Message, StreamMessage
 from jmsish.message.values import check_body_type
-from jmsish.selector import Selector
 from jmsish.types import Int
 
-__all__ = [
-    "BodyReader",
-    "ConsumerFace",
-    "check_destination",
-    "check_queue",
-    "new_consumer",
-    "selector_of",
-]
+_NO_SPAN = nullcontext()
 
 
-class ConsumerFace:
-    """The members of a consumer that do not wait."""
+class BaseConsumer:
+    """The non-blocking part of a consumer."""
 
     _core: ClientConsumer
+    _session: BaseSession
+    _listener: Callable[[Message], Any] | None
 
     @property
     def destination(self) -> Destination:
-        """What the consumer reads."""
+        """The destination that the consumer receives from."""
         return self._core.destination
 
     @property
@@ -43,16 +45,78 @@ class ConsumerFace:
 
     @property
     def no_local(self) -> bool:
-        """Whether the consumer hides what its own connection published."""
+        """Whether messages published by the consumer's own connection are excluded."""
         return self._core.no_local
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the consumer was closed, by the application, the broker or a failure."""
+        return self._core.closed or self._core.failure is not None or self._session.is_closed
+
+    @property
+    def include_unreadable(self) -> bool:
+        """Whether malformed messages are delivered. By default, they are returned to the broker as undeliverable.
+
+        A malformed message arrives as a ``BytesMessage`` of its raw AMQP encoding, with a ``delivery_count`` of 0.
+        """
+        return self._core.include_unreadable
+
+    @include_unreadable.setter
+    def include_unreadable(self, include: bool) -> None:
+        self._core.include_unreadable = bool(include)
+
+    def processing(self, message: Message) -> AbstractContextManager[object]:
+        """Return a context manager that records its block as an OpenTelemetry span, if tracing is enabled.
+
+        Args:
+            message: The received message that the block processes.
+        """
+        return _NO_SPAN
+
+    def _set_listener(self, listener: Callable[[Message], Any] | None) -> None:
+        self._listener = listener
+        self._core.set_listening(listener is not None)
+
+    def _to_message(self, delivery: Delivery) -> Message:
+        return self._session._to_message(delivery)
+
+    def _check_no_listener(self) -> None:
+        if self._session._core.is_listening:
+            raise IllegalStateError("cannot call receive() on a session that has a listener: use another session")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._core.destination}>"
 
 
+class BaseBrowser:
+    """The non-blocking part of a queue browser."""
+
+    def __init__(self, session: BaseSession, queue: Destination | str, selector: str | None) -> None:
+        self._session = session
+        self._queue = to_destination(queue)
+        if self._queue.is_topic:
+            raise InvalidDestinationError(f"cannot browse {queue}: a browser requires a queue")
+        self._selector = check_selector(selector)
+        self._cursors: list[ClientConsumer] = []
+        self._closed = False
+
+    @property
+    def queue(self) -> Destination:
+        """The queue being browsed."""
+        return self._queue
+
+    @property
+    def selector(self) -> str | None:
+        """The selector, or None."""
+        return self._selector
+
+    def __repr__(self) -> str:
+        return f"<QueueBrowser of {self._queue}{' closed' * self._closed}>"
+
+
 def new_consumer(
     session: ClientSession,
-    destination: Any,
+    destination: Destination | str,
     selector: str | None,
     *,
     no_local: bool = False,
@@ -61,9 +125,9 @@ def new_consumer(
     browsing: bool = False,
     subscription: Subscription | None = None,
 ) -> ClientConsumer:
-    """A consumer of checked arguments, not yet attached."""
+    """Validate the arguments and create a consumer that is not attached yet."""
     session.check()
-    check_destination(destination)
+    destination = to_destination(destination) if subscription is None else to_topic(destination)
     default = session.connection.options.prefetch_for(
         topic=destination.is_topic,
         durable=subscription is not None and subscription.durable,
@@ -73,66 +137,28 @@ def new_consumer(
     return ClientConsumer(
         session,
         destination,
-        prefetch=check_prefetch(prefetch, default),
+        prefetch=default if prefetch is None else check_integer(prefetch, "prefetch", 0, 0xFFFF),
         browsing=browsing,
-        selector=selector_of(selector),
-        no_local=bool(no_local) and destination.is_topic,  # what it means at a queue, no standard says
-        priority=check_consumer_priority(priority),
+        selector=check_selector(selector),
+        no_local=bool(no_local) and destination.is_topic,  # JMS leaves it undefined for queues
+        priority=check_integer(priority, "consumer priority", Int.MIN, Int.MAX),
         subscription=subscription,
     )
 
 
-def check_destination(destination: Any) -> Destination:
-    if isinstance(destination, str):
-        raise TypeError(f"a destination is made by create_queue({destination!r}) or create_topic({destination!r})")
-    if not isinstance(destination, Destination):
-        raise InvalidDestinationError(f"{destination!r} is no destination")
-    return destination
-
-
-def check_queue(queue: Any) -> Destination:
-    """What a browser can look into."""
-    if check_destination(queue).is_topic:
-        raise InvalidDestinationError(f"a browser looks into a queue, not into {queue}")
-    return check_destination(queue)
-
-
-def check_prefetch(prefetch: int | None, default: int) -> int:
-    if prefetch is None:
-        return default
-    if isinstance(prefetch, bool) or not isinstance(prefetch, int):
-        raise TypeError(f"prefetch is an int, not {type(prefetch).__name__}")
-    if not 0 <= prefetch <= 0xFFFF:
-        raise ValueError(f"prefetch is 0 to 65535, not {prefetch}")
-    return prefetch
-
-
-def check_consumer_priority(priority: int) -> int:
-    if isinstance(priority, bool) or not isinstance(priority, int):
-        raise TypeError(f"the priority of a consumer is an int, not {type(priority).__name__}")
-    if not Int.MIN <= priority <= Int.MAX:
-        raise ValueError(f"the priority of a consumer fits 32 bits; {priority} does not")
-    return priority
-
-
-def selector_of(selector: str | None) -> str | None:
-    """The selector, once it has been understood; blank is none (jms rule 180).  Raises `InvalidSelectorError`."""
-    return None if Selector.parse(selector) is None else selector
-
-
 class BodyReader:
-    """Reads the body of a delivery as some type before the delivery is handed over."""
+    """Reads a body as a given type before the delivery is consumed, so that a mismatch can leave it unread."""
 
-    def __init__(self, type: type[Any], message_of: Callable[[Delivery], Message]) -> None:
+    def __init__(self, type: type[Any], to_message: Callable[[Delivery], Message]) -> None:
         self.body: Any = None
         self._type = check_body_type(type)
-        self._message_of = message_of
+        self._to_message = to_message
 
     def __call__(self, delivery: Delivery) -> None:
-        message = self._message_of(delivery)
+        message = self._to_message(delivery)
         if isinstance(message, StreamMessage):
-            raise MessageFormatError("the body of a StreamMessage is read item by item, not as a whole")
+            raise MessageFormatError("receive_body() cannot read a StreamMessage: use receive()")
         body = message.get_body(self._type)
-        if body is None:  # jms rule 115: no body is no body of that type either
-            raise MessageFormatError(f"the {type(message).__name__} has no body, so none as {self._type.__name__}")
+        if body is None:  # JMS 3.1, 8.6
+            raise MessageFormatError(f"the {type(message).__name__} has no body to read as {self._type.__name__}")
         self.body = body

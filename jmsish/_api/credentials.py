@@ -1,4 +1,4 @@
-"""What both faces know of logging in and of TLS: which options mean what, before there is a connection."""
+"""Turns connection options into TLS contexts, SASL settings and access tokens."""
 
 from __future__ import annotations
 
@@ -21,19 +21,16 @@ from jmsish.sasl.negotiation import SaslClient
 from jmsish.sasl.oauth import check_token
 
 
-def tls_context(target: ConnectionTarget, given: ssl.SSLContext | None) -> ssl.SSLContext | None:
-    """The TLS of a connection: verification and host names by default; none for a scheme without TLS.
-
-    Raises `ValueError` for `ssl_context` together with options that would be in it, and for files that are no good.
-    """
+def tls_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) -> ssl.SSLContext | None:
+    """Return the TLS context for a broker, or None if its scheme has no TLS."""
     if not target.is_secure:
         return None
     options = target.options
-    if given is not None:
+    if ssl_context is not None:
         for name in TLS_OPTIONS:
             if name != "tls_server_name" and getattr(options, name) != getattr(_DEFAULTS, name):
-                raise ValueError(f"{name} and ssl_context are both given: what the context says cannot be added to")
-        return given
+                raise ValueError(f"{name} and ssl_context cannot be combined: configure the context instead")
+        return ssl_context
     return client_context(
         ca=options.tls_ca,
         certificate=options.tls_certificate,
@@ -41,49 +38,46 @@ def tls_context(target: ConnectionTarget, given: ssl.SSLContext | None) -> ssl.S
         key_password=options.tls_key_password,
         verify=options.tls_verify,
         verify_host=options.tls_verify_host,
-        alpn=not target.is_websocket,  # there the protocol inside of TLS is HTTP
+        alpn=not target.is_websocket,  # a WebSocket starts with HTTP, not AMQP
     )
 
 
 _DEFAULTS = ConnectionOptions()
 
 
-def check_context(target: ConnectionTarget, given: ssl.SSLContext | None) -> None:
-    """A context where there is no TLS would be passed over in silence, and what is meant to be safe would not be.
-
-    In a list of brokers one with TLS is enough: the others were asked for without, by their URLs.
-    """
-    if given is None:
+def check_ssl_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) -> None:
+    """Reject an SSL context that would be ignored. In a failover list, one TLS broker is enough."""
+    if ssl_context is None:
         return
-    if not isinstance(given, ssl.SSLContext):
-        raise TypeError(f"ssl_context must be an ssl.SSLContext, not {type(given).__name__}")
-    if not any(place.is_secure for place in target.alternatives):
-        raise ValueError(f"ssl_context is for TLS, which {target.url} has not: amqps:// or amqpwss:// has it")
+    if not isinstance(ssl_context, ssl.SSLContext):
+        raise TypeError(f"ssl_context must be an ssl.SSLContext, not {type(ssl_context).__name__}")
+    if not any(broker.is_secure for broker in target.alternatives):
+        raise ValueError(f"ssl_context requires an amqps:// or amqpwss:// URL, not {target.url}")
 
 
-def sasl_client(target: ConnectionTarget, token: str | None, given: ssl.SSLContext | None) -> SaslClient | None:
-    """What a connection brings into the SASL exchange; none over `vm://` without a name, where nobody asks.
+def sasl_client(target: ConnectionTarget, token: str | None, ssl_context: ssl.SSLContext | None) -> SaslClient | None:
+    """Return the SASL settings, or None for an anonymous ``vm://`` connection.
 
-    A certificate logs in (EXTERNAL) where nothing else was given to log in with, or it was named. Whether there is one
-    in an `ssl_context` cannot be seen; the broker offers EXTERNAL only to those who have shown one.
+    EXTERNAL is allowed if it was requested or there are no other credentials. An SSL context does not reveal whether it
+    has a client certificate, but a broker offers EXTERNAL only if it received one.
     """
     options = target.options
     if target.scheme == "vm" and target.username is None:
         return None
     layered, exposed = target.is_secure or target.is_websocket, _is_exposed(target)
-    if options.cbs:  # who we are is said at the node $cbs
+    if options.cbs:  # authentication happens later, at the $cbs node
         return SaslClient(("ANONYMOUS",), exposed=exposed, uses_cbs=True, layered=layered)
     mechanisms = options.sasl_mechanisms
-    certified = target.is_secure and (options.tls_certificate is not None or given is not None)
-    alone = target.username is None and target.password is None and token is None
+    has_certificate = target.is_secure and (options.tls_certificate is not None or ssl_context is not None)
+    no_other_credentials = target.username is None and target.password is None and token is None
     password = target.password
     if target.scheme == "vm" and password is None:
-        password = ""  # nobody looks at it: the name is believed
+        password = ""  # an in-process broker trusts the user name
     return SaslClient(
         mechanisms,
         target.username,
         password,
-        certified and (alone or "EXTERNAL" in (mechanisms or ())),
+        has_certificate and (no_other_credentials or "EXTERNAL" in (mechanisms or ())),
         token=token,
         host=target.host,
         port=target.port,
@@ -93,90 +87,85 @@ def sasl_client(target: ConnectionTarget, token: str | None, given: ssl.SSLConte
 
 
 def _is_exposed(target: ConnectionTarget) -> bool:
-    """Whether others can read what is sent there, and nobody has said that they may."""
+    """Return whether credentials would cross the network unencrypted without ``allow_cleartext``."""
     options = target.options
     if target.scheme == "vm" or target.is_secure or options.allow_cleartext:
         return False
-    by_proxy = options.proxy is not None and bool(options.proxy.host)  # an empty one says: none
+    by_proxy = options.proxy is not None and bool(options.proxy.host)  # an empty host disables the proxy
     return by_proxy or not is_loopback(target.host or "")
 
 
 FetchToken = Callable[[ConnectionTarget], "str | None | Awaitable[str | None]"]
-"""What asks the application for a token: `token_now`, or what a coroutine function is awaited by."""
+"""Calls the application's token function."""
 
 
-def token_node(
+def cbs_client(
     core: ClientConnection, target: ConnectionTarget, token: str | None, fetch: FetchToken
 ) -> CbsClient | None:
-    """Who puts tokens, with the option ``cbs``. `ValueError` where there is nothing to make them of."""
+    """Return the client for claims-based security, or None if the ``cbs`` option is off."""
     if not target.options.cbs:
         return None
-    asks = partial(fetch, target) if target.options.token is not None else None
-    return CbsClient(core, token_maker(target, token), asks)
+    renew = partial(fetch, target) if target.options.token is not None else None
+    return CbsClient(core, token_factory(target, token), renew)
 
 
-def token_maker(target: ConnectionTarget, token: str | None) -> TokenFactory | None:
-    """What makes the tokens for one broker, with the option ``cbs``; None where one is still to be fetched."""
+def token_factory(target: ConnectionTarget, token: str | None) -> TokenFactory | None:
+    """Return the function that creates CBS tokens for a broker, or None if a token must be fetched first."""
     if token is not None:
         return lambda audience, expiry: token
     if target.options.token is not None:
         return None
     if target.username is None or target.password is None:
-        raise ValueError("cbs needs token, or user name and password: the name of a shared access key and the key")
+        raise ValueError("cbs requires token=, or a shared access key's name and value as username and password")
     return AccessKey(target.username, target.password).token
 
 
-def token_now(target: ConnectionTarget) -> str | None:
-    """The token of a blocking connection, fetched anew. Raises `JMSSecurityError` where there is none to be had."""
-    found = _ask(target)
-    if inspect.isawaitable(found):
-        if inspect.iscoroutine(found):
-            found.close()
-        raise TypeError(
-            "token gave something to be awaited, which only jmsish.aio does; here it gives the token itself"
-        )
-    return None if found is None else check_token(found)
+def fetch_token(target: ConnectionTarget) -> str | None:
+    """Fetch a new token for a threaded connection."""
+    result = _call_token_function(target)
+    if inspect.isawaitable(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise TypeError("the token function is async: use a plain function, or connect with jmsish.aio")
+    return None if result is None else check_token(result)
 
 
-async def token_soon(target: ConnectionTarget) -> str | None:
-    """The same for an asyncio connection, whose callable may be a coroutine function."""
-    found = _ask(target)
-    if inspect.isawaitable(found):
+async def fetch_token_async(target: ConnectionTarget) -> str | None:
+    """Fetch a new token for an asyncio connection, whose token function may be async."""
+    result = _call_token_function(target)
+    if inspect.isawaitable(result):
         try:
-            found = await found
+            result = await result
         except Exception as error:
-            raise no_token(target, f"the callable raised {type(error).__name__}") from error
-        if found is None:
+            raise token_error(target, f"the token function raised {type(error).__name__}") from error
+        if result is None:
             raise TypeError("the token must be a str, not NoneType")
-    return None if found is None else check_token(found)
+    return None if result is None else check_token(result)
 
 
-def _ask(target: ConnectionTarget) -> Any:
+def _call_token_function(target: ConnectionTarget) -> Any:
     token = target.options.token
     if token is None or (target.scheme == "vm" and not target.options.cbs):
         return None
     try:
-        found = token()
+        result = token()
     except Exception as error:
-        raise no_token(target, f"the callable raised {type(error).__name__}") from error
-    if found is None:
+        raise token_error(target, f"the token function raised {type(error).__name__}") from error
+    if result is None:
         raise TypeError("the token must be a str, not NoneType")
-    return found
+    return result
 
 
-def no_token(target: ConnectionTarget, why: str) -> JMSSecurityError:
-    """The text of what was raised is left out: who knows what a token server says."""
-    return JMSSecurityError(f"cannot connect to {target.peer}: there is no token to log in with: {why} (stage: SASL)")
+def token_error(target: ConnectionTarget, reason: str) -> JMSSecurityError:
+    """Create the error for a failed token function. ``reason`` must not quote its exception, which may hold secrets."""
+    return JMSSecurityError(f"cannot connect to {target.peer}: no token is available: {reason} (stage: SASL)")
 
 
 @contextmanager
-def brought_along(place: ConnectionTarget, stage: str) -> Iterator[None]:
-    """What an attempt to connect brings along may be wrong this time: a token that is none, a file half replaced.
-
-    That is one attempt that failed, and no fault inside the client: the next may find it in order.
-    """
+def as_failed_attempt(broker: ConnectionTarget, stage: str) -> Iterator[None]:
+    """Treat a bad token or TLS file as one failed connection attempt, because it may be valid on the next."""
     try:
         yield
     except (TypeError, ValueError, ImportError) as error:
-        kind = JMSSecurityError if stage == "SASL" else ConnectionLostError
-        raise kind(f"cannot connect to {place.peer}: {error} (stage: {stage})") from error
+        error_class = JMSSecurityError if stage == "SASL" else ConnectionLostError
+        raise error_class(f"cannot connect to {broker.peer}: {error} (stage: {stage})") from error

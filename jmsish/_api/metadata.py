@@ -1,4 +1,4 @@
-"""What a connection says of this library and of the broker (jms rule 24)."""
+"""Information about a connection (JMS 3.1, 6.1.6)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Any
 
 from jmsish._version import VERSION
 from jmsish.client.connection import ClientConnection
-from jmsish.profiles import Profile, missing_at
+from jmsish.profiles import Profile, missing_features
 
 
 class ConnectionMetaData:
-    """What this library is, and what the broker says of itself."""
+    """The versions of JMS and this library, and the identity and features of the broker."""
 
     jms_version = "3.1"
     jms_major_version = 3
@@ -27,9 +27,9 @@ class ConnectionMetaData:
         self.remote_properties: Mapping[str, Any] = dict(remote.properties or {}) if remote else {}
         self.remote_capabilities: tuple[str, ...] = tuple(remote.offered_capabilities) if remote else ()
         self.profile: Profile = core.profile
-        """What kind of broker it is, as found or as the option ``profile`` says."""
-        said = self.remote_properties
-        self.broker_product: str = str(said.get("product") or core.profile.title)
-        self.broker_version: str | None = str(said["version"]) if said.get("version") else None
-        self.missing: Mapping[str, str] = missing_at(core.profile, self.remote_capabilities)
-        """What the broker does not do: features, each with a sentence that says so."""
+        """The broker type, either detected or set by the ``profile`` option."""
+        properties = self.remote_properties
+        self.broker_product: str = str(properties.get("product") or core.profile.title)
+        self.broker_version: str | None = str(properties["version"]) if properties.get("version") else None
+        self.missing: Mapping[str, str] = missing_features(core.profile, self.remote_capabilities)
+        """The features that the broker lacks, each with an explanation."""

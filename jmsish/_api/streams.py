@@ -1,4 +1,4 @@
-"""What `send(stream=…)` makes of a source of octets, for both faces: the parts of a message, one frame each."""
+"""Splits the source of ``send(stream=...)`` into frame-sized parts."""
 
 from __future__ import annotations
 
@@ -8,29 +8,31 @@ from typing import Any
 from jmsish.message import BytesMessage, Message
 
 EMPTY_BODY = b"\x00Su\xa0\x00"
-"""A section of data without octets: how the message of a stream ends before its octets are put in."""
+"""An empty data section, which the streamed body replaces."""
 
-LONGEST_SECTION = 0xFFFFFFFF
-"""One section of data holds so many octets at most."""
-
-LONGEST_PIECE = 1 << 17
-"""So much is read from a source at a time."""
+MAX_SECTION_BYTES = 0xFFFFFFFF
+MAX_CHUNK_BYTES = 1 << 17
+_SECTION_HEADER_BYTES = 8  # descriptor, constructor and size
 
 
-def message_of_stream(given: Any) -> BytesMessage:
-    """The message that carries a stream: a new one, or the one given for its headers and properties."""
-    if given is None or given is ...:
+def stream_message(message: Any) -> BytesMessage:
+    """Return the message that supplies a stream's headers and properties."""
+    if message is None or message is ...:
         return BytesMessage()
-    if not isinstance(given, BytesMessage):
-        what = "a " + type(given).__name__ if isinstance(given, Message) else f"a body of type {type(given).__name__}"
-        raise TypeError(f"a stream is the body of a BytesMessage, and cannot be sent with {what}")
-    if given._buffer():
-        raise ValueError("the message has a body already; the stream would be a second one")
-    return given
+    if not isinstance(message, BytesMessage):
+        description = (
+            "a " + type(message).__name__
+            if isinstance(message, Message)
+            else f"a body of type {type(message).__name__}"
+        )
+        raise TypeError(f"stream= requires an empty BytesMessage or no message, not {description}")
+    if message._buffer():
+        raise ValueError("the message already has a body: stream= requires an empty BytesMessage")
+    return message
 
 
-def size_of_stream(stream: Any) -> int | None:
-    """How many octets a file has left; None where that is not known: devices and the like say 0."""
+def stream_size(stream: Any) -> int | None:
+    """Return the number of bytes left in a source, or None if unknown. Devices report 0, which counts as unknown."""
     if isinstance(stream, (bytes, bytearray, memoryview)):
         return memoryview(stream).nbytes
     try:
@@ -42,11 +44,11 @@ def size_of_stream(stream: Any) -> int | None:
         size = end - position
     except (AttributeError, OSError, TypeError):
         return None
-    return size if 0 < size <= LONGEST_SECTION else None
+    return size if 0 < size <= MAX_SECTION_BYTES else None
 
 
-def pieces_of(stream: Any, size: int) -> Iterator[Any]:
-    """The octets of a file, or of what an iterable gives."""
+def read_chunks(stream: Any, size: int) -> Iterator[Any]:
+    """Yield the chunks of a buffer, file or iterable."""
     if isinstance(stream, (bytes, bytearray, memoryview)):
         view = memoryview(stream).cast("B")
         yield from (view[start : start + size] for start in range(0, len(view), size))
@@ -55,74 +57,70 @@ def pieces_of(stream: Any, size: int) -> Iterator[Any]:
     if read is None:
         yield from stream
         return
-    while piece := something(read(size)):
-        yield piece
+    while chunk := check_chunk(read(size)):
+        yield chunk
 
 
-def something(read: Any) -> Any:
-    """What a file gave.  Raises `BlockingIOError` for None, which says "nothing yet" and not "the end"."""
-    if read is None:
-        raise BlockingIOError("the stream has nothing to give just now; open a file to be sent so that its read blocks")
-    return read
+def check_chunk(chunk: Any) -> Any:
+    """Reject None, which a non-blocking file returns for "no data yet" and which must not end the stream."""
+    if chunk is None:
+        raise BlockingIOError("the stream has no data available: open it in blocking mode")
+    return chunk
 
 
 def message_size(head: bytes, size: int | None) -> int | None:
-    """The octets of a message with that head and a body of that size; None where it is not known."""
-    return None if size is None else len(head) + _LONG_HEAD + size
+    """Return the encoded size of a message with a body of ``size`` bytes, or None if that is unknown."""
+    return None if size is None else len(head) + _SECTION_HEADER_BYTES + size
 
 
-_LONG_HEAD = 8
-"""What stands before the octets of a section of data: descriptor, constructor and size."""
+class FrameSplitter:
+    """Turns a message head and chunks of its body into parts of one frame each.
 
-
-class Parts:
-    """Cuts pieces of a body into parts of a frame each, the beginning of the message in front of them.
-
-    A body whose size is known becomes one section of data, as Qpid JMS wants it (M12); else each piece is a section.
+    A body of known size becomes one data section, as Qpid JMS requires. Otherwise each chunk becomes a section.
     """
 
-    def __init__(self, head: bytes, size: int | None, room: int) -> None:
+    def __init__(self, head: bytes, size: int | None, part_size: int) -> None:
         self._size = size
-        self._room = room
-        self._taken = 0
-        self._given = 0
-        self._held = bytearray(head)
+        self._part_size = part_size
+        self._bytes_read = 0
+        self._bytes_emitted = 0
+        self._pending = bytearray(head)
         if size is not None:
-            self._held += b"\x00Su\xb0" + size.to_bytes(4, "big")
+            self._pending += b"\x00Su\xb0" + size.to_bytes(4, "big")
 
     @property
-    def piece(self) -> int:
-        """How large a piece is best."""
-        return max(min(self._room - 16, LONGEST_PIECE), 1)
+    def chunk_size(self) -> int:
+        """The preferred number of bytes per chunk."""
+        return max(min(self._part_size - 16, MAX_CHUNK_BYTES), 1)
 
     @property
-    def octets(self) -> int:
-        """How many octets of the message there are so far, its head included."""
-        return self._given + len(self._held)
+    def encoded_size(self) -> int:
+        """The encoded size so far, in bytes, including the head."""
+        return self._bytes_emitted + len(self._pending)
 
-    def add(self, piece: Any) -> list[bytes]:
-        """The parts that are full now; what is left waits for the next, or for the end."""
-        if not isinstance(piece, (bytes, bytearray, memoryview)):
-            raise TypeError(f"a stream gives bytes, not {type(piece).__name__}; a text file is opened in binary mode")
-        view = memoryview(piece).cast("B")
-        self._taken += len(view)
+    def add(self, chunk: Any) -> list[bytes]:
+        """Add a chunk, and return the parts that are now complete."""
+        if not isinstance(chunk, (bytes, bytearray, memoryview)):
+            raise TypeError(f"a stream must yield bytes, not {type(chunk).__name__}: open files in binary mode ('rb')")
+        view = memoryview(chunk).cast("B")
+        self._bytes_read += len(view)
         if self._size is None:
             if len(view):
-                self._held += b"\x00Su\xb0" + len(view).to_bytes(4, "big")
-        elif self._taken > self._size:
-            raise ValueError(f"the stream gives more than the {self._size} octets that it had when the send began")
-        self._held += view
-        held, room = self._held, self._room
-        full = [bytes(held[start : start + room]) for start in range(0, len(held) - room, room)]
+                self._pending += b"\x00Su\xb0" + len(view).to_bytes(4, "big")
+        elif self._bytes_read > self._size:
+            raise ValueError(f"the stream grew during the send: it has more than the initial {self._size} bytes")
+        self._pending += view
+        pending, part_size = self._pending, self._part_size
+        full = [bytes(pending[start : start + part_size]) for start in range(0, len(pending) - part_size, part_size)]
         if full:
-            del held[: len(full) * room]
-            self._given += len(full) * room
+            del pending[: len(full) * part_size]
+            self._bytes_emitted += len(full) * part_size
         return full
 
     def end(self) -> bytes:
-        """The last part."""
-        if self._size is not None and self._taken != self._size:
-            raise ValueError(f"the stream ended after {self._taken} of {self._size} octets")
-        if not self._taken and self._size is None:
-            self._held += EMPTY_BODY
-        return bytes(self._held)
+        """Return the last part."""
+        if self._size is not None and self._bytes_read != self._size:
+            raise ValueError(f"the stream ended after {self._bytes_read} of {self._size} bytes")
+        if not self._bytes_read and self._size is None:
+            self._pending += EMPTY_BODY
+        return bytes(self._pending)

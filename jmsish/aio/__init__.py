@@ -1,4 +1,4 @@
-"""The asyncio face: the same names, parameters and meaning as `jmsish`, awaitable where the blocking ones wait.
+"""The asyncio API. It has the same names and parameters as ``jmsish``; calls that can block are awaited.
 
 ::
 
@@ -12,17 +12,44 @@
             await session.commit()
 """
 
-from jmsish._api.session import ConnectionMetaData
+from jmsish._api.metadata import ConnectionMetaData
 from jmsish._version import VERSION as __version__
 from jmsish.aio.connection import Connection, ConnectionFactory, connect, create_context
 from jmsish.aio.consumer import MessageConsumer, QueueBrowser
 from jmsish.aio.context import JMSConsumer, JMSContext, JMSProducer
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
+from jmsish.aio.template import JMSTemplate, TemplateTransaction
+from jmsish.aio.worker import Worker
+from jmsish.app import ListenerContext, WorkerHealth
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.embedded import Binding, EmbeddedBroker
-from jmsish.errors import *  # noqa: F403
-from jmsish.errors import __all__ as _errors
+from jmsish.errors import (
+    ConcurrencyError,
+    ConnectionLostError,
+    FreezeExpiredError,
+    FreezeReentryError,
+    FreezeTimeoutError,
+    IllegalStateError,
+    InvalidClientIDError,
+    InvalidDestinationError,
+    InvalidSelectorError,
+    JMSError,
+    JMSSecurityError,
+    MessageEOFError,
+    MessageFormatError,
+    MessageNotReadableError,
+    MessageNotWriteableError,
+    NumberFormatError,
+    OperationTimeoutError,
+    ResourceAllocationError,
+    SendRejectedError,
+    TransactionInDoubtError,
+    TransactionInProgressError,
+    TransactionRolledBackError,
+    UnsupportedFeatureError,
+    error_for,
+)
 from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
 from jmsish.modes import AcknowledgeMode, DeliveryMode
 from jmsish.selector import Selector
@@ -34,36 +61,64 @@ __all__ = [
     "Byte",
     "BytesMessage",
     "Char",
+    "ConcurrencyError",
     "Connection",
     "ConnectionFactory",
+    "ConnectionLostError",
     "ConnectionMetaData",
     "DeliveryMode",
     "Destination",
     "Double",
     "EmbeddedBroker",
     "Float",
+    "FreezeExpiredError",
+    "FreezeReentryError",
+    "FreezeTimeoutError",
+    "IllegalStateError",
     "Int",
+    "InvalidClientIDError",
+    "InvalidDestinationError",
+    "InvalidSelectorError",
     "JMSConsumer",
     "JMSContext",
+    "JMSError",
     "JMSProducer",
+    "JMSSecurityError",
+    "JMSTemplate",
+    "ListenerContext",
     "Long",
     "MapMessage",
     "Message",
     "MessageConsumer",
+    "MessageEOFError",
+    "MessageFormatError",
+    "MessageNotReadableError",
+    "MessageNotWriteableError",
     "MessageProducer",
+    "NumberFormatError",
     "ObjectMessage",
+    "OperationTimeoutError",
     "Queue",
     "QueueBrowser",
+    "ResourceAllocationError",
     "Selector",
+    "SendRejectedError",
     "Session",
     "Short",
     "StreamMessage",
+    "TemplateTransaction",
     "TemporaryQueue",
     "TemporaryTopic",
     "TextMessage",
     "Topic",
+    "TransactionInDoubtError",
+    "TransactionInProgressError",
+    "TransactionRolledBackError",
+    "UnsupportedFeatureError",
+    "Worker",
+    "WorkerHealth",
     "__version__",
     "connect",
     "create_context",
-    *_errors,
+    "error_for",
 ]

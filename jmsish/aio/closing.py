@@ -1,31 +1,30 @@
-"""Everything that closes is an asynchronous context manager."""
+"""Context manager support for objects that have a ``close`` method."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Generic, TypeVar
 
-from jmsish._api.base import KnownAttributes
+from jmsish._api.base import StrictAttributes
 
-C = TypeVar("C", bound="Closing")
+C = TypeVar("C", bound="Closeable")
 
 
-class Closing(KnownAttributes):
-    """Closed at the end of an `async with` block."""
+class Closeable(StrictAttributes):
+    """Calls ``close`` at the end of an ``async with`` block."""
 
     async def close(self) -> None:
-        """Close it.  Twice is silent."""
-        raise NotImplementedError(f"{type(self).__name__} does not say how it closes")
+        raise NotImplementedError
 
     async def __aenter__(self: C) -> C:
         return self
 
-    async def __aexit__(self, *failure: Any) -> None:
+    async def __aexit__(self, *exc_info: Any) -> None:
         await self.close()
 
 
 class Opening(Generic[C]):
-    """What is to be opened: by awaiting it, or by entering it with `async with`, which closes it at the end."""
+    """The result of ``connect``. Await it, or use it in ``async with`` to close it afterwards."""
 
     def __init__(self, opening: Callable[[], Coroutine[Any, Any, C]]) -> None:
         self._open = opening
@@ -38,6 +37,6 @@ class Opening(Generic[C]):
         self._opened = await self._open()
         return self._opened
 
-    async def __aexit__(self, *failure: Any) -> None:
+    async def __aexit__(self, *exc_info: Any) -> None:
         assert self._opened is not None
         await self._opened.close()

@@ -1,31 +1,27 @@
-"""Connections for asyncio."""
+"""Connections for the asyncio API."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import Any
 
-from jmsish._api.context import Family
-from jmsish._api.credentials import brought_along, check_context, no_token, tls_context, token_soon
-from jmsish._api.session import (
-    ConnectionMetaData,
-    EventListener,
-    ExceptionListener,
-    check_listener,
-    check_mode,
-    check_places,
-    engine_maker,
-    forbid_in_completion,
-    layers,
-    make_core,
+from typing_extensions import Unpack
+
+from jmsish._api.arguments import (
+    to_session_mode,
 )
-from jmsish.aio.closing import Closing, Opening
+from jmsish._api.connect import check_brokers, create_core, engine_factory, transport_layers
+from jmsish._api.connection import BaseConnection, BaseConnectionFactory
+from jmsish._api.context import ContextGroup
+from jmsish._api.credentials import as_failed_attempt, check_ssl_context, fetch_token_async, tls_context, token_error
+from jmsish._api.listeners import (
+    check_not_in_completion,
+)
+from jmsish.aio.closing import Closeable, Opening
 from jmsish.aio.context import JMSContext
 from jmsish.aio.session import Session
 from jmsish.client.connection import ClientConnection
@@ -36,124 +32,84 @@ from jmsish.drivers.server.registry import connect_vm
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
-from jmsish.options import ConnectionTarget, parse_url
+from jmsish.options import ConnectionTarget, OptionKeywords, parse_url
 
 
-class Connection(Closing):
-    """A connection to a broker (JMS 3.1, 6.1): made by `connect`, which starts it, or by a `ConnectionFactory`."""
+class Connection(BaseConnection, Closeable):
+    """A connection to a broker (JMS 3.1, 6.1). Create one with ``connect`` or a ``ConnectionFactory``.
+
+    Threads, or the tasks of one event loop, can share a connection, but each needs its own session.
+    """
 
     def __init__(self, core: ClientConnection, connect: Connect | None = None) -> None:
         self._core = core
-        self._driver = LoopDriver(core, connect)
+        self._driver: LoopDriver = LoopDriver(core, connect)
         self._driver.follow(core.options.clock)
         self._sessions: set[Session] = set()
-        self._session_kind = Session if core.telemetry is None else core.telemetry.session_class(Session)
+        self._session_class = Session if core.telemetry is None else core.telemetry.session_class(Session)
 
-    # -- state -----------------------------------------------------------------------------------------------------
-
-    @property
-    def client_id(self) -> str | None:
-        """The client id (the AMQP container id), or None when nobody gave one.
-
-        It can be set once, before the connection is used, unless the factory gave it; else `IllegalStateError`.  Empty,
-        it raises `InvalidClientIDError` (JMS 3.1, 6.1.2), and so does the first use when another connection has it.
-        """
-        return self._core.client_id
-
-    @client_id.setter
-    def client_id(self, client_id: str) -> None:
-        self._driver.call(self._core.set_client_id, client_id)
-
-    @property
-    def engine(self) -> str:
-        """The AMQP engine in use: ``"native"`` or ``"proton"``."""
-        return self._core.engine.backend.name
-
-    @property
-    def metadata(self) -> ConnectionMetaData:
-        """What this library is, and what the broker says of itself."""
+    def _require_handshake(self) -> None:
         if self._core.remote is None:
-            raise IllegalStateError("the connection is not open yet: it opens at its first use")
-        return ConnectionMetaData(self._core)
-
-    @property
-    def exception_listener(self) -> ExceptionListener | None:
-        """A callable that gets the errors no call waits for, a lost connection above all."""
-        return self._core.exception_listener
-
-    @exception_listener.setter
-    def exception_listener(self, listener: ExceptionListener | None) -> None:
-        check_listener(listener)
-        if self._core.closed:
-            raise IllegalStateError("the connection is closed")
-        self._core.exception_listener = listener
-
-    @property
-    def event_listener(self) -> EventListener | None:
-        """A callable that gets the events of a connection that reconnects (`jmsish.events`): interrupted, restored,
-        deliveries lost, transaction lost, temporary destination renamed.
-
-        It is called where the exception listener is, and only while the connection lives on: its end is an exception.
-        """
-        return self._core.event_listener
-
-    @event_listener.setter
-    def event_listener(self, listener: EventListener | None) -> None:
-        check_listener(listener)
-        if self._core.closed:
-            raise IllegalStateError("the connection is closed")
-        self._core.event_listener = listener
-
-    @property
-    def is_started(self) -> bool:
-        """Whether messages are delivered."""
-        return self._core.started and not self.is_closed
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the connection was closed, by the application or by a failure."""
-        return self._core.closed or self._core.failure is not None
-
-    # -- work ------------------------------------------------------------------------------------------------------
+            raise IllegalStateError("the connection is not open yet: call start() or create_session() first")
 
     async def create_session(
         self, transacted: bool = False, acknowledge_mode: AcknowledgeMode = AcknowledgeMode.AUTO
     ) -> Session:
-        """A session; a transacted one ignores `acknowledge_mode`."""
-        mode = check_mode(transacted, acknowledge_mode)
-        session = self._session_kind(self, await self._driver.run(self._core.create_session(mode), cancellable=True))
+        """Create a session.
+
+        Args:
+            transacted: Whether sends and receives take effect only on ``commit``.
+            acknowledge_mode: How messages are acknowledged. A transacted session ignores it.
+
+        Raises:
+            UnsupportedFeatureError: A transacted session was requested, but the broker has no transactions.
+            IllegalStateError: The connection is closed.
+        """
+        mode = to_session_mode(transacted, acknowledge_mode)
+        session = self._session_class(self, await self._driver.run(self._core.create_session(mode), cancellable=True))
         self._sessions.add(session)
         return session
 
     async def start(self) -> None:
-        """Start, or resume, the delivery of messages.  On a started connection nothing happens."""
+        """Start or resume message delivery. This has no effect on a started connection.
+
+        Raises:
+            IllegalStateError: The connection is closed.
+        """
         await self._driver.run(self._core.prepare_start())
         self._driver.call(self._core.start)
         self._driver.flush()
 
     async def stop(self) -> None:
-        """Hold back the delivery of messages; waits for running listeners.  Raises `IllegalStateError` from one."""
+        """Pause message delivery, and wait for running listeners. Producers can still send.
+
+        Raises:
+            IllegalStateError: The connection is closed, or the caller is one of its message listeners.
+        """
         for session in list(self._sessions):
             if session._listeners is not None:
-                session._listeners.forbid("stopping a connection")
+                session._listeners.check_not_current("stop a connection")
         self._driver.call(self._core.stop)
         for session in list(self._sessions):
             if session._listeners is not None:
                 await session._listeners.wait_until_idle()
 
     async def close(self) -> None:
-        """Close the sessions, then the connection.  Raises `IllegalStateError` from a listener.  Twice is silent.
+        """Close the connection and its sessions. Closing again has no effect.
 
-        Wakes blocked receives, which return None, and waits for running listeners, to whom all of the connection is
-        there until they return: at most `close_timeout` seconds (JMS 3.1, 6.1.8).
+        Pending receives return None, and open transactions roll back. Running listeners can use the connection until
+        they return, for at most ``close_timeout`` seconds (JMS 3.1, 6.1.8).
+
+        Raises:
+            IllegalStateError: The caller is a message listener or completion callback of this connection.
         """
         sessions = list(self._sessions)
         for session in sessions:
             if session._listeners is not None:
-                session._listeners.forbid("closing a connection")
-        forbid_in_completion(self._driver.callbacks.calling, "closing a connection")
+                session._listeners.check_not_current("close a connection")
+        check_not_in_completion(self._driver.callbacks.calling, "close a connection")
         try:
-            await self._quiet(sessions)
+            await self._stop_delivery(sessions)
             for session in sessions:
                 try:
                     await session.close()
@@ -161,7 +117,7 @@ class Connection(Closing):
                     if self._core.failure is None:
                         raise
             await self._driver.run(self._core.close())
-        except asyncio.CancelledError:  # who waits for nobody any more, still gives back what was not read, unmarked
+        except asyncio.CancelledError:  # still release prefetched messages, so they are not marked as redelivered
             with suppress(JMSError):
                 await self._driver.run(self._core.close())
             raise
@@ -169,9 +125,9 @@ class Connection(Closing):
             self._driver.stop()
         await self._driver.closed()
 
-    async def _quiet(self, sessions: list[Session]) -> None:
-        """Nothing is handed over any more in any session, and no listener runs."""
-        listening = any(session._runs_listener for session in sessions)
+    async def _stop_delivery(self, sessions: list[Session]) -> None:
+        """Stop delivery in all sessions, and wait for their running listeners."""
+        listening = any(session._is_listener_running for session in sessions)
         for session in sessions:
             self._driver.call(session._core.begin_close, listening)
         for session in sessions:
@@ -181,50 +137,33 @@ class Connection(Closing):
     async def _open(self) -> None:
         await self._driver.run(self._core.open())
 
-    async def _create_temporary(self, topic: bool) -> Any:
-        made = await self._driver.run(self._core.temporary.create(topic), cancellable=True)
-        return type(made)(made.name, self)  # type: ignore[call-arg]
-
     async def delete_temporary(self, destination: Destination) -> None:
-        """What `TemporaryQueue.delete` and `TemporaryTopic.delete` call."""
+        """Delete a temporary destination. Applications call the destination's ``delete`` method instead."""
         await self._driver.run(self._core.temporary.delete(destination))
 
-    def __del__(self) -> None:
-        driver = getattr(self, "_driver", None)
-        if driver is not None and driver.abandon():
-            text = f"connection to {self._core.peer} dropped without close()"
-            warnings.warn(text, ResourceWarning, stacklevel=2, source=self)
 
-    def __repr__(self) -> str:
-        state = "closed" if self.is_closed else "started" if self._core.started else "stopped"
-        return f"<Connection to {self._core.peer} {state}>"
+class ConnectionFactory(BaseConnectionFactory):
+    """Creates connections with the same settings. It takes the arguments of ``connect``, except ``start``.
 
-
-class ConnectionFactory:
-    """Makes stopped connections to one place, as JMS says."""
-
-    def __init__(
-        self,
-        url: str,
-        *,
-        username: str | None = None,
-        password: str | None = None,
-        client_id: str | None = None,
-        ssl_context: ssl.SSLContext | None = None,
-        **options: Any,
-    ) -> None:
-        """See `connect` for the arguments.  Raises `ValueError` for an unknown scheme or option."""
-        self._url = url
-        self._given = {"username": username, "password": password, "client_id": client_id, **options}
-        self._ssl_context = ssl_context
-        parse_url(url, **self._given)
+    Raises:
+        ValueError: The URL or an option is invalid.
+    """
 
     async def create_connection(self, username: str | None = None, password: str | None = None) -> Connection:
-        """A stopped connection, authenticated; its open goes out at the first use, so that `client_id` can be set."""
-        given = dict(self._given)
-        if username is not None:
-            given.update(username=username, password=password)
-        return await _dial(parse_url(self._url, **given), self._ssl_context)
+        """Connect and authenticate.
+
+        Args:
+            username: A user name that replaces the factory's credentials.
+            password: The password for ``username``.
+
+        Returns:
+            A stopped connection; call ``start`` to receive messages. Its ``client_id`` can be set until its first use.
+
+        Raises:
+            ConnectionLostError: The broker is unreachable.
+            JMSSecurityError: The broker refused the credentials.
+        """
+        return await _establish(self._target(username, password), self._ssl_context)
 
     async def create_context(
         self,
@@ -232,12 +171,18 @@ class ConnectionFactory:
         username: str | None = None,
         password: str | None = None,
     ) -> JMSContext:
-        """A context on a connection of its own, which starts with the first consumer (JMS 3.1, 2.8).
+        """Create a context with its own connection. The errors are those of ``create_connection``.
 
-        Its session begins at the first use, so that `client_id` can be set before.
+        Args:
+            session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
+            username: A user name that replaces the factory's credentials.
+            password: The password for ``username``.
+
+        Returns:
+            A context that starts with its first consumer. Its ``client_id`` can be set until its first use.
         """
         mode = AcknowledgeMode(session_mode)
-        return JMSContext(await self.create_connection(username, password), mode, Family())
+        return JMSContext(await self.create_connection(username, password), mode, ContextGroup())
 
 
 def connect(
@@ -248,20 +193,37 @@ def connect(
     client_id: str | None = None,
     ssl_context: ssl.SSLContext | None = None,
     start: bool = True,
-    **options: Any,
+    **options: Unpack[OptionKeywords],
 ) -> Opening[Connection]:
-    """Connect to a broker: `vm://NAME`, `amqp://host:port`, `amqps://host:port`, `failover:(url,url)`.
+    """Connect to a broker.
 
-    The connection is open, and started unless `start` is false.  Options are keywords (`prefetch=100`) or part of the
-    URL (`?jms.prefetch=100`); see `jmsish.options.ConnectionOptions`.  Raises `ValueError` for an unknown scheme or
-    option, `ConnectionLostError` when the broker cannot be reached, `JMSSecurityError` when it refuses the credentials.
+    Args:
+        url: ``amqp://host:port``, ``amqps://host:port``, ``vm://name``, or ``failover:(url,url)`` to reconnect
+            automatically. See :func:`jmsish.options.parse_url` for all forms.
+        username: The user name. It overrides one in the URL.
+        password: The password. It overrides one in the URL.
+        client_id: The JMS client ID, which unshared durable subscriptions require.
+        ssl_context: A TLS context to use instead of the ``tls_*`` options.
+        start: Whether to start message delivery immediately.
+        **options: Fields of :class:`~jmsish.options.ConnectionOptions` and, for a failover URL,
+            :class:`~jmsish.options.FailoverOptions`. Durations are in seconds.
+
+    Returns:
+        An open connection. With ``jmsish.aio``, await the result or use it in ``async with``.
+
+    Raises:
+        ValueError: The URL or an option is invalid.
+        ConnectionLostError: The broker is unreachable.
+        OperationTimeoutError: The broker did not respond within ``connect_timeout``.
+        JMSSecurityError: The broker refused the credentials.
+        InvalidClientIDError: The client ID is empty or already in use.
     """
     target = parse_url(url, username=username, password=password, client_id=client_id, **options)
     return Opening(lambda: _connect(target, ssl_context, start))
 
 
 async def _connect(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, start: bool) -> Connection:
-    connection = await _dial(target, ssl_context, opening=True)
+    connection = await _establish(target, ssl_context, opening=True)
     try:
         await connection._open()
         if start:
@@ -279,12 +241,16 @@ def create_context(
     password: str | None = None,
     client_id: str | None = None,
     ssl_context: ssl.SSLContext | None = None,
-    **options: Any,
+    **options: Unpack[OptionKeywords],
 ) -> Opening[JMSContext]:
-    """A context for a broker: a connection and a session in one (JMS 3.1, 2.8).
+    """Connect to a broker with the simplified API. See ``connect`` for the other arguments and the errors.
 
-    `session_mode` says who acknowledges what is received; with `AcknowledgeMode.TRANSACTED` the session is transacted.
-    The connection starts with the first consumer.  See `connect` for the other arguments and the errors.
+    Args:
+        session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
+
+    Returns:
+        A context that starts with its first consumer. With ``jmsish.aio``, await the result or use it in ``async
+            with``.
     """
     mode = AcknowledgeMode(session_mode)
     target = parse_url(url, username=username, password=password, client_id=client_id, **options)
@@ -294,22 +260,22 @@ def create_context(
 async def _create_context(
     target: ConnectionTarget, ssl_context: ssl.SSLContext | None, mode: AcknowledgeMode
 ) -> JMSContext:
-    return await JMSContext(await _dial(target, ssl_context), mode, Family())._opened()
+    return await JMSContext(await _establish(target, ssl_context), mode, ContextGroup())._open_session()
 
 
-async def _dial(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool = False) -> Connection:
-    """Reach the target's broker, and authenticate; by `failover:` as its plan says, with `opening` to the open."""
-    check_context(target, ssl_context)
+async def _establish(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool = False) -> Connection:
+    """Connect and authenticate. With ``opening``, a failover attempt also includes the AMQP open handshake."""
+    check_ssl_context(target, ssl_context)
     if target.failover is not None:
-        return await _dial_by_plan(target, ssl_context, opening)
+        return await _establish_with_failover(target, ssl_context, opening)
     tls = tls_context(target, ssl_context)
-    core = make_core(target, target.client_id, await _token(target), ssl_context, _token)
+    core = create_core(target, target.client_id, await _fetch_token_in_time(target), ssl_context, _fetch_token_in_time)
     timeout = target.options.connect_timeout
-    deadline = None if timeout is None else monotonic() + timeout  # that the broker has: the token took its own time
+    deadline = None if timeout is None else monotonic() + timeout  # excludes the time spent fetching a token
     connection = Connection(core)
     driver = connection._driver
     try:
-        await _reach(driver, target, tls)
+        await _open_transport(driver, target, tls)
         driver.flush()
         await driver.wait(core.authenticated, deadline)
     except OperationTimeoutError as error:
@@ -321,14 +287,16 @@ async def _dial(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, op
     return connection
 
 
-async def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool) -> Connection:
-    """The first connection of one that is made again after a loss: it is made the same way."""
-    check_places(target, ssl_context)
-    core = make_core(target, target.targets[0].client_id or target.client_id, fetch=_token)
+async def _establish_with_failover(
+    target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool
+) -> Connection:
+    """Establish the first connection of a failover URL, using the same procedure as a reconnect."""
+    check_brokers(target, ssl_context)
+    core = create_core(target, target.targets[0].client_id or target.client_id, fetch=_fetch_token_in_time)
     core.now = monotonic()
     core.start_failover(opening)
     online = core.online
-    connection = Connection(core, partial(_reach_for_engine, ssl_context))
+    connection = Connection(core, partial(_attempt_connection, core, ssl_context))
     try:
         connection._driver.start_reconnect()
         await connection._driver.wait(online, None)
@@ -338,52 +306,48 @@ async def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | 
     return connection
 
 
-async def _reach_for_engine(
-    ssl_context: ssl.SSLContext | None, driver: LoopDriver, place: ConnectionTarget
+async def _attempt_connection(
+    core: ClientConnection, ssl_context: ssl.SSLContext | None, driver: LoopDriver, broker: ConnectionTarget
 ) -> Callable[[str], Engine]:
-    core: Any = driver.core
-    with brought_along(place, "SASL"):
-        make = engine_maker(core, place, await _token(place), ssl_context)
-    with brought_along(place, "TLS"):
-        tls = tls_context(place, ssl_context)
+    with as_failed_attempt(broker, "SASL"):
+        factory = engine_factory(core, broker, await _fetch_token_in_time(broker), ssl_context)
+    with as_failed_attempt(broker, "TLS"):
+        tls = tls_context(broker, ssl_context)
     if core.connect_request is not None:
         core.connect_request.started_at = monotonic()
-    await _reach(driver, place, tls)
-    return make
+    await _open_transport(driver, broker, tls)
+    return factory
 
 
-async def _token(place: ConnectionTarget) -> str | None:
-    """Asked for anew, within `connect_timeout`."""
-    timeout = place.options.connect_timeout
+async def _fetch_token_in_time(broker: ConnectionTarget) -> str | None:
+    """Fetch a new token within ``connect_timeout``."""
+    timeout = broker.options.connect_timeout
     try:
-        return await asyncio.wait_for(token_soon(place), timeout)
-    except asyncio.TimeoutError as late:
-        raise no_token(place, f"the callable gave none within {timeout:g} s") from late
+        return await asyncio.wait_for(fetch_token_async(broker), timeout)
+    except asyncio.TimeoutError as error:
+        raise token_error(broker, f"the token function did not return within {timeout:g} s") from error
 
 
-async def _reach(driver: LoopDriver, place: ConnectionTarget, tls: ssl.SSLContext | None) -> None:
-    """Connect to one broker, TLS and what else there is around the octets of AMQP included."""
-    if place.scheme == "vm":
-        assert place.name is not None
-        driver.attach_pipe(connect_vm(place.name))
+async def _open_transport(driver: LoopDriver, broker: ConnectionTarget, tls: ssl.SSLContext | None) -> None:
+    """Open the transport to one broker, including any proxy, TLS and WebSocket handshakes."""
+    if broker.scheme == "vm":
+        assert broker.name is not None
+        driver.attach_pipe(connect_vm(broker.name))
         return
-    assert place.host is not None and place.port is not None
-    timeout = place.options.connect_timeout
-    websocket, proxy = layers(place)
-    name = place.options.tls_server_name
+    assert broker.host is not None and broker.port is not None
+    timeout = broker.options.connect_timeout
+    websocket, proxy = transport_layers(broker)
+    name = broker.options.tls_server_name
     if websocket is None and proxy is None and tls is None:
-        await driver.connect_socket(place.host, place.port, timeout=timeout)
+        await driver.connect_socket(broker.host, broker.port, timeout=timeout)
     else:
         await connect_layered(
             driver,
-            place.host,
-            place.port,
+            broker.host,
+            broker.port,
             timeout=timeout,
             ssl_context=tls,
             server_hostname=name,
             websocket=websocket,
             proxy=proxy,
         )
-
-
-__all__ = ["Connection", "ConnectionFactory", "IllegalStateError", "connect", "create_context"]

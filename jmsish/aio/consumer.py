@@ -1,16 +1,21 @@
-"""Consumers and browsers for asyncio."""
+"""Consumers and browsers for the asyncio API."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.consumer import BodyReader, ConsumerFace
-from jmsish._api.session import Duration, check_listener, timeout_of
-from jmsish.aio.closing import Closing
+from jmsish._api.arguments import (
+    Duration,
+    to_timeout,
+)
+from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
+from jmsish._api.listeners import (
+    check_listener,
+)
+from jmsish.aio.closing import Closeable
 from jmsish.client.consumer import ClientConsumer
-from jmsish.destination import Destination
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
@@ -21,40 +26,52 @@ if TYPE_CHECKING:
 Listener = Callable[[Message], Any]
 
 
-class MessageConsumer(ConsumerFace, Closing):
-    """Receives the messages of a destination: by `receive`, by iteration, or by a listener."""
+class MessageConsumer(BaseConsumer, Closeable):
+    """Receives messages through ``receive``, iteration or a listener. Create one with ``Session.create_consumer``."""
 
     def __init__(self, session: Session, core: ClientConsumer) -> None:
-        self._session = session
+        self._session: Session = session
         self._core = core
-        self._listener: Listener | None = None
-        self._receiving = asyncio.Lock()
-        """Held by a receive that may have to wait: close waits until it has returned."""
+        self._listener = None
+        self._receiving = asyncio.Lock()  # held during a receive, so that close() can wait for it
+
+    # Without a timeout, the result is None only after a concurrent close, so type checkers need not insist on a check.
+    @overload
+    async def receive(self, timeout: None = None) -> Message | Any: ...
+    @overload
+    async def receive(self, timeout: Duration) -> Message | None: ...
 
     async def receive(self, timeout: Duration | None = None) -> Message | None:
-        """The next message, or None: after `timeout` seconds (0 does not wait), or when the consumer is closed.
+        """Wait for a message and return it.
 
-        Without a timeout it waits for ever.  Raises `IllegalStateError` on a closed consumer or one with a listener,
-        and the cause when the connection fails (JMS 3.1, 8.6).
+        Args:
+            timeout: The longest wait, in seconds. 0 acts like ``receive_no_wait``; None has no limit.
+
+        Returns:
+            The message, or None if the timeout expires or the consumer closes meanwhile.
+
+        Raises:
+            IllegalStateError: The consumer is already closed, or its session has a listener.
+            JMSError: The connection failed.
         """
         if timeout == 0:
             return await self.receive_no_wait()
         exclusive = self._session._exclusive
-        if exclusive.is_looking:
-            await exclusive.looked()
+        if exclusive.is_polling:
+            await exclusive.wait_for_poll()
         with exclusive:
             delivery = None if self._session._driver.is_stale else self._receive_now()
             if delivery is None:
-                async with self._receiving:  # before the first turn of the loop: a close from here on ends it with None
+                async with self._receiving:  # taken before yielding, so a concurrent close makes this return None
                     delivery = await self._receive_waiting(timeout)
-        return None if delivery is None else self._message(delivery)
+        return None if delivery is None else self._to_message(delivery)
 
     def _receive_now(self) -> Delivery | None:
         driver = self._session._driver
         driver.core.now = driver.time()
         delivery = self._core.receive_now()
         if delivery is not None:
-            self._session._follow_up()
+            self._session._schedule_flush()
         return delivery
 
     async def _receive_waiting(self, timeout: Duration | None) -> Delivery | None:
@@ -63,46 +80,56 @@ class MessageConsumer(ConsumerFace, Closing):
         await driver.refresh()
         delivery = self._receive_now()
         if delivery is None:
-            self._check_synchronous()
-            seconds = timeout_of(timeout)
+            self._check_no_listener()
+            seconds = to_timeout(timeout)
             deadline = None if seconds is None else driver.time() + seconds
             delivery = await driver.run(self._core.receive(deadline), cancellable=True)
         return delivery
 
     async def receive_no_wait(self) -> Message | None:
-        """The next message if there is one; the broker is asked before the answer is None."""
+        """Return the next message, or None if the broker has none available.
+
+        If no message has been prefetched, this takes a round trip to the broker. The errors are those of ``receive``.
+        """
         async with self._session._exclusive:
-            self._check_synchronous()
+            self._check_no_listener()
             async with self._receiving:
                 delivery = await self._session._driver.run(self._core.receive(None, wait=False), cancellable=True)
-        return None if delivery is None else self._message(delivery)
+        return None if delivery is None else self._to_message(delivery)
 
     async def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
-        """The body of the next message as `type`, or None as `receive` does.
+        """Wait for a message and return its body.
 
-        Raises `MessageFormatError` for a stream, for a message without a body, and for a body of another type.  In a
-        session that acknowledges by itself such a message comes again before the later ones, as if it had not been
-        asked for; in the others it counts as received (JMS 3.1, 8.6).
+        Args:
+            type: The expected class, such as ``str``, ``bytes`` or ``dict``.
+            timeout: The longest wait, in seconds. 0 does not wait; None has no limit.
+
+        Returns:
+            The body, or None if the timeout expires or the consumer closes meanwhile.
+
+        Raises:
+            MessageFormatError: The body is missing, has another type or belongs to a StreamMessage. If the session
+                acknowledges automatically, the message stays first in line; otherwise it counts as received.
         """
-        seconds = timeout_of(timeout)
-        reading = BodyReader(type, self._message)
+        seconds = to_timeout(timeout)
+        reader = BodyReader(type, self._to_message)
         async with self._session._exclusive:
-            self._check_synchronous()
+            self._check_no_listener()
             deadline = None if not seconds else self._session._driver.time() + seconds
-            steps = self._core.receive(deadline, seconds != 0, reading)
+            steps = self._core.receive(deadline, seconds != 0, reader)
             async with self._receiving:
                 await self._session._driver.run(steps, cancellable=True)
-        return reading.body
+        return reader.body
 
     async def __aiter__(self) -> AsyncIterator[Message]:
-        """The messages as they come, until the consumer is closed."""
+        """Yield messages as they arrive, until the consumer is closed."""
         while True:
             message = None
             try:
                 if not self._core.closed:
                     message = await self.receive()
             except IllegalStateError:
-                if not self._core.closed:  # else closed by another since it was looked at
+                if not self._core.closed:  # a concurrent close only ends the iteration
                     raise
             if message is None:
                 return
@@ -110,26 +137,32 @@ class MessageConsumer(ConsumerFace, Closing):
 
     @property
     def listener(self) -> Listener | None:
-        """The callable that gets each message in a thread of the session's; None to receive by calls."""
+        """The function that receives each message, or None.
+
+        A session calls its listeners one at a time, in its own thread or task. With ``jmsish.aio``, they may be async.
+        If a listener raises in AUTO or DUPS_OK mode, the message is redelivered. A transaction is not rolled back
+        automatically; ``Worker`` does that.
+        """
         return self._listener
 
     @listener.setter
     def listener(self, listener: Listener | None) -> None:
-        self._assign(listener)
+        self._install_listener(listener)
 
-    def _assign(self, listener: Listener | None) -> None:
+    def _install_listener(self, listener: Listener | None) -> None:
         check_listener(listener)
         self._core.check()
         self._session._check_free()
         self._session._driver.call(self._set_listener, listener)
         if listener is not None:
-            self._session._listen()
+            self._session._start_listeners()
         self._session._driver.flush()
 
     async def close(self) -> None:
-        """Close the consumer; what it has not read goes back to the queue, unmarked and in its place.
+        """Close the consumer, and release its prefetched messages. Closing again has no effect.
 
-        Waits for a running listener of this consumer, unless that listener itself closes it.  Twice is silent.
+        This waits for the consumer's running listener, unless that is the caller. Messages that were already received
+        can still be acknowledged or committed.
         """
         session = self._session
         session._driver.call(self._core.begin_close)
@@ -138,70 +171,41 @@ class MessageConsumer(ConsumerFace, Closing):
             await listeners.wait_until_idle()
         await self._wait_for_receive()
         await session._driver.run(self._core.close())
-        session._faces.pop(self._core, None)
+        session._consumers.pop(self._core, None)
 
     async def _wait_for_receive(self) -> None:
-        """JMS 3.1, 8.8: until a receive in another task has returned, which it does at once."""
-        if self._session._exclusive.is_others:
+        """Wait for an interrupted receive in another task to return (JMS 3.1, 8.8)."""
+        if self._session._exclusive.is_held_by_other:
             async with self._receiving:
                 pass
 
-    def _set_listener(self, listener: Listener | None) -> None:
-        self._listener = listener
-        self._core.set_listening(listener is not None)
 
-    def _message(self, delivery: Delivery) -> Message:
-        return self._session._message(delivery)
+class QueueBrowser(BaseBrowser, Closeable):
+    """Shows a queue's messages without consuming them. Each iteration starts from the head of the queue."""
 
-    def _check_synchronous(self) -> None:
-        if self._session._core.is_listening:
-            raise IllegalStateError("a consumer of the session has a listener: receive by one of the two")
-
-
-class QueueBrowser(Closing):
-    """Looks at the messages of a queue without taking them; each iteration starts anew."""
-
-    def __init__(self, session: Session, queue: Destination, selector: str | None) -> None:
-        self._session = session
-        self._queue = queue
-        self._selector = selector
-        self._open: list[ClientConsumer] = []
-        self._closed = False
-
-    @property
-    def queue(self) -> Destination:
-        """The queue."""
-        return self._queue
-
-    @property
-    def selector(self) -> str | None:
-        """The selector, or None."""
-        return self._selector
-
-    def __repr__(self) -> str:
-        return f"<QueueBrowser of {self._queue}{' closed' * self._closed}>"
+    _session: Session
 
     async def __aiter__(self) -> AsyncIterator[Message]:
-        """The messages that are available now, in queue order."""
+        """Yield the available messages in queue order."""
         if self._closed:
             raise IllegalStateError("the browser is closed")
         driver = self._session._driver
-        core = await self._session._new_consumer(self._queue, self._selector, browsing=True)
-        self._open.append(core)
+        core = await self._session._attach_consumer(self._queue, self._selector, browsing=True)
+        self._cursors.append(core)
         try:
             while not self._closed:
                 async with self._session._exclusive:
                     delivery = await driver.run(core.browse())
                 if delivery is None:
                     return
-                yield self._session._message(delivery)
+                yield self._session._to_message(delivery)
         finally:
-            if core in self._open:
-                self._open.remove(core)
+            if core in self._cursors:
+                self._cursors.remove(core)
                 await driver.run(core.close())
 
     async def close(self) -> None:
-        """Close the browser.  Twice is silent."""
+        """Close the browser and end its iterations. Closing again has no effect."""
         self._closed = True
-        while self._open:
-            await self._session._driver.run(self._open.pop().close())
+        while self._cursors:
+            await self._session._driver.run(self._cursors.pop().close())

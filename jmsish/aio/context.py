@@ -1,16 +1,19 @@
-"""The simplified API for asyncio: a connection and a session in one object."""
+"""The simplified API for asyncio: JMSContext, JMSProducer and JMSConsumer."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.context import ContextFace, Family, JMSConsumerFace, JMSProducerFace
-from jmsish._api.session import Duration, check_destination
-from jmsish.aio.closing import Closing
-from jmsish.aio.consumer import MessageConsumer, QueueBrowser
-from jmsish.aio.exclusive import Exclusive
+from jmsish._api.arguments import (
+    Duration,
+    to_destination,
+)
+from jmsish._api.context import BaseContext, BaseJMSConsumer, BaseJMSProducer, ContextGroup
+from jmsish.aio.closing import Closeable
+from jmsish.aio.consumer import Listener, MessageConsumer, QueueBrowser
+from jmsish.aio.exclusive import SessionGuard
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
@@ -22,50 +25,53 @@ if TYPE_CHECKING:
     from jmsish.aio.connection import Connection
 
 
-class JMSContext(ContextFace, Closing):
-    """A connection and a session in one (JMS 3.1, 2.8): made by `create_context`, a factory, or another context.
+class JMSContext(BaseContext, Closeable):
+    """A connection and a session in one object (JMS 3.1, 2.8). Create one with ``create_context`` or a factory.
 
-    Like a session it is used by one thread at a time; `close` and `create_context` may be called by any.
+    Only one thread or task can use a context at a time, but any can call ``close`` and ``create_context``. Creating a
+    consumer starts the connection, unless ``auto_start`` is False.
     """
 
     _connection: Connection
 
-    def __init__(self, connection: Connection, mode: AcknowledgeMode, family: Family) -> None:
-        super().__init__(connection, mode, family)
+    def __init__(self, connection: Connection, mode: AcknowledgeMode, group: ContextGroup) -> None:
+        super().__init__(connection, mode, group)
         self._session: Session | None = None
-        self._beginning = Exclusive()
+        self._creation_guard = SessionGuard()
         self._producer: MessageProducer | None = None
 
     async def create_context(self, session_mode: AcknowledgeMode) -> JMSContext:
-        """Another context, with a session of its own on the same connection.
+        """Create a context with its own session on this connection. The connection closes with its last context.
 
-        The connection closes with the last of its contexts (JMS 3.1, 2.8.6).
+        Args:
+            session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
+
+        Raises:
+            IllegalStateError: This context is closed.
         """
         self._check_open()
-        made = JMSContext(self._connection, AcknowledgeMode(session_mode), self._family)
-        return await made._opened()
-
-    # -- consumers and producers -----------------------------------------------------------------------------------
+        context = JMSContext(self._connection, AcknowledgeMode(session_mode), self._group)
+        return await context._open_session()
 
     async def create_producer(self) -> JMSProducer:
-        """A producer: settings for messages to any destination.  It needs no close."""
+        """Create a producer that can send to any destination. It does not need to be closed."""
         self._check_open()
         return JMSProducer(self)
 
     async def create_consumer(
         self,
-        destination: Destination,
+        destination: Destination | str,
         selector: str | None = None,
         *,
         no_local: bool = False,
         prefetch: int | None = None,
         priority: int = 0,
     ) -> JMSConsumer:
-        """A consumer of `destination`; starts the connection unless `auto_start` is false.
+        """Create a consumer.
 
-        See `Session.create_consumer`.
+        See :meth:`Session.create_consumer` for the arguments and errors.
         """
-        return await self._consumer(
+        return await self._add_consumer(
             lambda session: session.create_consumer(
                 destination, selector, no_local=no_local, prefetch=prefetch, priority=priority
             )
@@ -73,123 +79,143 @@ class JMSContext(ContextFace, Closing):
 
     async def create_durable_consumer(
         self,
-        topic: Topic,
+        topic: Topic | str,
         name: str,
         selector: str | None = None,
         *,
         no_local: bool = False,
         prefetch: int | None = None,
     ) -> JMSConsumer:
-        """The consumer of an unshared durable subscription; starts the connection unless `auto_start` is false.
+        """Create or resume an unshared durable subscription.
 
-        See `Session.create_durable_consumer`.
+        See :meth:`Session.create_durable_consumer` for the arguments and errors.
         """
-        return await self._consumer(
+        return await self._add_consumer(
             lambda session: session.create_durable_consumer(topic, name, selector, no_local=no_local, prefetch=prefetch)
         )
 
     async def create_shared_consumer(
-        self, topic: Topic, name: str, selector: str | None = None, *, prefetch: int | None = None
+        self, topic: Topic | str, name: str, selector: str | None = None, *, prefetch: int | None = None
     ) -> JMSConsumer:
-        """A consumer of a shared subscription; starts the connection unless `auto_start` is false.
+        """Join a shared subscription.
 
-        See `Session.create_shared_consumer`.
+        See :meth:`Session.create_shared_consumer` for the arguments and errors.
         """
-        return await self._consumer(
+        return await self._add_consumer(
             lambda session: session.create_shared_consumer(topic, name, selector, prefetch=prefetch)
         )
 
     async def create_shared_durable_consumer(
-        self, topic: Topic, name: str, selector: str | None = None, *, prefetch: int | None = None
+        self, topic: Topic | str, name: str, selector: str | None = None, *, prefetch: int | None = None
     ) -> JMSConsumer:
-        """A consumer of a shared durable subscription; starts the connection unless `auto_start` is false.
+        """Join a shared durable subscription.
 
-        See `Session.create_shared_durable_consumer`.
+        See :meth:`Session.create_shared_durable_consumer` for the arguments and errors.
         """
-        return await self._consumer(
+        return await self._add_consumer(
             lambda session: session.create_shared_durable_consumer(topic, name, selector, prefetch=prefetch)
         )
 
     async def unsubscribe(self, name: str) -> None:
-        """End a durable subscription, with all it has collected.
+        """Delete a durable subscription and its messages.
 
-        See `Session.unsubscribe`.
+        See :meth:`Session.unsubscribe` for the arguments and errors.
         """
-        session = await self._begun()
+        session = await self._get_session()
         await session.unsubscribe(name)
 
-    async def create_browser(self, queue: Destination, selector: str | None = None) -> QueueBrowser:
-        """A browser of `queue`: looks without taking."""
-        session = await self._begun()
+    async def create_browser(self, queue: Destination | str, selector: str | None = None) -> QueueBrowser:
+        """Create a browser, which shows a queue's messages without consuming them.
+
+        See :meth:`Session.create_browser` for the arguments and errors.
+        """
+        session = await self._get_session()
         return await session.create_browser(queue, selector)
 
     async def create_temporary_queue(self) -> TemporaryQueue:
-        """A queue that only this connection consumes from, deleted with the connection or by its `delete()`."""
-        session = await self._begun()
+        """Create a queue that lasts until the connection closes or its ``delete`` method is called.
+
+        Returns:
+            A queue that any connection can send to, but only this connection can consume from.
+
+        Raises:
+            UnsupportedFeatureError: The broker has no temporary destinations.
+        """
+        session = await self._get_session()
         return await session.create_temporary_queue()
 
     async def create_temporary_topic(self) -> TemporaryTopic:
-        """A topic that only this connection consumes from, deleted with the connection or by its `delete()`."""
-        session = await self._begun()
+        """Create a topic that lasts until the connection closes or its ``delete`` method is called.
+
+        Returns:
+            A topic that any connection can send to, but only this connection can consume from.
+
+        Raises:
+            UnsupportedFeatureError: The broker has no temporary destinations.
+        """
+        session = await self._get_session()
         return await session.create_temporary_topic()
 
-    # -- work ------------------------------------------------------------------------------------------------------
-
     async def start(self) -> None:
-        """Start, or resume, the delivery of messages; only needed where `auto_start` is false, or after `stop`."""
+        """Start or resume message delivery. This is needed only after ``stop``, or if ``auto_start`` is False."""
         self._check_open()
         await self._connection.start()
 
     async def stop(self) -> None:
-        """Hold back the delivery of messages to all contexts of the connection.
+        """Pause message delivery to all contexts of the connection, and wait for running listeners.
 
-        Waits for running listeners.  Raises `IllegalStateError` from one.
+        Raises:
+            IllegalStateError: The context is closed, or the caller is a message listener of the connection.
         """
         self._check_open()
         await self._connection.stop()
 
     async def acknowledge(self) -> None:
-        """Acknowledge all that the context received (CLIENT); in other modes nothing happens (JMS 3.1, 6.2.10)."""
-        session = await self._begun()
+        """Acknowledge all messages that the context has received. This has an effect only in CLIENT mode."""
+        session = await self._get_session()
         async with session._exclusive:
             session._driver.call(session._core.deliveries.acknowledge, None)
             session._driver.flush()
 
     async def commit(self) -> None:
-        """Acknowledge all that was received and send all that was sent since the last commit or rollback, as one.
+        """Commit the current transaction.
 
-        See `Session.commit`.
+        See :meth:`Session.commit` for the details and errors.
         """
-        session = await self._begun()
+        session = await self._get_session()
         await session.commit()
 
     async def rollback(self) -> None:
-        """Undo what was received and sent since the last commit or rollback.
+        """Roll back the current transaction.
 
-        See `Session.rollback`.
+        See :meth:`Session.rollback` for the details and errors.
         """
-        session = await self._begun()
+        session = await self._get_session()
         await session.rollback()
 
     async def recover(self) -> None:
-        """Have the messages that were received and not acknowledged delivered again, marked, from the first on.
+        """Redeliver all unacknowledged messages.
 
-        See `Session.recover`.
+        See :meth:`Session.recover` for the details and errors.
         """
-        session = await self._begun()
+        session = await self._get_session()
         await session.recover()
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[JMSContext]:
-        """Commit at the end of the block, roll back if it raises."""
-        session = await self._begun()
+        """Return a context manager that commits when its block ends, or rolls back if the block raises.
+
+        See :meth:`Session.transaction` for the details and errors.
+        """
+        session = await self._get_session()
         async with session.transaction():
             yield self
 
     async def close(self) -> None:
-        """Close the session of this context; the connection too when no other context uses it.
+        """Close the session, and the connection if no other context uses it. Closing again has no effect.
 
-        Raises `IllegalStateError` from a listener or a completion callback of its own.  Twice is silent.
+        Raises:
+            IllegalStateError: The caller is a message listener or completion callback of this context.
         """
         session = self._session
         try:
@@ -198,20 +224,18 @@ class JMSContext(ContextFace, Closing):
         except IllegalStateError:
             raise
         except BaseException:
-            await self._leave()
+            await self._leave_group()
             raise
-        await self._leave()
-        if session is None and self._session is not None:  # begun by another task meanwhile
+        await self._leave_group()
+        if session is None and self._session is not None:  # created by another task meanwhile
             await self._session.close()
 
-    # -- for the other rooms of this face ---------------------------------------------------------------------------
-
-    async def _begun(self) -> Session:
-        """The session, which begins at its first use, so that a client id can be set before."""
+    async def _get_session(self) -> Session:
+        """Return the session. It is created on first use, so that the client ID can be set before that."""
         self._check_open()
         session = self._session
         if session is None:
-            async with self._beginning:
+            async with self._creation_guard:
                 session = await self._connection.create_session(acknowledge_mode=self._mode)
                 self._session = session
             if self._closed:
@@ -219,101 +243,143 @@ class JMSContext(ContextFace, Closing):
                 self._check_open()
         return session
 
-    async def _opened(self) -> JMSContext:
-        """This context, with its session; if there cannot be one, not a trace of it."""
+    async def _open_session(self) -> JMSContext:
+        """Create the session now and return this context, or close the context on failure."""
         try:
-            await self._begun()
+            await self._get_session()
         except BaseException:
-            await self._leave()
+            await self._leave_group()
             raise
         return self
 
-    async def _leave(self) -> None:
+    async def _leave_group(self) -> None:
         self._closed = True
-        if self._family.leave(self):
+        if self._group.leave(self):
             await self._connection.close()
 
-    async def _consumer(self, create: Callable[[Session], Awaitable[MessageConsumer]]) -> JMSConsumer:
-        session = await self._begun()
-        # Rule 10: where a listener runs already, another one can be set all the same; it is waited for.
+    async def _add_consumer(self, create: Callable[[Session], Awaitable[MessageConsumer]]) -> JMSConsumer:
+        session = await self._get_session()
+        # A context starts automatically, so a listener may already be running: wait for it instead of failing.
         options = self._connection._core.options
-        mine = session._listeners is not None and await session._exclusive.wait(options.request_timeout, as_guest=True)
+        acquired = session._listeners is not None and await session._exclusive.wait(
+            options.request_timeout, as_delegate=True
+        )
         try:
             consumer = await create(session)
         finally:
-            if mine:
+            if acquired:
                 session._exclusive.leave()
         if self.auto_start and not self._connection.is_started:
             await self._connection.start()
         return JMSConsumer(consumer)
 
-    async def _anonymous(self) -> MessageProducer:
-        """The producer that all of this context send through."""
+    async def _get_producer(self) -> MessageProducer:
+        """Return the anonymous producer behind all JMSProducers of this context."""
         if self._producer is None:
-            session = await self._begun()
+            session = await self._get_session()
             self._producer = await session.create_producer()
         return self._producer
 
 
-class JMSProducer(JMSProducerFace):
-    """Sends messages to any destination, with settings that can be chained; made by `JMSContext.create_producer`."""
+class JMSProducer(BaseJMSProducer):
+    """Sends messages to any destination, with chainable settings. Create one with ``JMSContext.create_producer``."""
 
     def __init__(self, context: JMSContext) -> None:
         super().__init__(context._validates_property_names())
         self._context = context
 
-    async def send(self, destination: Destination, message_or_body: Any) -> JMSProducer:
-        """Send a message, or a body: str, bytes, dict, list or tuple, None, or any value that AMQP has a type for.
+    async def send(
+        self,
+        destination: Destination | str,
+        message_or_body: Any = ...,
+        *,
+        json: object = ...,
+        correlation_id: str | None = None,
+        reply_to: Destination | str | None = None,
+    ) -> JMSProducer:
+        """Send a message. This producer's headers and properties override those of the message.
 
-        What was set on this producer goes before what the message says.  See `MessageProducer.send` for what it waits
-        for and raises.  Returns the producer.
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            message_or_body: A message or body, as for ``MessageProducer.send``. Other AMQP values are sent as an
+                ``ObjectMessage``.
+            json: A JSON value, dataclass or pydantic model to send instead of a body.
+            correlation_id: The correlation ID for this send only.
+            reply_to: The reply destination for this send only.
+
+        Returns:
+            This producer.
+
+        Raises:
+            MessageNotWriteableError: This producer has properties, and those of the message are read-only.
+            JMSError: The send failed; see :meth:`MessageProducer.send`.
         """
-        check_destination(destination)
-        session = await self._context._begun()
+        destination = to_destination(destination)
+        session = await self._context._get_session()
         async with session._exclusive:
-            producer = await self._context._anonymous()
+            producer = await self._context._get_producer()
             self._configure(producer)
-            await producer.send(self._made(message_or_body), destination=destination, on_completion=self._completion)
+            await producer.send(
+                self._build_message(message_or_body, json),
+                correlation_id=correlation_id,
+                reply_to=reply_to,
+                destination=destination,
+                on_completion=self._completion,
+            )
         return self
 
     def __repr__(self) -> str:
         return f"<JMSProducer of {self._context!r}>"
 
 
-class JMSConsumer(JMSConsumerFace, Closing):
-    """Receives the messages of a destination: by `receive`, by iteration, or by a listener; made by a `JMSContext`."""
+class JMSConsumer(BaseJMSConsumer, Closeable):
+    """Receives messages through ``receive``, iteration or a listener. Create one with a ``JMSContext``."""
 
     _consumer: MessageConsumer
 
-    async def receive(self, timeout: Duration | None = None) -> Message | None:
-        """The next message, or None: after `timeout` seconds (0 does not wait), or when the consumer is closed.
+    @property
+    def message_listener(self) -> Listener | None:
+        """The function that receives each message, or None; see ``MessageConsumer.listener``."""
+        return self._consumer.listener
 
-        See `MessageConsumer.receive`.
-        """
+    @message_listener.setter
+    def message_listener(self, listener: Listener | None) -> None:
+        self._consumer.listener = listener
+
+    @property
+    def listener(self) -> Listener | None:
+        """An alias of ``message_listener``."""
+        return self._consumer.listener
+
+    @listener.setter
+    def listener(self, listener: Listener | None) -> None:
+        self._consumer.listener = listener
+
+    @overload
+    async def receive(self, timeout: None = None) -> Message | Any: ...
+    @overload
+    async def receive(self, timeout: Duration) -> Message | None: ...
+
+    async def receive(self, timeout: Duration | None = None) -> Message | None:
+        """Wait up to ``timeout`` seconds and return a message or None. See :meth:`MessageConsumer.receive`."""
         return await self._consumer.receive(timeout)
 
     async def receive_no_wait(self) -> Message | None:
-        """The next message if there is one; the broker is asked before the answer is None."""
+        """Return the next message, or None if the broker has none available."""
         return await self._consumer.receive_no_wait()
 
     async def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
-        """The body of the next message as `type`, or None as `receive` does.
-
-        See `MessageConsumer.receive_body`.
-        """
+        """Wait for a message and return its body as ``type``. See :meth:`MessageConsumer.receive_body`."""
         return await self._consumer.receive_body(type, timeout)
 
     async def receive_body_no_wait(self, type: type[Any]) -> Any:
-        """The body of the next message as `type`, or None when there is no message now."""
+        """Return the body of the next message as ``type``, or None if no message is available."""
         return await self._consumer.receive_body(type, 0)
 
     def __aiter__(self) -> AsyncIterator[Message]:
-        """The messages as they come, until the consumer is closed."""
+        """Yield messages as they arrive, until the consumer is closed."""
         return aiter(self._consumer)
 
     async def close(self) -> None:
-        """Close the consumer; what it has not read goes back to the queue, unmarked and in its place.
-
-        Waits for a running listener of this consumer, unless that listener itself closes it.  Twice is silent.
-        """
+        """Close the consumer, and release its prefetched messages. See :meth:`MessageConsumer.close`."""
         await self._consumer.close()

@@ -1,8 +1,4 @@
-"""A session is used by one task at a time: a second one is refused, not made to wait.
-
-While a listener runs, the session is its task's. What that begins and waits for, by `asyncio.wait_for` (up to Python
-3.11), `gather` or a task group, runs in tasks of their own and works for the listener: one at a time is let in.
-"""
+"""Detects concurrent use of a session by two tasks."""
 
 from __future__ import annotations
 
@@ -12,135 +8,138 @@ from typing import Any, Final
 
 from jmsish.errors import ConcurrencyError
 
-INSIDE: Final[ContextVar[object]] = ContextVar("jmsish_inside", default=None)
-"""The call of a listener in which the running code was begun; tasks have it from the task that made them."""
+LISTENER_CALL: Final[ContextVar[object]] = ContextVar("jmsish_listener_call", default=None)
+"""Identifies the listener call that the current code belongs to. New tasks inherit it."""
 
 
-class Exclusive:
-    """Held by the task that uses a session, for as long as its call lasts; the same task may enter again."""
+class SessionGuard:
+    """A re-entrant lock that raises ConcurrencyError instead of blocking.
 
-    __slots__ = ("_depth", "_guest", "_guest_depth", "_owner", "_waiters", "is_looking", "lent")
+    While a listener runs, tasks that it creates may enter as delegates, one at a time. This lets it use ``gather``,
+    task groups and ``wait_for``, which creates a task before Python 3.12.
+    """
+
+    __slots__ = ("_depth", "_delegate", "_delegate_depth", "_owner", "_waiters", "is_polling", "listener_call")
 
     def __init__(self) -> None:
         self._owner: asyncio.Task[Any] | None = None
         self._depth = 0
-        self._guest: asyncio.Task[Any] | None = None
-        """A task that works for the owner, and is in the session for it."""
-        self._guest_depth = 0
-        self.lent: object = None
-        """The call of a listener that runs: tasks begun in it are let in, one at a time."""
+        self._delegate: asyncio.Task[Any] | None = None
+        self._delegate_depth = 0
+        self.listener_call: object = None
+        """Identifies the running listener call, or is None."""
         self._waiters: list[asyncio.Future[None]] = []
-        self.is_looking = False
-        """It is held by the task of the listeners, which looks whether there is something for one of them: there may
-        be none any more, so whoever comes meanwhile waits for the answer, and is not refused for nothing."""
+        self.is_polling = False
+        """The listener task is only checking for a message, so other tasks wait for the result before failing."""
 
     def __enter__(self) -> None:
-        me = asyncio.current_task()
+        caller = asyncio.current_task()
         if self._owner is None:
-            self._owner = me
-        elif self._owner is not me or self._guest is not None:
-            if not self._enter_as_guest(me):
-                raise refusal(me, self._guest or self._owner)
+            self._owner = caller
+        elif self._owner is not caller or self._delegate is not None:
+            if not self._enter_as_delegate(caller):
+                raise _concurrency_error(caller, self._delegate or self._owner)
             return
         self._depth += 1
 
-    def _enter_as_guest(self, me: asyncio.Task[Any] | None) -> bool:
-        if self._guest is None and self.lent is not None and INSIDE.get() is self.lent:
-            self._guest = me
-        elif self._guest is None or self._guest is not me:
+    def _enter_as_delegate(self, caller: asyncio.Task[Any] | None) -> bool:
+        if self._delegate is None and self.listener_call is not None and LISTENER_CALL.get() is self.listener_call:
+            self._delegate = caller
+        elif self._delegate is None or self._delegate is not caller:
             return False
-        self._guest_depth += 1
+        self._delegate_depth += 1
         return True
 
-    def __exit__(self, *failure: Any) -> None:
+    def __exit__(self, *exc_info: Any) -> None:
         self.leave()
 
     async def __aenter__(self) -> None:
-        if self.is_looking:
-            await self.looked()
+        if self.is_polling:
+            await self.wait_for_poll()
         self.__enter__()
 
-    async def __aexit__(self, *failure: Any) -> None:
+    async def __aexit__(self, *exc_info: Any) -> None:
         self.leave()
 
     @property
-    def is_others(self) -> bool:
-        """Whether another task is in the session."""
+    def is_held_by_other(self) -> bool:
+        """Whether another task is using the session."""
         return self._owner is not None and self._owner is not current_task()
 
-    def check(self, but: asyncio.Task[Any] | None) -> None:
-        """Raise `ConcurrencyError` while a task other than the caller and `but` uses the session."""
-        if self._owner is None or self._owner is but:
+    def check(self, allowed: asyncio.Task[Any] | None) -> None:
+        """Raise ConcurrencyError if a task other than the caller and ``allowed`` is using the session."""
+        if self._owner is None or self._owner is allowed:
             return
-        me = current_task()
-        if self._owner is not me:
-            raise refusal(me, self._owner)
+        caller = current_task()
+        if self._owner is not caller:
+            raise _concurrency_error(caller, self._owner)
 
     def leave(self) -> None:
-        if self._guest is not None:
-            if self._guest is asyncio.current_task():
-                self._guest_depth -= 1
-                if not self._guest_depth:
-                    self._guest = None
+        if self._delegate is not None:
+            if self._delegate is asyncio.current_task():
+                self._delegate_depth -= 1
+                if not self._delegate_depth:
+                    self._delegate = None
                 return
-            if self._depth == 1:  # the listener has returned, and what it began goes on by itself
-                self._owner, self._depth = self._guest, self._guest_depth
-                self._guest, self._guest_depth = None, 0
+            if self._depth == 1:  # the delegate outlives the listener and becomes the owner
+                self._owner, self._depth = self._delegate, self._delegate_depth
+                self._delegate, self._delegate_depth = None, 0
                 return
         self._depth -= 1
         if not self._depth:
             self._owner = None
-            self.end_look()
+            self.end_poll()
 
-    def end_look(self) -> None:
-        """What was looked for is found, or the session is left: who waited may ask again whether it is let in."""
-        self.is_looking = False
+    def end_poll(self) -> None:
+        """Clear ``is_polling`` and wake all waiting tasks."""
+        self.is_polling = False
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)
         self._waiters.clear()
 
-    async def looked(self) -> None:
-        """Wait as long as the session is only looked at; see `is_looking`."""
-        while self.is_looking:
+    async def wait_for_poll(self) -> None:
+        """Wait until ``is_polling`` is cleared."""
+        while self.is_polling:
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.append(waiter)
             await waiter
 
-    async def wait(self, timeout: float | None = None, *, as_guest: bool = False, looking: bool = False) -> bool:
-        """Enter, waiting for whoever uses the session (for listeners and closes); whether that came in time.
+    async def wait(self, timeout: float | None = None, *, as_delegate: bool = False, polling: bool = False) -> bool:
+        """Enter once the session is free, and return False on timeout. ``polling`` sets ``is_polling``.
 
-        ``as_guest``: without waiting for the listener for which the caller works.  ``looking`` is for `is_looking`.
+        With ``as_delegate``, a task does not wait for the listener that created it.
         """
-        me = asyncio.current_task()
-        if as_guest and self._owner is not me and self._enter_as_guest(me):
+        caller = asyncio.current_task()
+        if as_delegate and self._owner is not caller and self._enter_as_delegate(caller):
             return True
         loop = asyncio.get_running_loop()
         deadline = None if timeout is None else loop.time() + timeout
-        while self._owner is not None and self._owner is not me:
+        while self._owner is not None and self._owner is not caller:
             waiter = loop.create_future()
             self._waiters.append(waiter)
             await asyncio.wait([waiter], timeout=None if deadline is None else deadline - loop.time())
             if not waiter.done():
                 self._waiters.remove(waiter)
                 return False
-        self._owner = me
+        self._owner = caller
         self._depth += 1
-        self.is_looking = looking
+        self.is_polling = polling
         return True
 
 
 def current_task() -> asyncio.Task[Any] | None:
-    """The task that runs, or None outside a loop, where a listener may be set as well."""
+    """Return the current task, or None outside an event loop, where a listener can also be set."""
     try:
         return asyncio.current_task()
     except RuntimeError:
         return None
 
 
-def refusal(me: asyncio.Task[Any] | None, owner: asyncio.Task[Any]) -> ConcurrencyError:
+def _concurrency_error(caller: asyncio.Task[Any] | None, owner: asyncio.Task[Any]) -> ConcurrencyError:
     return ConcurrencyError(
-        f"a session is used by one task at a time: task {name_of(me)!r} came while task {name_of(owner)!r} uses it"
+        f"task {name_of(caller)!r} cannot use the session while task {name_of(owner)!r} is using it: "
+        "give each task its own session, or share a JMSTemplate"
     )
 
 

@@ -1,4 +1,4 @@
-"""The task that calls a session's listeners, one message after the other."""
+"""The task that calls a session's message listeners."""
 
 from __future__ import annotations
 
@@ -9,8 +9,12 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.session import NO_AUTOMATIC_ROLLBACK, PATIENCE, back_off
-from jmsish.aio.exclusive import INSIDE
+from jmsish._api.listeners import (
+    IMMEDIATE_RETRIES,
+    NO_AUTOMATIC_ROLLBACK,
+    retry_delay,
+)
+from jmsish.aio.exclusive import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled
 from jmsish.drivers.client.callbacks import reject_coroutine
@@ -26,13 +30,12 @@ log = logging.getLogger("jmsish.client")
 
 
 class ListenerTask:
-    """Hands messages to the listeners of one session, in the order in which they arrived."""
+    """Delivers messages to the listeners of one session, one at a time and in arrival order."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._busy = asyncio.Lock()
-        self.consumer: ClientConsumer | None = None
-        """Whose listener is running."""
+        self.consumer: ClientConsumer | None = None  # set while its listener runs
         self._task = session._driver.loop.create_task(self._run(), name="jmsish listeners")
 
     @property
@@ -42,9 +45,9 @@ class ListenerTask:
 
     @property
     def is_inside(self) -> bool:
-        """Whether the caller is a listener of this session, or a task that one has begun and that works for it."""
-        inside = INSIDE.get()
-        return self.is_current or (inside is not None and inside is self._session._exclusive.lent)
+        """Whether the caller is the running listener, or a task that it created."""
+        inside = LISTENER_CALL.get()
+        return self.is_current or (inside is not None and inside is self._session._exclusive.listener_call)
 
     @property
     def runner(self) -> asyncio.Task[None]:
@@ -60,38 +63,38 @@ class ListenerTask:
                 return
             self._busy.release()
 
-    def forbid(self, what: str) -> None:
+    def check_not_current(self, action: str) -> None:
         if self.is_current:
-            raise IllegalStateError(f"{what} from a listener of its own would wait for itself")
+            raise IllegalStateError(f"cannot {action} inside its own listener: do it from another task")
 
     async def _run(self) -> None:
         session = self._session
         driver, core = session._driver, session._core
         while True:
             try:
-                prompt: Future[None] | None = driver.call(core.dispatcher_wakeup)
-                if prompt is None:
+                wakeup: Future[None] | None = driver.call(core.dispatcher_wakeup)
+                if wakeup is None:
                     return
-                if not prompt.done():  # nothing to do: the session is left to others
-                    await driver.wait(prompt, None)
+                if not wakeup.done():  # no message is ready, so do not hold the session
+                    await driver.wait(wakeup, None)
                     continue
-                await session._exclusive.wait(looking=True)
+                await session._exclusive.wait(polling=True)
                 try:
                     async with self._busy:
                         failures = await self._deliver()
                 finally:
                     session._exclusive.leave()
-                pause = back_off(failures)
-                if pause:
-                    await self._pause(pause, failures)
+                delay = retry_delay(failures)
+                if delay:
+                    await self._pause(delay, failures)
             except JMSError as error:
                 if core.closing or core.failure is not None:
-                    log.debug("the listeners of a session end: %s", error)
+                    log.debug("message delivery ended for a session: %s", error)
                     return
-                log.warning("the broker was late to answer what a failed listener asked of it: %s", error)
+                log.warning("a broker request failed during message delivery: %s", error)
 
     async def _deliver(self) -> int:
-        """Call one listener; how often its message has failed in a row."""
+        """Call one listener. Return its message's number of consecutive failures, or 0 on success."""
         driver, core = self._session._driver, self._session._core
         await driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
@@ -100,13 +103,13 @@ class ListenerTask:
         if ready is None:
             return 0
         consumer, delivery, listener = ready
-        self._session._exclusive.end_look()
+        self._session._exclusive.end_poll()
         try:
-            await self._call(listener, self._session._message(delivery))
+            await self._call(listener, self._session._to_message(delivery))
         except asyncio.CancelledError:
             if is_cancelled():
                 raise
-            log_exception(log, "a listener of %s awaited what was cancelled", consumer.destination)
+            log_exception(log, "a listener of %s awaited a cancelled task or future", consumer.destination)
             return await self._handle_failure(consumer)
         except Exception:
             log_exception(log, "a listener of %s failed", consumer.destination)
@@ -118,17 +121,17 @@ class ListenerTask:
         return 0
 
     async def _call(self, listener: Callable[[Message], Any], message: Message) -> None:
-        """Call a listener; what it begins meanwhile may use the session as it does."""
+        """Call a listener, and let the tasks that it creates use the session until it returns."""
         exclusive = self._session._exclusive
-        exclusive.lent = object()
-        begun = INSIDE.set(exclusive.lent)
+        exclusive.listener_call = object()
+        reset_token = LISTENER_CALL.set(exclusive.listener_call)
         try:
             result = listener(message)
             if inspect.isawaitable(result):
                 reject_coroutine(await result)
         finally:
-            exclusive.lent = None
-            INSIDE.reset(begun)
+            exclusive.listener_call = None
+            LISTENER_CALL.reset(reset_token)
 
     async def _handle_failure(self, consumer: ClientConsumer) -> int:
         core = self._session._core
@@ -137,20 +140,19 @@ class ListenerTask:
         return await self._session._driver.run(core.listener_failed())
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
-        """The next message and the listener it is for, chosen in one step: whoever closes the consumer, or takes its
-        listener away, either comes before it or waits for it."""
+        """Select the next message and its listener atomically, so that a close or listener change cannot intervene."""
         ready = self._session._core.next_for_listener()
         if ready is None:
             return None
         self.consumer = ready[0]
-        listener = self._session._faces[self.consumer]._listener
+        listener = self._session._consumers[self.consumer]._listener
         assert listener is not None
         return (*ready, listener)
 
     async def _pause(self, seconds: float, failures: int) -> None:
-        """Wait before the next try, or until the session closes."""
-        if failures == PATIENCE + 1:
-            log.warning("a message failed %d times in a row; its consumer backs off", failures)
+        """Wait before a retry, unless the session closes first."""
+        if failures == IMMEDIATE_RETRIES + 1:
+            log.warning("a message failed %d times in a row; delaying further retries", failures)
         core, driver = self._session._core, self._session._driver
         try:
             await driver.wait(core.ending, core.connection.now + seconds)

@@ -1,4 +1,4 @@
-"""Bodies of messages as files: what `message.open()` gives, and what `send(stream=…)` reads."""
+"""File-like access to streamed message bodies."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from io import BytesIO
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.streams import LONGEST_PIECE, pieces_of, something
+from jmsish._api.streams import MAX_CHUNK_BYTES, check_chunk, read_chunks
 from jmsish.client.streams import StreamedBody
 from jmsish.message import BytesMessage
 
@@ -18,64 +18,63 @@ if TYPE_CHECKING:
 
 
 class BodyFile:
-    """The body of a message that may still be arriving, to be read once from its beginning.
+    """A message body that may still be arriving. It can be read once, from the start.
 
-    `read` waits until something has arrived, and gives what there is. To close it before the end skips the rest. A
-    connection that is lost meanwhile raises its error from `read`.
+    Reads wait for data and may return fewer bytes than requested. They raise if the connection fails.
     """
 
     def __init__(self, session: Session, body: StreamedBody | BytesIO) -> None:
         self._session = session
         self._body = body
         self.closed = False
-        """Whether it was closed."""
+        """Whether the file is closed."""
 
     def readable(self) -> bool:
-        """True."""
+        """Return True."""
         return True
 
     async def read(self, size: int = -1) -> bytes:
-        """What is there, `size` octets at most, waiting until something is; empty at the end.  All without a size."""
+        """Wait for data and return up to ``size`` bytes, or all if it is negative. Return no bytes at the end."""
         if self.closed:
             raise ValueError("the file is closed")
         if isinstance(self._body, BytesIO):
             return self._body.read(size)
         if size is None or size < 0:
-            return b"".join([piece async for piece in self])
+            return b"".join([chunk async for chunk in self])
         return await self._take(self._body, size)
 
     async def _take(self, body: StreamedBody, size: int) -> bytes:
         async with self._session._exclusive:
             driver = self._session._driver
             while size:
-                piece = driver.call(body.take, size)
+                chunk = driver.call(body.take, size)
                 driver.flush_soon()
-                if piece is not None:
-                    return piece
+                if chunk is not None:
+                    return chunk
                 await driver.run(body.wait(), cancellable=True)
         return b""
 
     async def readinto(self, buffer: Any) -> int:
-        """Fill `buffer` with what is there, waiting until something is; 0 at the end."""
+        """Wait for data and copy it into ``buffer``. Return the number of bytes, or 0 at the end."""
         view = memoryview(buffer).cast("B")
-        piece = await self.read(len(view))
-        view[: len(piece)] = piece
-        return len(piece)
+        chunk = await self.read(len(view))
+        view[: len(chunk)] = chunk
+        return len(chunk)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        while piece := await self.read(LONGEST_PIECE):
-            yield piece
+        while chunk := await self.read(MAX_CHUNK_BYTES):
+            yield chunk
 
     async def __aenter__(self) -> BodyFile:
         return self
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         await self.close()
 
     async def close(self) -> None:
-        """Be done with it; what was not read is skipped.  Twice is silent."""
+        """Close the file and skip the unread data. Closing again has no effect."""
         if not self.closed:
             self.closed = True
             if isinstance(self._body, StreamedBody):
@@ -84,7 +83,7 @@ class BodyFile:
 
 
 def open_body(session: Session, message: BytesMessage) -> BodyFile:
-    """The body of a received message as a file."""
+    """Return the body of a received message as a file."""
     body = getattr(message._source, "arriving", None)
     if body is None:
         return BodyFile(session, BytesIO(message._buffer()))
@@ -92,16 +91,16 @@ def open_body(session: Session, message: BytesMessage) -> BodyFile:
     return BodyFile(session, body)
 
 
-async def awaited_pieces(stream: Any, size: int) -> AsyncIterator[Any]:
-    """The octets of a file, or of what an iterable gives, asynchronous or not; what blocks is read in a thread."""
+async def read_chunks_async(stream: Any, size: int) -> AsyncIterator[Any]:
+    """Yield the chunks of a file or iterable. A blocking source is read in a thread."""
     read = getattr(stream, "read", None)
     if read is not None and inspect.iscoroutinefunction(read):
-        while piece := something(await read(size)):
-            yield piece
+        while chunk := check_chunk(await read(size)):
+            yield chunk
     elif read is None and hasattr(stream, "__aiter__"):
-        async for piece in stream:
-            yield piece
+        async for chunk in stream:
+            yield chunk
     else:
-        pieces = pieces_of(stream, size)
-        while (piece := await asyncio.to_thread(next, pieces, pieces)) is not pieces:
-            yield piece
+        chunks = read_chunks(stream, size)
+        while (chunk := await asyncio.to_thread(next, chunks, chunks)) is not chunks:
+            yield chunk

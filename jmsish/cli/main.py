@@ -25,6 +25,7 @@ from jmsish.cli.commands import (
     send,
     store,
     user,
+    worker,
 )
 from jmsish.cli.demo import command as demo
 from jmsish.cli.doctor import command as doctor
@@ -60,8 +61,8 @@ def build_parser() -> OneLineParser:
     add_diagnostic_arguments(parser)
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=OneLineParser)
     for module in (
-        demo, broker, send, receive, browse, move, management, bindings, freeze, topology, check, doctor, user, cert,
-        store,
+        demo, broker, send, receive, browse, move, worker, management, bindings, freeze, topology, check, doctor,
+        user, cert, store,
     ):  # fmt: skip
         module.add_parser(commands)
     return parser

@@ -159,7 +159,7 @@ class Message:
     """A message with headers and properties but no body; also the base class of the other message types.
 
     A received message's properties are read-only until ``clear_properties()``, and its body until ``clear_body()``.
-    Its headers can be set, which affects only this object. Messages can be copied and pickled, but an load_pickle
+    Its headers can be set, which affects only this object. Messages can be copied and pickled, but an unpickled
     message cannot acknowledge the original.
 
     The ``get_*_property`` methods apply the JMS conversions (JMS 3.5.4): a number can be read as a wider type, any
@@ -608,7 +608,7 @@ class Message:
         return self._reply_to
 
     @jms_reply_to.setter
-    def jms_reply_to(self, value: Destination | None) -> None:
+    def jms_reply_to(self, value: Destination | str | None) -> None:
         self._plain = False
         self._reply_to = headers.check_destination(value, "jms_reply_to")
 
@@ -618,7 +618,7 @@ class Message:
         return self._destination
 
     @jms_destination.setter
-    def jms_destination(self, value: Destination | None) -> None:
+    def jms_destination(self, value: Destination | str | None) -> None:
         self._destination = headers.check_destination(value, "jms_destination")
 
     @property

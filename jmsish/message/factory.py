@@ -178,7 +178,7 @@ def body_to_message(body: Any, validate_property_names: bool = True) -> Message:
         return StreamMessage(body)
     raise MessageFormatError(
         f"cannot send a body of type {type(body).__name__}: expected str, bytes, dict, list, tuple or None; "
-        "send other values as JSON or in an ObjectMessage"
+        "send other values with json= or in an ObjectMessage"
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from jmsish._pickling import Discarded
-from jmsish.destination import Destination, Prefixes, Queue, Topic, destination_of_kind, name_on_wire
+from jmsish.destination import Destination, Prefixes, Queue, Topic, destination_of_kind, name_on_wire, parse_destination
 from jmsish.errors import MessageFormatError
 from jmsish.message import fields
 from jmsish.message.fields import MessageSource
@@ -81,8 +81,10 @@ def check_milliseconds(value: object, name: str) -> int:
 
 
 def check_destination(value: object, name: str) -> Destination | None:
+    if isinstance(value, str):
+        return parse_destination(value)
     if value is not None and not isinstance(value, Destination):
-        raise TypeError(f"{name} must be a Queue, a Topic or None, not {value!r}")
+        raise TypeError(f"{name} must be a Queue, a Topic, a name or None, not {value!r}")
     return value
 
 

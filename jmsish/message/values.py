@@ -83,7 +83,7 @@ def property_value(value: Any, name: str) -> Any:
 
 def item_value(value: Any, label: str, key: object) -> Any:
     """Return the value to store in a map or stream, or raise MessageFormatError naming ``label`` and ``key``."""
-    hint = "expected a bool, int, float, str, bytes or None; send nested data as JSON or in an ObjectMessage"
+    hint = "expected a bool, int, float, str, bytes or None; send nested data with json= or in an ObjectMessage"
     return _check_scalar(value, label, key, _ITEM_TYPES, hint)
 
 

@@ -1,8 +1,4 @@
-"""Traces and metrics by OpenTelemetry: ``jmsish.otel.instrument()``, with the extra ``jmsish[otel]``.
-
-Spans and metrics follow OpenTelemetry's conventions for messaging systems; what each means here is told in
-``docs/observability.md``.
-"""
+"""OpenTelemetry traces and metrics, following its messaging conventions. Requires the ``otel`` extra."""
 
 from __future__ import annotations
 
@@ -12,23 +8,25 @@ from typing import Any
 
 try:
     import opentelemetry.trace  # noqa: F401
-except ImportError as missing:
-    raise ImportError("jmsish.otel needs OpenTelemetry: pip install 'jmsish[otel]'") from missing
+except ImportError as error:
+    raise ImportError("jmsish.otel needs OpenTelemetry: pip install 'jmsish[otel]'") from error
 
 from jmsish.client.telemetry import set_default_telemetry
 from jmsish.message import Message
-from jmsish.otel import aio as coroutines  # noqa: F401  # each enters its classes
-from jmsish.otel import sync as blocking  # noqa: F401  # each enters its classes
+from jmsish.otel import aio, sync  # noqa: F401  # registers the instrumented session classes
 from jmsish.otel.telemetry import Telemetry, context_of
 
 __all__ = ["Telemetry", "context_of", "instrument", "process", "uninstrument"]
 
 
 def instrument(**settings: Any) -> Telemetry:
-    """Watch all connections that are made from now on, but those with an option `tracing` of their own.
+    """Instrument all future connections that have no ``tracing`` option. A later call replaces the settings.
 
-    The settings are those of `Telemetry`: `tracer_provider`, `meter_provider` and `inject`. A second call takes the
-    place of the first.
+    Args:
+        **settings: The arguments of :class:`Telemetry`.
+
+    Returns:
+        The new default ``Telemetry``.
     """
     telemetry = Telemetry(**settings)
     set_default_telemetry(telemetry)
@@ -36,16 +34,19 @@ def instrument(**settings: Any) -> Telemetry:
 
 
 def uninstrument() -> None:
-    """Watch no further connections; those that are watched stay so."""
+    """Stop instrumenting new connections. Existing connections are not affected."""
     set_default_telemetry(None)
 
 
 @contextmanager
 def process(message: Message) -> Iterator[None]:
-    """The processing of a message that was got by `receive`, as a span around the block.
+    """Return a context manager that records its block as the processing of a message.
 
-    It is current in the block and linked to the span that sent the message; an exception in it is its error. A listener
-    needs no such block: its call is one. With a message of a connection that is not watched nothing happens.
+    The span is current in the block, links to the sender's span and records an exception. Listeners and worker handlers
+    get this span automatically.
+
+    Args:
+        message: A received message. If its connection is not instrumented, nothing is recorded.
     """
     session = getattr(message._owner, "_session", None)
     connection = None if session is None else session._core.connection

@@ -1,4 +1,4 @@
-"""What the watched producers, consumers and sessions of both faces share."""
+"""Instrumentation shared by the threaded and asyncio APIs."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any, cast
 
 from opentelemetry import trace
 
-from jmsish._api.consumer import ConsumerFace
-from jmsish._api.session import ProducerFace
+from jmsish._api.consumer import BaseConsumer
+from jmsish._api.producer import BaseProducer, Overrides
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
-from jmsish.destination import Destination
+from jmsish.destination import Destination, parse_destination
 from jmsish.message import Message, is_message
 from jmsish.modes import DeliveryMode
 from jmsish.otel import carrier
@@ -21,17 +21,19 @@ from jmsish.otel.telemetry import RECEIVE, SEND, SETTLE, Operation, Telemetry, l
 
 
 def telemetry_of(connection: ClientConnection) -> Telemetry:
-    """Who watches a connection that is watched."""
+    """Return the telemetry of an instrumented connection."""
     return cast(Telemetry, connection.telemetry)
 
 
-class TracedProducing(ProducerFace):
-    """A producer whose messages say in which context they were sent."""
+class BaseTracedProducer(BaseProducer):
+    """Adds the current trace context to sent messages."""
 
     def _begin(self, settings: dict[str, Any]) -> Operation | None:
-        """The span of a send with these settings, which it changes; None where the send will be refused."""
+        """Start a send's span, and update its arguments in place. Return None if it has no valid destination."""
         connection = self._core.session.connection
         target = settings.get("destination") or self._core.destination
+        if isinstance(target, str):
+            target = parse_destination(target)
         if not isinstance(target, Destination):
             return None
         telemetry = telemetry_of(connection)
@@ -40,22 +42,22 @@ class TracedProducing(ProducerFace):
             with operation.current():
                 settings["properties"] = {**(settings.get("properties") or {}), **carrier.current()}
         if callable(settings.get("on_completion")):
-            settings["on_completion"] = completing(operation, settings["on_completion"])
+            settings["on_completion"] = _wrap_completion(operation, settings["on_completion"])
         return operation
 
-    def _make(
-        self, body: Any, destination: Destination, wanted: tuple[Any, ...], keep: bool
+    def _encode(
+        self, body: Any, destination: Destination, overrides: Overrides, needs_message: bool
     ) -> tuple[Message | None, bytes, DeliveryMode]:
-        message, payload, mode = super()._make(body, destination, wanted, keep)
-        return message, self._annotated(payload, body), mode
+        message, payload, mode = super()._encode(body, destination, overrides, needs_message)
+        return message, self._annotate(payload, body), mode
 
-    def _make_head(
-        self, given: Any, destination: Destination, wanted: tuple[Any, ...]
+    def _encode_head(
+        self, body: Any, destination: Destination, overrides: Overrides
     ) -> tuple[Message, bytes, DeliveryMode]:
-        message, head, mode = super()._make_head(given, destination, wanted)
-        return message, self._annotated(head, given), mode
+        message, head, mode = super()._encode_head(body, destination, overrides)
+        return message, self._annotate(head, body), mode
 
-    def _annotated(self, payload: bytes, body: Any) -> bytes:
+    def _annotate(self, payload: bytes, body: Any) -> bytes:
         span = trace.get_current_span()
         if not self.disable_message_id:
             span.set_attribute("messaging.message.id", f"{self._id_prefix}{self._core.sequence_number}")
@@ -66,39 +68,36 @@ class TracedProducing(ProducerFace):
         return carrier.annotate(payload)
 
 
-def completing(operation: Operation, told: Callable[[Message, Any], Any]) -> Callable[[Message, Any], Any]:
-    """A completion listener that ends the span of its send, and calls the application's in its context."""
+def _wrap_completion(operation: Operation, callback: Callable[[Message, Any], Any]) -> Callable[[Message, Any], Any]:
+    """Wrap a completion callback, so that it ends the send's span and runs in its context."""
 
     def completed(message: Message, error: Any) -> Any:
         operation.end(error)
         with trace.use_span(operation.span, end_on_exit=False, record_exception=False, set_status_on_exception=False):
-            return told(message, error)
+            return callback(message, error)
 
     return completed
 
 
-class TracedConsuming(ConsumerFace):
-    """A consumer whose receives and listeners are spans."""
+class BaseTracedConsumer(BaseConsumer):
+    """Creates the spans for receiving and processing."""
 
-    _core: ClientConsumer
-    _listener: Any
-    _got: Message | None = None
-    """What the receive that is under way has got."""
+    _received: Message | None = None  # the result of the current receive
 
     @contextmanager
-    def _receiving_span(self) -> Iterator[None]:
-        """The span of one receive, begun when it is known what came: a call that brought nothing leaves none."""
+    def _receive_span(self) -> Iterator[None]:
+        """Record a receive. The span is created afterwards, so that an empty receive leaves none."""
         started = time_ns()
-        self._got = None
+        self._received = None
         try:
             yield
         except BaseException as error:
-            self._received(started, error)
+            self._record_receive(started, error)
             raise
-        self._received(started, None)
+        self._record_receive(started, None)
 
-    def _received(self, started: int, error: BaseException | None) -> None:
-        message, self._got = self._got, None
+    def _record_receive(self, started: int, error: BaseException | None) -> None:
+        message, self._received = self._received, None
         if message is None and error is None:
             return
         core = self._core
@@ -106,32 +105,33 @@ class TracedConsuming(ConsumerFace):
         telemetry = telemetry_of(connection)
         links = [] if message is None else links_to(message)
         operation = telemetry.begin(RECEIVE, RECEIVE, connection, core.destination, links=links, start=started)
-        name_subscription(operation, core)
+        _set_subscription_name(operation, core)
         if message is not None:
             telemetry.consumed(operation, message)
         operation.end(error)
 
     @contextmanager
-    def processing(self, message: Message) -> Iterator[None]:
-        """The span of a listener that is called."""
-        core = self._core
-        connection = core.session.connection
-        telemetry = telemetry_of(connection)
-        with telemetry.processing(message, connection, core.destination) as operation:
-            name_subscription(operation, core)
-            telemetry.consumed(operation, message)
+    def processing(self, message: Message) -> Iterator[Operation]:
+        connection = self._core.session.connection
+        with telemetry_of(connection).processing(message, connection, self._core.destination) as operation:
+            _set_subscription_name(operation, self._core)
+            yield operation
+
+    @contextmanager
+    def _listener_span(self, message: Message) -> Iterator[None]:
+        with self.processing(message) as operation:
+            telemetry_of(self._core.session.connection).consumed(operation, message)
             yield
 
 
-def name_subscription(operation: Operation, consumer: ClientConsumer) -> None:
-    """The subscription that is read, where there is one."""
+def _set_subscription_name(operation: Operation, consumer: ClientConsumer) -> None:
     if consumer.subscription is not None:
         operation.span.set_attribute("messaging.destination.subscription.name", consumer.subscription.name)
 
 
 @contextmanager
-def settling(connection: ClientConnection, name: str, message: Message | None = None) -> Iterator[None]:
-    """A settlement, of one message or of what the session has in hand, as a span around the block."""
+def settlement_span(connection: ClientConnection, name: str, message: Message | None = None) -> Iterator[None]:
+    """Record the block as the settlement of one message, or of all that the session has received."""
     telemetry = telemetry_of(connection)
     links = [] if message is None else links_to(message)
     destination = None if message is None else message.jms_destination

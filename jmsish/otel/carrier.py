@@ -1,12 +1,10 @@
-"""The trace context in a message: where it is written, and where it is looked for.
+"""Writes and reads the W3C trace context of a message.
 
-It is written into the message annotations, as `x-opt-traceparent` and `x-opt-tracestate`: what a broker or a consumer
-does not know under such a name it passes over (AMQP 1.0, Part 3, 3.2.10), and neither body nor properties of the
-message change by it. Where the other side looks at properties only, as OpenTelemetry's instrumentations of Java's JMS
-clients and those of Azure do, it can be written there instead (`traceparent`, `tracestate`).
+By default, the context goes into the annotations ``x-opt-traceparent`` and ``x-opt-tracestate``, which peers may ignore
+(AMQP 3.2.10). Java and Azure instrumentation reads only application properties, so it can go there instead.
 
-It is looked for in both, annotations first, as the W3C's draft "Trace Context: AMQP protocol" says, under names
-with and without the prefix, and as text as well as in that draft's binary form.
+Reading follows the W3C draft "Trace Context: AMQP protocol": annotations come before properties, and values may be text
+or binary. Names may have the prefix or not.
 """
 
 from __future__ import annotations
@@ -27,29 +25,31 @@ _w3c = TraceContextTextMapPropagator()
 
 
 def current() -> dict[str, str]:
-    """The fields of the context that is current here; empty where there is none."""
+    """Return the fields of the current trace context, if there is one."""
     fields: dict[str, str] = {}
     _w3c.inject(fields)
     return fields
 
 
 def annotate(payload: bytes) -> bytes:
-    """The octets of a message, or of the head of one, with the current context among its annotations."""
+    """Add the current trace context to the annotations of an encoded message or message head."""
     fields = current()
     if not fields:
         return payload
-    rest = split_header(payload)[1]
-    return payload[:rest] + with_annotations(payload, rest, {PREFIX + name: text for name, text in fields.items()})
+    header_end = split_header(payload)[1]
+    return payload[:header_end] + with_annotations(
+        payload, header_end, {PREFIX + name: text for name, text in fields.items()}
+    )
 
 
 def extract(message: Message) -> Context:
-    """The context in which a message was sent; an empty one where it does not say."""
+    """Return the sender's trace context, or an empty context."""
     source = message._source
-    places: list[Mapping[str, Any]] = [] if source is None else [source.prefix.annotations]
-    for place in (*places, message.properties):
+    sections: list[Mapping[str, Any]] = [] if source is None else [source.prefix.annotations]
+    for section in (*sections, message.properties):
         fields = {}
         for name in FIELDS:
-            text = _text(place.get(PREFIX + name, place.get(name)))
+            text = _text(section.get(PREFIX + name, section.get(name)))
             if text:
                 fields[name] = text
         if "traceparent" in fields:
@@ -58,7 +58,7 @@ def extract(message: Message) -> Context:
 
 
 def _text(value: Any) -> str | None:
-    """As a header of HTTP has it; the binary form is a version, then trace, parent and flags by number."""
+    """Return a field in HTTP header form. The binary form is a version and three numbered fields."""
     if isinstance(value, str):
         return str(value)
     if isinstance(value, bytes) and len(value) == 29 and (value[0], value[1], value[18], value[27]) == (0, 0, 1, 2):

@@ -1,9 +1,7 @@
-"""Spans and metrics of the connections that are watched, by OpenTelemetry's conventions for messaging systems.
+"""Records the spans and metrics of instrumented connections.
 
-Theory of operation.  A connection that is watched makes sessions of another class (`blocking.py`, `coroutines.py`),
-whose sends, receives, listeners and settlements are `Operation`s: a span and a measurement that begin and end together.
-What no call shows is counted where it happens: connections that came back (`told`), and what is prefetched,
-which is asked for when somebody collects.
+Each send, receive, listener call and settlement is an ``Operation``. Reconnections are counted from connection events,
+and prefetch buffers are sampled when metrics are collected.
 """
 
 from __future__ import annotations
@@ -37,22 +35,27 @@ SYSTEMS = {
     "rabbitmq-3": "rabbitmq",
     "servicebus": "servicebus",
 }
-"""What the conventions call a broker, by the name of its profile; any other is `jms`."""
+"""The ``messaging.system`` value for each broker profile. Others use ``jms``."""
 
 SEND, RECEIVE, PROCESS, SETTLE = "send", "receive", "process", "settle"
-KINDS = {SEND: SpanKind.PRODUCER, RECEIVE: SpanKind.CLIENT, PROCESS: SpanKind.CONSUMER, SETTLE: SpanKind.CLIENT}
-"""The kind of span by the type of operation."""
+_SPAN_KINDS = {SEND: SpanKind.PRODUCER, RECEIVE: SpanKind.CLIENT, PROCESS: SpanKind.CONSUMER, SETTLE: SpanKind.CLIENT}
 
 
 class Telemetry:
-    """Makes spans and metrics of connections: of those that name it in their option `tracing`, or of all.
+    """Tracing and metrics settings. Pass an instance as the ``tracing`` option of a connection.
 
-    Without providers the global ones of OpenTelemetry are used. `inject` says where in a message the trace context
-    goes: `"annotations"`, or `"properties"` for consumers that look there only. Raises `ValueError` for another word.
+    Args:
+        tracer_provider: The tracer provider. None uses the global one.
+        meter_provider: The meter provider. None uses the global one.
+        inject: Where messages carry the trace context: ``"annotations"``, or ``"properties"`` for consumers that read
+            only properties.
+
+    Raises:
+        ValueError: ``inject`` has another value.
     """
 
-    kinds: ClassVar[dict[type[Any], type[Any]]] = {}
-    """The watched class for each plain one; each face enters its own."""
+    session_classes: ClassVar[dict[type[Any], type[Any]]] = {}
+    """The instrumented subclass of each session class."""
 
     def __init__(
         self,
@@ -62,33 +65,29 @@ class Telemetry:
         inject: str = "annotations",
     ) -> None:
         if inject not in INJECTIONS:
-            raise ValueError(f"inject is {' or '.join(INJECTIONS)}, not {inject!r}")
+            raise ValueError(f"inject must be {' or '.join(INJECTIONS)}, not {inject!r}")
         self.inject = inject
         self.tracer = trace.get_tracer("jmsish", VERSION, tracer_provider)
-        self.counts = Instruments(metrics.get_meter("jmsish", VERSION, meter_provider), self._depths)
+        self.instruments = Instruments(metrics.get_meter("jmsish", VERSION, meter_provider), self._depths)
         self._connections: dict[int, weakref.ref[ClientConnection]] = {}
 
-    # -- what connections ask (client/telemetry.py) ----------------------------------------------------------------
-
     def on_created(self, connection: ClientConnection) -> None:
-        """A connection is made: what it prefetches is observed."""
+        """Start sampling the prefetch buffers of a new connection."""
         key = id(connection)
-        self._connections[key] = weakref.ref(connection, lambda gone: self._connections.pop(key, None))
+        self._connections[key] = weakref.ref(connection, lambda _: self._connections.pop(key, None))
 
-    def session_class(self, plain: type[Any]) -> type[Any]:
-        """The class of the sessions of a watched connection."""
-        return self.kinds[plain]
+    def session_class(self, base: type[Any]) -> type[Any]:
+        """Return the instrumented subclass of a session class."""
+        return self.session_classes[base]
 
     def on_event(self, connection: ClientConnection, event: ConnectionEvent) -> None:
-        """Count a connection that was lost and is there again, and what its losses cost."""
+        """Count reconnections and lost deliveries."""
         if isinstance(event, ConnectionRestored):
-            self.counts.reconnects.add(1, place_of(connection))
+            self.instruments.reconnects.add(1, _broker_attributes(connection))
         elif isinstance(event, DeliveriesLost):
-            lost, place = self.counts.lost, place_of(connection)
-            lost.add(event.prefetched, {**place, "jmsish.delivery": "prefetched"})
-            lost.add(event.unacknowledged, {**place, "jmsish.delivery": "unacknowledged"})
-
-    # -- operations ------------------------------------------------------------------------------------------------
+            lost, broker = self.instruments.lost, _broker_attributes(connection)
+            lost.add(event.prefetched, {**broker, "jmsish.delivery": "prefetched"})
+            lost.add(event.unacknowledged, {**broker, "jmsish.delivery": "unacknowledged"})
 
     def begin(
         self,
@@ -102,19 +101,23 @@ class Telemetry:
     ) -> Operation:
         """Begin an operation, now or at `start` (nanoseconds since the epoch)."""
         attributes: dict[str, Any] = {
-            "messaging.operation.name": name, "messaging.operation.type": kind, **place_of(connection)
+            "messaging.operation.name": name, "messaging.operation.type": kind, **_broker_attributes(connection)
         }  # fmt: skip
-        title = name
+        span_name = name
         if destination is not None:
             if destination.is_temporary:
                 attributes["messaging.destination.temporary"] = True
-                title = f"{name} (temporary)"
+                span_name = f"{name} (temporary)"
             else:
                 attributes["messaging.destination.name"] = destination.name
-                title = f"{name} {destination.name}"
+                span_name = f"{name} {destination.name}"
         started = time_ns() if start is None else start
         span = self.tracer.start_span(
-            title, kind=KINDS[kind], attributes={**attributes, **more_of(connection)}, links=links, start_time=started
+            span_name,
+            kind=_SPAN_KINDS[kind],
+            attributes={**attributes, **_span_attributes(connection)},
+            links=links,
+            start_time=started,
         )
         if destination is not None and destination.is_temporary:
             span.set_attribute("messaging.destination.name", destination.name)
@@ -124,47 +127,44 @@ class Telemetry:
     def processing(
         self, message: Message, connection: ClientConnection, destination: Destination | None
     ) -> Iterator[Operation]:
-        """The processing of a message that was received: a span that is current meanwhile and linked to the send."""
+        """Record the block as a processing span that links to the sender's span."""
         operation = self.begin(PROCESS, PROCESS, connection, destination, links=links_to(message))
-        describe(operation.span, message)
+        _add_message_attributes(operation.span, message)
         with operation.current():
             yield operation
         operation.end()
 
     def consumed(self, operation: Operation, message: Message) -> None:
         """Count a message that was handed to the application."""
-        describe(operation.span, message)
-        self.counts.consumed.add(1, operation.attributes)
+        _add_message_attributes(operation.span, message)
+        self.instruments.consumed.add(1, operation.attributes)
         if message.jms_redelivered:
-            self.counts.redelivered.add(1, operation.attributes)
+            self.instruments.redelivered.add(1, operation.attributes)
 
     def rolled_back(self, operation: Operation) -> None:
         """Count a transaction that the application rolled back."""
-        self.counts.rolled_back.add(1, {**operation.attributes, "jmsish.by": "application"})
+        self.instruments.rolled_back.add(1, {**operation.attributes, "jmsish.by": "application"})
 
     def measure(self, operation: Operation, seconds: float, error: BaseException | None) -> None:
-        """What an operation counts for when it ends."""
-        counts, attributes = self.counts, operation.attributes
+        """Record the metrics of a finished operation."""
+        instruments, attributes = self.instruments, operation.attributes
         if error is not None:
             attributes = {**attributes, "error.type": type(error).__name__}
         if operation.kind == PROCESS:
-            counts.process_durations.record(seconds, attributes)
+            instruments.process_durations.record(seconds, attributes)
             return
-        counts.durations.record(seconds, attributes)
+        instruments.durations.record(seconds, attributes)
         if operation.kind == SEND:
-            counts.sent.add(1, attributes)
+            instruments.sent.add(1, attributes)
         if isinstance(error, TransactionRolledBackError):
-            counts.rolled_back.add(1, {**attributes, "jmsish.by": "broker"})
+            instruments.rolled_back.add(1, {**attributes, "jmsish.by": "broker"})
         if isinstance(error, TransactionInDoubtError) or getattr(error, "outcome_unknown", False):
-            counts.in_doubt.add(1, attributes)
+            instruments.in_doubt.add(1, attributes)
 
     def _depths(self) -> Iterator[tuple[int, dict[str, Any]]]:
-        """What is prefetched, by connection and destination.
-
-        Whoever collects is in a thread of theirs: a list is copied in one step before it is gone through.
-        """
-        for known in list(self._connections.values()):
-            connection = known()
+        """Yield prefetch counts by connection and destination. Collections are copied: this runs in another thread."""
+        for reference in list(self._connections.values()):
+            connection = reference()
             if connection is None or connection.closed or connection.failure is not None:
                 continue
             depths: dict[str, int] = {}
@@ -172,14 +172,16 @@ class Telemetry:
                 for consumer in list(session.consumers):
                     name = "" if consumer.destination.is_temporary else consumer.destination.name
                     depths[name] = depths.get(name, 0) + len(consumer.buffer)
-            place = place_of(connection)
+            broker = _broker_attributes(connection)
             for name, depth in depths.items():
-                where = {"messaging.destination.name": name} if name else {"messaging.destination.temporary": True}
-                yield depth, {**place, **where}
+                destination = (
+                    {"messaging.destination.name": name} if name else {"messaging.destination.temporary": True}
+                )
+                yield depth, {**broker, **destination}
 
 
 class Operation:
-    """A span and its measurement."""
+    """A span and the metrics that are recorded when it ends."""
 
     def __init__(
         self, telemetry: Telemetry, span: Span, kind: str, attributes: Mapping[str, Any], started: int
@@ -187,12 +189,12 @@ class Operation:
         self.span = span
         self.kind = kind
         self.attributes = attributes
-        """Those that its measurements have: of a low cardinality."""
+        """The low-cardinality attributes, which are used for metrics."""
         self._telemetry = telemetry
         self._started = started
 
     def end(self, error: BaseException | None = None) -> None:
-        """The operation has ended, with this error or well."""
+        """End the span and record the metrics."""
         if error is not None:
             self.span.set_attribute("error.type", type(error).__name__)
             self.span.set_status(StatusCode.ERROR, str(error))
@@ -204,7 +206,7 @@ class Operation:
 
     @contextmanager
     def current(self) -> Iterator[None]:
-        """The span is current in the block; an error in it ends the operation, else it goes on."""
+        """Make the span current in the block. Only an exception ends the operation."""
         with trace.use_span(self.span, end_on_exit=False, record_exception=False, set_status_on_exception=False):
             try:
                 yield
@@ -213,19 +215,18 @@ class Operation:
                 raise
 
 
-def place_of(connection: ClientConnection) -> dict[str, Any]:
-    """The broker, as the conventions describe it."""
+def _broker_attributes(connection: ClientConnection) -> dict[str, Any]:
     host, colon, port = connection.peer.rpartition(":")
-    place: dict[str, Any] = {"messaging.system": SYSTEMS.get(connection.profile.name, "jms")}
+    broker: dict[str, Any] = {"messaging.system": SYSTEMS.get(connection.profile.name, "jms")}
     if colon and port.isdecimal():
-        place["server.address"], place["server.port"] = host.strip("[]"), int(port)
+        broker["server.address"], broker["server.port"] = host.strip("[]"), int(port)
     else:
-        place["server.address"] = connection.peer
-    return place
+        broker["server.address"] = connection.peer
+    return broker
 
 
-def more_of(connection: ClientConnection) -> dict[str, Any]:
-    """What spans say of the connection and measurements do not."""
+def _span_attributes(connection: ClientConnection) -> dict[str, Any]:
+    """Return the connection attributes that belong on spans but not on metrics."""
     return {
         "messaging.client.id": connection.engine.container_id,
         "network.protocol.name": "amqp",
@@ -233,8 +234,8 @@ def more_of(connection: ClientConnection) -> dict[str, Any]:
     }
 
 
-def describe(span: Span, message: Message) -> None:
-    """What a span says of its message: never the body, never a property."""
+def _add_message_attributes(span: Span, message: Message) -> None:
+    """Add a message's IDs and delivery count to a span. Bodies and properties are never recorded."""
     if not span.is_recording():
         return
     if message.jms_message_id is not None:
@@ -246,11 +247,15 @@ def describe(span: Span, message: Message) -> None:
 
 
 def links_to(message: Message) -> list[Link]:
-    """The link to the span that sent a message, where it names one."""
+    """Return a link to the sender's span, if the message has a trace context."""
     sent = trace.get_current_span(carrier.extract(message)).get_span_context()
     return [Link(sent)] if sent.is_valid else []
 
 
 def context_of(message: Message) -> Context:
-    """The trace context in which a message was sent, for spans of your own; an empty one where it names none."""
+    """Return the sender's trace context, for use as the parent of your own spans.
+
+    Args:
+        message: A received message. If it has no trace context, the result is an empty context.
+    """
     return carrier.extract(message)

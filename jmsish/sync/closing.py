@@ -1,23 +1,22 @@
-"""Everything that closes is a context manager."""
+"""Context manager support for objects that have a ``close`` method."""
 
 from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from jmsish._api.base import KnownAttributes
+from jmsish._api.base import StrictAttributes
 
-C = TypeVar("C", bound="Closing")
+C = TypeVar("C", bound="Closeable")
 
 
-class Closing(KnownAttributes):
-    """Closed at the end of a `with` block."""
+class Closeable(StrictAttributes):
+    """Calls ``close`` at the end of a ``with`` block."""
 
     def close(self) -> None:
-        """Close it.  Twice is silent."""
-        raise NotImplementedError(f"{type(self).__name__} does not say how it closes")
+        raise NotImplementedError
 
     def __enter__(self: C) -> C:
         return self
 
-    def __exit__(self, *failure: Any) -> None:
+    def __exit__(self, *exc_info: Any) -> None:
         self.close()

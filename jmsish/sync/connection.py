@@ -1,28 +1,25 @@
-"""Connections that block."""
+"""Connections for the threaded API."""
 
 from __future__ import annotations
 
 import ssl
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from time import monotonic
-from typing import Any
 
-from jmsish._api.context import Family
-from jmsish._api.credentials import brought_along, check_context, tls_context, token_now
-from jmsish._api.session import (
-    ConnectionMetaData,
-    EventListener,
-    ExceptionListener,
-    check_mode,
-    check_places,
+from typing_extensions import Unpack
+
+from jmsish._api.arguments import (
+    to_session_mode,
+)
+from jmsish._api.connect import check_brokers, create_core, engine_factory, transport_layers
+from jmsish._api.connection import BaseConnection, BaseConnectionFactory
+from jmsish._api.context import ContextGroup
+from jmsish._api.credentials import as_failed_attempt, check_ssl_context, fetch_token, tls_context
+from jmsish._api.listeners import (
+    check_not_in_completion,
     check_sync_listener,
-    engine_maker,
-    forbid_in_completion,
-    layers,
-    make_core,
 )
 from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
@@ -31,103 +28,59 @@ from jmsish.drivers.server.registry import connect_vm
 from jmsish.drivers.transports.base import ClosedTransport, Transport
 from jmsish.drivers.transports.tcp import connect_tcp
 from jmsish.engine.native.connection import Engine
-from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
+from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
-from jmsish.options import ConnectionTarget, parse_url
-from jmsish.sync.closing import Closing
+from jmsish.options import ConnectionTarget, OptionKeywords, parse_url
+from jmsish.sync.closing import Closeable
 from jmsish.sync.context import JMSContext
 from jmsish.sync.session import Session
 from jmsish.sync.signals import signal_safe
 
 
-class Connection(Closing):
-    """A connection to a broker (JMS 3.1, 6.1): made by `connect`, which starts it, or by a `ConnectionFactory`."""
+class Connection(BaseConnection, Closeable):
+    """A connection to a broker (JMS 3.1, 6.1). Create one with ``connect`` or a ``ConnectionFactory``.
+
+    Threads, or the tasks of one event loop, can share a connection, but each needs its own session.
+    """
 
     def __init__(self, core: ClientConnection, transport: Transport, connect: Connect | None = None) -> None:
         self._core = core
-        self._driver = ThreadedDriver(core, transport, connect)
+        self._driver: ThreadedDriver = ThreadedDriver(core, transport, connect)
         self._driver.follow(core.options.clock)
         self._sessions: set[Session] = set()
-        self._session_kind = Session if core.telemetry is None else core.telemetry.session_class(Session)
+        self._session_class = Session if core.telemetry is None else core.telemetry.session_class(Session)
         self._driver.start()
 
-    # -- state -----------------------------------------------------------------------------------------------------
-
-    @property
-    def client_id(self) -> str | None:
-        """The client id (the AMQP container id), or None when nobody gave one.
-
-        It can be set once, before the connection is used, unless the factory gave it; else `IllegalStateError`.  Empty,
-        it raises `InvalidClientIDError` (JMS 3.1, 6.1.2), and so does the first use when another connection has it.
-        """
-        return self._core.client_id
-
-    @client_id.setter
-    def client_id(self, client_id: str) -> None:
-        self._driver.call(self._core.set_client_id, client_id)
-
-    @property
-    def engine(self) -> str:
-        """The AMQP engine in use: ``"native"`` or ``"proton"``."""
-        return self._core.engine.backend.name
-
-    @property
-    def metadata(self) -> ConnectionMetaData:
-        """What this library is, and what the broker says of itself."""
-        self._driver.run(self._core.open())
-        return ConnectionMetaData(self._core)
-
-    @property
-    def exception_listener(self) -> ExceptionListener | None:
-        """A callable that gets the errors no call waits for, a lost connection above all."""
-        return self._core.exception_listener
-
-    @exception_listener.setter
-    def exception_listener(self, listener: ExceptionListener | None) -> None:
+    def _check_listener(self, listener: object) -> None:
         check_sync_listener(listener)
-        if self._core.closed:
-            raise IllegalStateError("the connection is closed")
-        self._core.exception_listener = listener
 
-    @property
-    def event_listener(self) -> EventListener | None:
-        """A callable that gets the events of a connection that reconnects (`jmsish.events`): interrupted, restored,
-        deliveries lost, transaction lost, temporary destination renamed.
-
-        It is called where the exception listener is, and only while the connection lives on: its end is an exception.
-        """
-        return self._core.event_listener
-
-    @event_listener.setter
-    def event_listener(self, listener: EventListener | None) -> None:
-        check_sync_listener(listener)
-        if self._core.closed:
-            raise IllegalStateError("the connection is closed")
-        self._core.event_listener = listener
-
-    @property
-    def is_started(self) -> bool:
-        """Whether messages are delivered."""
-        return self._core.started and not self.is_closed
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the connection was closed, by the application or by a failure."""
-        return self._core.closed or self._core.failure is not None
-
-    # -- work ------------------------------------------------------------------------------------------------------
+    def _require_handshake(self) -> None:
+        self._open()
 
     def create_session(
         self, transacted: bool = False, acknowledge_mode: AcknowledgeMode = AcknowledgeMode.AUTO
     ) -> Session:
-        """A session; a transacted one ignores `acknowledge_mode`."""
-        mode = check_mode(transacted, acknowledge_mode)
-        session = self._session_kind(self, self._driver.run(self._core.create_session(mode)))
+        """Create a session.
+
+        Args:
+            transacted: Whether sends and receives take effect only on ``commit``.
+            acknowledge_mode: How messages are acknowledged. A transacted session ignores it.
+
+        Raises:
+            UnsupportedFeatureError: A transacted session was requested, but the broker has no transactions.
+            IllegalStateError: The connection is closed.
+        """
+        mode = to_session_mode(transacted, acknowledge_mode)
+        session = self._session_class(self, self._driver.run(self._core.create_session(mode)))
         self._sessions.add(session)
         return session
 
     def start(self) -> None:
-        """Start, or resume, the delivery of messages.  On a started connection nothing happens."""
+        """Start or resume message delivery. This has no effect on a started connection.
+
+        Raises:
+            IllegalStateError: The connection is closed.
+        """
         self._driver.run(self._core.prepare_start())
         self._driver.call(self._core.start)
         self._driver.flush()
@@ -135,10 +88,14 @@ class Connection(Closing):
 
     @signal_safe
     def stop(self) -> None:
-        """Hold back the delivery of messages; waits for running listeners.  Raises `IllegalStateError` from one."""
+        """Pause message delivery, and wait for running listeners. Producers can still send.
+
+        Raises:
+            IllegalStateError: The connection is closed, or the caller is one of its message listeners.
+        """
         for session in list(self._sessions):
             if session._listeners is not None:
-                session._listeners.forbid("stopping a connection")
+                session._listeners.check_not_current("stop a connection")
         self._driver.call(self._core.stop)
         for session in list(self._sessions):
             if session._listeners is not None:
@@ -146,18 +103,21 @@ class Connection(Closing):
 
     @signal_safe
     def close(self) -> None:
-        """Close the sessions, then the connection.  Raises `IllegalStateError` from a listener.  Twice is silent.
+        """Close the connection and its sessions. Closing again has no effect.
 
-        Wakes blocked receives, which return None, and waits for running listeners, to whom all of the connection is
-        there until they return: at most `close_timeout` seconds (JMS 3.1, 6.1.8).
+        Pending receives return None, and open transactions roll back. Running listeners can use the connection until
+        they return, for at most ``close_timeout`` seconds (JMS 3.1, 6.1.8).
+
+        Raises:
+            IllegalStateError: The caller is a message listener or completion callback of this connection.
         """
         sessions = list(self._sessions)
         for session in sessions:
             if session._listeners is not None:
-                session._listeners.forbid("closing a connection")
-        forbid_in_completion(self._driver.callbacks.calling, "closing a connection")
+                session._listeners.check_not_current("close a connection")
+        check_not_in_completion(self._driver.callbacks.calling, "close a connection")
         try:
-            self._quiet(sessions)
+            self._stop_delivery(sessions)
             for session in sessions:
                 try:
                     session.close()
@@ -168,9 +128,9 @@ class Connection(Closing):
         finally:
             self._driver.stop()
 
-    def _quiet(self, sessions: list[Session]) -> None:
-        """Nothing is handed over any more in any session, and no listener runs."""
-        listening = any(session._runs_listener for session in sessions)
+    def _stop_delivery(self, sessions: list[Session]) -> None:
+        """Stop delivery in all sessions, and wait for their running listeners."""
+        listening = any(session._is_listener_running for session in sessions)
         for session in sessions:
             self._driver.call(session._core.begin_close, listening)
         for session in sessions:
@@ -180,50 +140,33 @@ class Connection(Closing):
     def _open(self) -> None:
         self._driver.run(self._core.open())
 
-    def _create_temporary(self, topic: bool) -> Any:
-        made = self._driver.run(self._core.temporary.create(topic))
-        return type(made)(made.name, self)  # type: ignore[call-arg]
-
     def delete_temporary(self, destination: Destination) -> None:
-        """What `TemporaryQueue.delete` and `TemporaryTopic.delete` call."""
+        """Delete a temporary destination. Applications call the destination's ``delete`` method instead."""
         self._driver.run(self._core.temporary.delete(destination))
 
-    def __del__(self) -> None:
-        driver = getattr(self, "_driver", None)
-        if driver is not None and driver.abandon():
-            text = f"connection to {self._core.peer} dropped without close()"
-            warnings.warn(text, ResourceWarning, stacklevel=2, source=self)
 
-    def __repr__(self) -> str:
-        state = "closed" if self.is_closed else "started" if self._core.started else "stopped"
-        return f"<Connection to {self._core.peer} {state}>"
+class ConnectionFactory(BaseConnectionFactory):
+    """Creates connections with the same settings. It takes the arguments of ``connect``, except ``start``.
 
-
-class ConnectionFactory:
-    """Makes stopped connections to one place, as JMS says."""
-
-    def __init__(
-        self,
-        url: str,
-        *,
-        username: str | None = None,
-        password: str | None = None,
-        client_id: str | None = None,
-        ssl_context: ssl.SSLContext | None = None,
-        **options: Any,
-    ) -> None:
-        """See `connect` for the arguments.  Raises `ValueError` for an unknown scheme or option."""
-        self._url = url
-        self._given = {"username": username, "password": password, "client_id": client_id, **options}
-        self._ssl_context = ssl_context
-        parse_url(url, **self._given)
+    Raises:
+        ValueError: The URL or an option is invalid.
+    """
 
     def create_connection(self, username: str | None = None, password: str | None = None) -> Connection:
-        """A stopped connection, authenticated; its open goes out at the first use, so that `client_id` can be set."""
-        given = dict(self._given)
-        if username is not None:
-            given.update(username=username, password=password)
-        return _dial(parse_url(self._url, **given), self._ssl_context)
+        """Connect and authenticate.
+
+        Args:
+            username: A user name that replaces the factory's credentials.
+            password: The password for ``username``.
+
+        Returns:
+            A stopped connection; call ``start`` to receive messages. Its ``client_id`` can be set until its first use.
+
+        Raises:
+            ConnectionLostError: The broker is unreachable.
+            JMSSecurityError: The broker refused the credentials.
+        """
+        return _establish(self._target(username, password), self._ssl_context)
 
     def create_context(
         self,
@@ -231,12 +174,18 @@ class ConnectionFactory:
         username: str | None = None,
         password: str | None = None,
     ) -> JMSContext:
-        """A context on a connection of its own, which starts with the first consumer (JMS 3.1, 2.8).
+        """Create a context with its own connection. The errors are those of ``create_connection``.
 
-        Its session begins at the first use, so that `client_id` can be set before.
+        Args:
+            session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
+            username: A user name that replaces the factory's credentials.
+            password: The password for ``username``.
+
+        Returns:
+            A context that starts with its first consumer. Its ``client_id`` can be set until its first use.
         """
         mode = AcknowledgeMode(session_mode)
-        return JMSContext(self.create_connection(username, password), mode, Family())
+        return JMSContext(self.create_connection(username, password), mode, ContextGroup())
 
 
 def connect(
@@ -247,23 +196,37 @@ def connect(
     client_id: str | None = None,
     ssl_context: ssl.SSLContext | None = None,
     start: bool = True,
-    **options: Any,
+    **options: Unpack[OptionKeywords],
 ) -> Connection:
-    """Connect to a broker: `vm://NAME`, `amqp://host:port`, `amqps://host:port`, `failover:(url,url)`.
+    """Connect to a broker.
 
-    The connection is open, and started unless `start` is false.  Options are keywords (`prefetch=100`) or part of the
-    URL (`?jms.prefetch=100`); see `jmsish.options.ConnectionOptions`.  Raises `ValueError` for an unknown scheme or
-    option, `ConnectionLostError` when the broker cannot be reached, `JMSSecurityError` when it refuses the credentials.
+    Args:
+        url: ``amqp://host:port``, ``amqps://host:port``, ``vm://name``, or ``failover:(url,url)`` to reconnect
+            automatically. See :func:`jmsish.options.parse_url` for all forms.
+        username: The user name. It overrides one in the URL.
+        password: The password. It overrides one in the URL.
+        client_id: The JMS client ID, which unshared durable subscriptions require.
+        ssl_context: A TLS context to use instead of the ``tls_*`` options.
+        start: Whether to start message delivery immediately.
+        **options: Fields of :class:`~jmsish.options.ConnectionOptions` and, for a failover URL,
+            :class:`~jmsish.options.FailoverOptions`. Durations are in seconds.
+
+    Returns:
+        An open connection. With ``jmsish.aio``, await the result or use it in ``async with``.
+
+    Raises:
+        ValueError: The URL or an option is invalid.
+        ConnectionLostError: The broker is unreachable.
+        OperationTimeoutError: The broker did not respond within ``connect_timeout``.
+        JMSSecurityError: The broker refused the credentials.
+        InvalidClientIDError: The client ID is empty or already in use.
     """
     target = parse_url(url, username=username, password=password, client_id=client_id, **options)
-    connection = _dial(target, ssl_context, opening=True)
-    try:
+    connection = _establish(target, ssl_context, opening=True)
+    with _stopped_on_failure(connection):
         connection._open()
         if start:
             connection.start()
-    except BaseException:
-        connection._driver.stop()
-        raise
     return connection
 
 
@@ -274,28 +237,32 @@ def create_context(
     password: str | None = None,
     client_id: str | None = None,
     ssl_context: ssl.SSLContext | None = None,
-    **options: Any,
+    **options: Unpack[OptionKeywords],
 ) -> JMSContext:
-    """A context for a broker: a connection and a session in one (JMS 3.1, 2.8).
+    """Connect to a broker with the simplified API. See ``connect`` for the other arguments and the errors.
 
-    `session_mode` says who acknowledges what is received; with `AcknowledgeMode.TRANSACTED` the session is transacted.
-    The connection starts with the first consumer.  See `connect` for the other arguments and the errors.
+    Args:
+        session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
+
+    Returns:
+        A context that starts with its first consumer. With ``jmsish.aio``, await the result or use it in ``async
+            with``.
     """
     mode = AcknowledgeMode(session_mode)
     target = parse_url(url, username=username, password=password, client_id=client_id, **options)
-    return JMSContext(_dial(target, ssl_context), mode, Family())._opened()
+    return JMSContext(_establish(target, ssl_context), mode, ContextGroup())._open_session()
 
 
-def _dial(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool = False) -> Connection:
-    """Reach the target's broker, and authenticate; by `failover:` as its plan says, with `opening` to the open."""
-    check_context(target, ssl_context)
+def _establish(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool = False) -> Connection:
+    """Connect and authenticate. With ``opening``, a failover attempt also includes the AMQP open handshake."""
+    check_ssl_context(target, ssl_context)
     if target.failover is not None:
-        return _dial_by_plan(target, ssl_context, opening)
+        return _establish_with_failover(target, ssl_context, opening)
     tls = tls_context(target, ssl_context)
-    core = make_core(target, target.client_id, token_now(target), ssl_context)
+    core = create_core(target, target.client_id, fetch_token(target), ssl_context)
     timeout = target.options.connect_timeout
-    deadline = None if timeout is None else monotonic() + timeout  # that the broker has: the token took its own time
-    connection = Connection(core, _reach(target, tls))
+    deadline = None if timeout is None else monotonic() + timeout  # excludes the time spent fetching a token
+    connection = Connection(core, _open_transport(target, tls))
     with _stopped_on_failure(connection):
         try:
             connection._driver.wait(core.authenticated, deadline)
@@ -304,14 +271,14 @@ def _dial(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening:
     return connection
 
 
-def _dial_by_plan(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool) -> Connection:
-    """The first connection of one that is made again after a loss: it is made the same way."""
-    check_places(target, ssl_context)
-    core = make_core(target, target.targets[0].client_id or target.client_id)
+def _establish_with_failover(target: ConnectionTarget, ssl_context: ssl.SSLContext | None, opening: bool) -> Connection:
+    """Establish the first connection of a failover URL, using the same procedure as a reconnect."""
+    check_brokers(target, ssl_context)
+    core = create_core(target, target.targets[0].client_id or target.client_id)
     core.now = monotonic()
     core.start_failover(opening)
     online = core.online
-    connection = Connection(core, ClosedTransport(target.url), partial(_reach_for_engine, core, ssl_context))
+    connection = Connection(core, ClosedTransport(target.url), partial(_attempt_connection, core, ssl_context))
     with _stopped_on_failure(connection):
         connection._driver.wait(online, None)
     return connection
@@ -326,34 +293,31 @@ def _stopped_on_failure(connection: Connection) -> Iterator[None]:
         raise
 
 
-def _reach_for_engine(
-    core: ClientConnection, ssl_context: ssl.SSLContext | None, place: ConnectionTarget
+def _attempt_connection(
+    core: ClientConnection, ssl_context: ssl.SSLContext | None, broker: ConnectionTarget
 ) -> tuple[Transport, Callable[[str], Engine]]:
-    with brought_along(place, "SASL"):
-        make = engine_maker(core, place, token_now(place), ssl_context)
-    with brought_along(place, "TLS"):
-        tls = tls_context(place, ssl_context)
+    with as_failed_attempt(broker, "SASL"):
+        factory = engine_factory(core, broker, fetch_token(broker), ssl_context)
+    with as_failed_attempt(broker, "TLS"):
+        tls = tls_context(broker, ssl_context)
     if core.connect_request is not None:
         core.connect_request.started_at = monotonic()
-    return _reach(place, tls), make
+    return _open_transport(broker, tls), factory
 
 
-def _reach(place: ConnectionTarget, tls: ssl.SSLContext | None) -> Transport:
-    """Connect to one broker, TLS and what else there is around the octets of AMQP included."""
-    if place.scheme == "vm":
-        assert place.name is not None
-        return connect_vm(place.name)
-    assert place.host is not None and place.port is not None
-    websocket, proxy = layers(place)
+def _open_transport(broker: ConnectionTarget, tls: ssl.SSLContext | None) -> Transport:
+    """Open the transport to one broker, including any proxy, TLS and WebSocket handshakes."""
+    if broker.scheme == "vm":
+        assert broker.name is not None
+        return connect_vm(broker.name)
+    assert broker.host is not None and broker.port is not None
+    websocket, proxy = transport_layers(broker)
     return connect_tcp(
-        place.host,
-        place.port,
-        timeout=place.options.connect_timeout,
+        broker.host,
+        broker.port,
+        timeout=broker.options.connect_timeout,
         ssl_context=tls,
-        server_hostname=place.options.tls_server_name,
+        server_hostname=broker.options.tls_server_name,
         websocket=websocket,
         proxy=proxy,
     )
-
-
-__all__ = ["Connection", "ConnectionFactory", "IllegalStateError", "connect", "create_context"]

@@ -1,42 +1,61 @@
-"""Consumers and browsers that block."""
+"""Consumers and browsers for the threaded API."""
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Sized
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.consumer import BodyReader, ConsumerFace
-from jmsish._api.session import Duration, check_sync_listener, timeout_of
+from jmsish._api.arguments import (
+    Duration,
+    to_timeout,
+)
+from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
+from jmsish._api.listeners import (
+    check_sync_listener,
+)
+from jmsish._api.producer import ProducerSettings
 from jmsish.client.consumer import ClientConsumer
-from jmsish.destination import Destination
-from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
-from jmsish.sync.closing import Closing
+from jmsish.sync.closing import Closeable
 from jmsish.sync.signals import signal_safe
 
 if TYPE_CHECKING:
     from jmsish.sync.session import Session
 
-Listener = Callable[[Message], Any]
+# The result is ignored. Listing what lambdas commonly return lets type checkers reject an async function.
+Listener = Callable[[Message], float | Sized | Message | ProducerSettings | Future[Any] | None]
 
 
-class MessageConsumer(ConsumerFace, Closing):
-    """Receives the messages of a destination: by `receive`, by iteration, or by a listener."""
+class MessageConsumer(BaseConsumer, Closeable):
+    """Receives messages through ``receive``, iteration or a listener. Create one with ``Session.create_consumer``."""
 
     def __init__(self, session: Session, core: ClientConsumer) -> None:
-        self._session = session
+        self._session: Session = session
         self._core = core
-        self._listener: Listener | None = None
-        self._receiving = threading.Lock()
-        """Held by a receive that may have to wait: close waits until it has returned."""
+        self._listener = None
+        self._receiving = threading.Lock()  # held during a receive, so that close() can wait for it
+
+    # Without a timeout, the result is None only after a concurrent close, so type checkers need not insist on a check.
+    @overload
+    def receive(self, timeout: None = None) -> Message | Any: ...
+    @overload
+    def receive(self, timeout: Duration) -> Message | None: ...
 
     def receive(self, timeout: Duration | None = None) -> Message | None:
-        """The next message, or None: after `timeout` seconds (0 does not wait), or when the consumer is closed.
+        """Wait for a message and return it.
 
-        Without a timeout it waits for ever.  Raises `IllegalStateError` on a closed consumer or one with a listener,
-        and the cause when the connection fails (JMS 3.1, 8.6).
+        Args:
+            timeout: The longest wait, in seconds. 0 acts like ``receive_no_wait``; None has no limit.
+
+        Returns:
+            The message, or None if the timeout expires or the consumer closes meanwhile.
+
+        Raises:
+            IllegalStateError: The consumer is already closed, or its session has a listener.
+            JMSError: The connection failed.
         """
         if timeout == 0:
             return self.receive_no_wait()
@@ -46,48 +65,58 @@ class MessageConsumer(ConsumerFace, Closing):
                 driver.refresh()
                 delivery = driver.step(self._core.receive_now)
                 if delivery is not None:
-                    self._session._follow_up()
+                    self._session._schedule_flush()
                 else:
-                    self._check_synchronous()
-                    seconds = timeout_of(timeout)
+                    self._check_no_listener()
+                    seconds = to_timeout(timeout)
                     deadline = None if seconds is None else driver.time() + seconds
                     delivery = driver.run(self._core.receive(deadline))
-        return None if delivery is None else self._message(delivery)
+        return None if delivery is None else self._to_message(delivery)
 
     def receive_no_wait(self) -> Message | None:
-        """The next message if there is one; the broker is asked before the answer is None."""
+        """Return the next message, or None if the broker has none available.
+
+        If no message has been prefetched, this takes a round trip to the broker. The errors are those of ``receive``.
+        """
         with self._session._exclusive:
-            self._check_synchronous()
+            self._check_no_listener()
             with self._receiving:
                 delivery = self._session._driver.run(self._core.receive(None, wait=False))
-        return None if delivery is None else self._message(delivery)
+        return None if delivery is None else self._to_message(delivery)
 
     def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
-        """The body of the next message as `type`, or None as `receive` does.
+        """Wait for a message and return its body.
 
-        Raises `MessageFormatError` for a stream, for a message without a body, and for a body of another type.  In a
-        session that acknowledges by itself such a message comes again before the later ones, as if it had not been
-        asked for; in the others it counts as received (JMS 3.1, 8.6).
+        Args:
+            type: The expected class, such as ``str``, ``bytes`` or ``dict``.
+            timeout: The longest wait, in seconds. 0 does not wait; None has no limit.
+
+        Returns:
+            The body, or None if the timeout expires or the consumer closes meanwhile.
+
+        Raises:
+            MessageFormatError: The body is missing, has another type or belongs to a StreamMessage. If the session
+                acknowledges automatically, the message stays first in line; otherwise it counts as received.
         """
-        seconds = timeout_of(timeout)
-        reading = BodyReader(type, self._message)
+        seconds = to_timeout(timeout)
+        reader = BodyReader(type, self._to_message)
         with self._session._exclusive:
-            self._check_synchronous()
+            self._check_no_listener()
             deadline = None if not seconds else self._session._driver.time() + seconds
-            steps = self._core.receive(deadline, seconds != 0, reading)
+            steps = self._core.receive(deadline, seconds != 0, reader)
             with self._receiving:
                 self._session._driver.run(steps)
-        return reading.body
+        return reader.body
 
     def __iter__(self) -> Iterator[Message]:
-        """The messages as they come, until the consumer is closed."""
+        """Yield messages as they arrive, until the consumer is closed."""
         while True:
             message = None
             try:
                 if not self._core.closed:
                     message = self.receive()
             except IllegalStateError:
-                if not self._core.closed:  # else closed by another since it was looked at
+                if not self._core.closed:  # a concurrent close only ends the iteration
                     raise
             if message is None:
                 return
@@ -95,27 +124,33 @@ class MessageConsumer(ConsumerFace, Closing):
 
     @property
     def listener(self) -> Listener | None:
-        """The callable that gets each message in a thread of the session's; None to receive by calls."""
+        """The function that receives each message, or None.
+
+        A session calls its listeners one at a time, in its own thread or task. With ``jmsish.aio``, they may be async.
+        If a listener raises in AUTO or DUPS_OK mode, the message is redelivered. A transaction is not rolled back
+        automatically; ``Worker`` does that.
+        """
         return self._listener
 
     @listener.setter
     def listener(self, listener: Listener | None) -> None:
-        self._assign(listener)
+        self._install_listener(listener)
 
-    def _assign(self, listener: Listener | None) -> None:
+    def _install_listener(self, listener: Listener | None) -> None:
         check_sync_listener(listener)
         self._core.check()
         self._session._check_free()
         self._session._driver.call(self._set_listener, listener)
         if listener is not None:
-            self._session._listen()
+            self._session._start_listeners()
         self._session._driver.flush()
 
     @signal_safe
     def close(self) -> None:
-        """Close the consumer; what it has not read goes back to the queue, unmarked and in its place.
+        """Close the consumer, and release its prefetched messages. Closing again has no effect.
 
-        Waits for a running listener of this consumer, unless that listener itself closes it.  Twice is silent.
+        This waits for the consumer's running listener, unless that is the caller. Messages that were already received
+        can still be acknowledged or committed.
         """
         session = self._session
         session._driver.call(self._core.begin_close)
@@ -124,77 +159,48 @@ class MessageConsumer(ConsumerFace, Closing):
             listeners.wait_until_idle()
         self._wait_for_receive()
         session._driver.run(self._core.close())
-        session._faces.pop(self._core, None)
+        session._consumers.pop(self._core, None)
 
     def _wait_for_receive(self) -> None:
-        """JMS 3.1, 8.8: until a receive in another thread has returned, which it does at once."""
-        if self._session._exclusive.is_others:
+        """Wait for an interrupted receive in another thread to return (JMS 3.1, 8.8)."""
+        if self._session._exclusive.is_held_by_other:
             timeout = self._session._core.connection.options.close_timeout
             if self._receiving.acquire(timeout=-1 if timeout is None else min(timeout, threading.TIMEOUT_MAX)):
                 self._receiving.release()
 
-    def _set_listener(self, listener: Listener | None) -> None:
-        self._listener = listener
-        self._core.set_listening(listener is not None)
 
-    def _message(self, delivery: Delivery) -> Message:
-        return self._session._message(delivery)
+class QueueBrowser(BaseBrowser, Closeable):
+    """Shows a queue's messages without consuming them. Each iteration starts from the head of the queue."""
 
-    def _check_synchronous(self) -> None:
-        if self._session._core.is_listening:
-            raise IllegalStateError("a consumer of the session has a listener: receive by one of the two")
-
-
-class QueueBrowser(Closing):
-    """Looks at the messages of a queue without taking them; each iteration starts anew."""
-
-    def __init__(self, session: Session, queue: Destination, selector: str | None) -> None:
-        self._session = session
-        self._queue = queue
-        self._selector = selector
-        self._open: list[ClientConsumer] = []
-        self._closed = False
-
-    @property
-    def queue(self) -> Destination:
-        """The queue."""
-        return self._queue
-
-    @property
-    def selector(self) -> str | None:
-        """The selector, or None."""
-        return self._selector
-
-    def __repr__(self) -> str:
-        return f"<QueueBrowser of {self._queue}{' closed' * self._closed}>"
+    _session: Session
 
     def __iter__(self) -> Iterator[Message]:
-        """The messages that are available now, in queue order."""
+        """Yield the available messages in queue order."""
         if self._closed:
             raise IllegalStateError("the browser is closed")
         driver = self._session._driver
-        core = self._session._new_consumer(self._queue, self._selector, browsing=True)
-        self._open.append(core)
+        core = self._session._attach_consumer(self._queue, self._selector, browsing=True)
+        self._cursors.append(core)
         try:
             while not self._closed:
                 with self._session._exclusive:
                     delivery = driver.run(core.browse())
                 if delivery is None:
                     return
-                yield self._session._message(delivery)
-        except GeneratorExit:  # perhaps by a finalizer, in the middle of anything: nothing can be waited for
-            if core in self._open:
-                self._open.remove(core)
+                yield self._session._to_message(delivery)
+        except GeneratorExit:  # may come from the garbage collector, where waiting could deadlock
+            if core in self._cursors:
+                self._cursors.remove(core)
                 driver.defer(core.close_nowait)
             raise
         finally:
-            if core in self._open:
-                self._open.remove(core)
+            if core in self._cursors:
+                self._cursors.remove(core)
                 driver.run(core.close())
 
     @signal_safe
     def close(self) -> None:
-        """Close the browser.  Twice is silent."""
+        """Close the browser and end its iterations. Closing again has no effect."""
         self._closed = True
-        while self._open:
-            self._session._driver.run(self._open.pop().close())
+        while self._cursors:
+            self._session._driver.run(self._cursors.pop().close())

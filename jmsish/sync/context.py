@@ -1,20 +1,23 @@
-"""The simplified API that blocks: a connection and a session in one object."""
+"""The simplified API for threads: JMSContext, JMSProducer and JMSConsumer."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.context import ContextFace, Family, JMSConsumerFace, JMSProducerFace
-from jmsish._api.session import Duration, check_destination
+from jmsish._api.arguments import (
+    Duration,
+    to_destination,
+)
+from jmsish._api.context import BaseContext, BaseJMSConsumer, BaseJMSProducer, ContextGroup
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode
-from jmsish.sync.closing import Closing
-from jmsish.sync.consumer import MessageConsumer, QueueBrowser
-from jmsish.sync.exclusive import Exclusive
+from jmsish.sync.closing import Closeable
+from jmsish.sync.consumer import Listener, MessageConsumer, QueueBrowser
+from jmsish.sync.exclusive import SessionGuard
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
 from jmsish.sync.signals import signal_safe
@@ -23,50 +26,53 @@ if TYPE_CHECKING:
     from jmsish.sync.connection import Connection
 
 
-class JMSContext(ContextFace, Closing):
-    """A connection and a session in one (JMS 3.1, 2.8): made by `create_context`, a factory, or another context.
+class JMSContext(BaseContext, Closeable):
+    """A connection and a session in one object (JMS 3.1, 2.8). Create one with ``create_context`` or a factory.
 
-    Like a session it is used by one thread at a time; `close` and `create_context` may be called by any.
+    Only one thread or task can use a context at a time, but any can call ``close`` and ``create_context``. Creating a
+    consumer starts the connection, unless ``auto_start`` is False.
     """
 
     _connection: Connection
 
-    def __init__(self, connection: Connection, mode: AcknowledgeMode, family: Family) -> None:
-        super().__init__(connection, mode, family)
+    def __init__(self, connection: Connection, mode: AcknowledgeMode, group: ContextGroup) -> None:
+        super().__init__(connection, mode, group)
         self._session: Session | None = None
-        self._beginning = Exclusive()
+        self._creation_guard = SessionGuard()
         self._producer: MessageProducer | None = None
 
     def create_context(self, session_mode: AcknowledgeMode) -> JMSContext:
-        """Another context, with a session of its own on the same connection.
+        """Create a context with its own session on this connection. The connection closes with its last context.
 
-        The connection closes with the last of its contexts (JMS 3.1, 2.8.6).
+        Args:
+            session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
+
+        Raises:
+            IllegalStateError: This context is closed.
         """
         self._check_open()
-        made = JMSContext(self._connection, AcknowledgeMode(session_mode), self._family)
-        return made._opened()
-
-    # -- consumers and producers -----------------------------------------------------------------------------------
+        context = JMSContext(self._connection, AcknowledgeMode(session_mode), self._group)
+        return context._open_session()
 
     def create_producer(self) -> JMSProducer:
-        """A producer: settings for messages to any destination.  It needs no close."""
+        """Create a producer that can send to any destination. It does not need to be closed."""
         self._check_open()
         return JMSProducer(self)
 
     def create_consumer(
         self,
-        destination: Destination,
+        destination: Destination | str,
         selector: str | None = None,
         *,
         no_local: bool = False,
         prefetch: int | None = None,
         priority: int = 0,
     ) -> JMSConsumer:
-        """A consumer of `destination`; starts the connection unless `auto_start` is false.
+        """Create a consumer.
 
-        See `Session.create_consumer`.
+        See :meth:`Session.create_consumer` for the arguments and errors.
         """
-        return self._consumer(
+        return self._add_consumer(
             lambda session: session.create_consumer(
                 destination, selector, no_local=no_local, prefetch=prefetch, priority=priority
             )
@@ -74,115 +80,137 @@ class JMSContext(ContextFace, Closing):
 
     def create_durable_consumer(
         self,
-        topic: Topic,
+        topic: Topic | str,
         name: str,
         selector: str | None = None,
         *,
         no_local: bool = False,
         prefetch: int | None = None,
     ) -> JMSConsumer:
-        """The consumer of an unshared durable subscription; starts the connection unless `auto_start` is false.
+        """Create or resume an unshared durable subscription.
 
-        See `Session.create_durable_consumer`.
+        See :meth:`Session.create_durable_consumer` for the arguments and errors.
         """
-        return self._consumer(
+        return self._add_consumer(
             lambda session: session.create_durable_consumer(topic, name, selector, no_local=no_local, prefetch=prefetch)
         )
 
     def create_shared_consumer(
-        self, topic: Topic, name: str, selector: str | None = None, *, prefetch: int | None = None
+        self, topic: Topic | str, name: str, selector: str | None = None, *, prefetch: int | None = None
     ) -> JMSConsumer:
-        """A consumer of a shared subscription; starts the connection unless `auto_start` is false.
+        """Join a shared subscription.
 
-        See `Session.create_shared_consumer`.
+        See :meth:`Session.create_shared_consumer` for the arguments and errors.
         """
-        return self._consumer(lambda session: session.create_shared_consumer(topic, name, selector, prefetch=prefetch))
+        return self._add_consumer(
+            lambda session: session.create_shared_consumer(topic, name, selector, prefetch=prefetch)
+        )
 
     def create_shared_durable_consumer(
-        self, topic: Topic, name: str, selector: str | None = None, *, prefetch: int | None = None
+        self, topic: Topic | str, name: str, selector: str | None = None, *, prefetch: int | None = None
     ) -> JMSConsumer:
-        """A consumer of a shared durable subscription; starts the connection unless `auto_start` is false.
+        """Join a shared durable subscription.
 
-        See `Session.create_shared_durable_consumer`.
+        See :meth:`Session.create_shared_durable_consumer` for the arguments and errors.
         """
-        return self._consumer(
+        return self._add_consumer(
             lambda session: session.create_shared_durable_consumer(topic, name, selector, prefetch=prefetch)
         )
 
     def unsubscribe(self, name: str) -> None:
-        """End a durable subscription, with all it has collected.
+        """Delete a durable subscription and its messages.
 
-        See `Session.unsubscribe`.
+        See :meth:`Session.unsubscribe` for the arguments and errors.
         """
-        self._begun().unsubscribe(name)
+        self._get_session().unsubscribe(name)
 
-    def create_browser(self, queue: Destination, selector: str | None = None) -> QueueBrowser:
-        """A browser of `queue`: looks without taking."""
-        return self._begun().create_browser(queue, selector)
+    def create_browser(self, queue: Destination | str, selector: str | None = None) -> QueueBrowser:
+        """Create a browser, which shows a queue's messages without consuming them.
+
+        See :meth:`Session.create_browser` for the arguments and errors.
+        """
+        return self._get_session().create_browser(queue, selector)
 
     def create_temporary_queue(self) -> TemporaryQueue:
-        """A queue that only this connection consumes from, deleted with the connection or by its `delete()`."""
-        return self._begun().create_temporary_queue()
+        """Create a queue that lasts until the connection closes or its ``delete`` method is called.
+
+        Returns:
+            A queue that any connection can send to, but only this connection can consume from.
+
+        Raises:
+            UnsupportedFeatureError: The broker has no temporary destinations.
+        """
+        return self._get_session().create_temporary_queue()
 
     def create_temporary_topic(self) -> TemporaryTopic:
-        """A topic that only this connection consumes from, deleted with the connection or by its `delete()`."""
-        return self._begun().create_temporary_topic()
+        """Create a topic that lasts until the connection closes or its ``delete`` method is called.
 
-    # -- work ------------------------------------------------------------------------------------------------------
+        Returns:
+            A topic that any connection can send to, but only this connection can consume from.
+
+        Raises:
+            UnsupportedFeatureError: The broker has no temporary destinations.
+        """
+        return self._get_session().create_temporary_topic()
 
     def start(self) -> None:
-        """Start, or resume, the delivery of messages; only needed where `auto_start` is false, or after `stop`."""
+        """Start or resume message delivery. This is needed only after ``stop``, or if ``auto_start`` is False."""
         self._check_open()
         self._connection.start()
 
     def stop(self) -> None:
-        """Hold back the delivery of messages to all contexts of the connection.
+        """Pause message delivery to all contexts of the connection, and wait for running listeners.
 
-        Waits for running listeners.  Raises `IllegalStateError` from one.
+        Raises:
+            IllegalStateError: The context is closed, or the caller is a message listener of the connection.
         """
         self._check_open()
         self._connection.stop()
 
     def acknowledge(self) -> None:
-        """Acknowledge all that the context received (CLIENT); in other modes nothing happens (JMS 3.1, 6.2.10)."""
-        session = self._begun()
+        """Acknowledge all messages that the context has received. This has an effect only in CLIENT mode."""
+        session = self._get_session()
         with session._exclusive:
             session._driver.call(session._core.deliveries.acknowledge, None)
             session._driver.flush()
             session._driver.poll()
 
     def commit(self) -> None:
-        """Acknowledge all that was received and send all that was sent since the last commit or rollback, as one.
+        """Commit the current transaction.
 
-        See `Session.commit`.
+        See :meth:`Session.commit` for the details and errors.
         """
-        self._begun().commit()
+        self._get_session().commit()
 
     def rollback(self) -> None:
-        """Undo what was received and sent since the last commit or rollback.
+        """Roll back the current transaction.
 
-        See `Session.rollback`.
+        See :meth:`Session.rollback` for the details and errors.
         """
-        self._begun().rollback()
+        self._get_session().rollback()
 
     def recover(self) -> None:
-        """Have the messages that were received and not acknowledged delivered again, marked, from the first on.
+        """Redeliver all unacknowledged messages.
 
-        See `Session.recover`.
+        See :meth:`Session.recover` for the details and errors.
         """
-        self._begun().recover()
+        self._get_session().recover()
 
     @contextmanager
     def transaction(self) -> Iterator[JMSContext]:
-        """Commit at the end of the block, roll back if it raises."""
-        with self._begun().transaction():
+        """Return a context manager that commits when its block ends, or rolls back if the block raises.
+
+        See :meth:`Session.transaction` for the details and errors.
+        """
+        with self._get_session().transaction():
             yield self
 
     @signal_safe
     def close(self) -> None:
-        """Close the session of this context; the connection too when no other context uses it.
+        """Close the session, and the connection if no other context uses it. Closing again has no effect.
 
-        Raises `IllegalStateError` from a listener or a completion callback of its own.  Twice is silent.
+        Raises:
+            IllegalStateError: The caller is a message listener or completion callback of this context.
         """
         session = self._session
         try:
@@ -191,120 +219,158 @@ class JMSContext(ContextFace, Closing):
         except IllegalStateError:
             raise
         except BaseException:
-            self._leave()
+            self._leave_group()
             raise
-        self._leave()
-        if session is None and self._session is not None:  # begun by another thread meanwhile
+        self._leave_group()
+        if session is None and self._session is not None:  # created by another thread meanwhile
             self._session.close()
 
-    # -- for the other rooms of this face ---------------------------------------------------------------------------
-
-    def _begun(self) -> Session:
-        """The session, which begins at its first use, so that a client id can be set before."""
+    def _get_session(self) -> Session:
+        """Return the session. It is created on first use, so that the client ID can be set before that."""
         self._check_open()
         session = self._session
         if session is None:
-            with self._beginning:
+            with self._creation_guard:
                 session = self._session = self._session or self._connection.create_session(acknowledge_mode=self._mode)
             if self._closed:
                 session.close()
                 self._check_open()
         return session
 
-    def _opened(self) -> JMSContext:
-        """This context, with its session; if there cannot be one, not a trace of it."""
+    def _open_session(self) -> JMSContext:
+        """Create the session now and return this context, or close the context on failure."""
         try:
-            self._begun()
+            self._get_session()
         except BaseException:
-            self._leave()
+            self._leave_group()
             raise
         return self
 
-    def _leave(self) -> None:
+    def _leave_group(self) -> None:
         self._closed = True
-        if self._family.leave(self):
+        if self._group.leave(self):
             self._connection.close()
 
-    def _consumer(self, create: Callable[[Session], MessageConsumer]) -> JMSConsumer:
-        session = self._begun()
-        # Rule 10: where a listener runs already, another one can be set all the same; it is waited for.
+    def _add_consumer(self, create: Callable[[Session], MessageConsumer]) -> JMSConsumer:
+        session = self._get_session()
+        # A context starts automatically, so a listener may already be running: wait for it instead of failing.
         options = self._connection._core.options
-        mine = session._listeners is not None and session._exclusive.wait(options.request_timeout)
+        acquired = session._listeners is not None and session._exclusive.wait(options.request_timeout)
         try:
             consumer = create(session)
         finally:
-            if mine:
+            if acquired:
                 session._exclusive.leave()
         if self.auto_start and not self._connection.is_started:
             self._connection.start()
         return JMSConsumer(consumer)
 
-    def _anonymous(self) -> MessageProducer:
-        """The producer that all of this context send through."""
+    def _get_producer(self) -> MessageProducer:
+        """Return the anonymous producer behind all JMSProducers of this context."""
         if self._producer is None:
-            self._producer = self._begun().create_producer()
+            self._producer = self._get_session().create_producer()
         return self._producer
 
 
-class JMSProducer(JMSProducerFace):
-    """Sends messages to any destination, with settings that can be chained; made by `JMSContext.create_producer`."""
+class JMSProducer(BaseJMSProducer):
+    """Sends messages to any destination, with chainable settings. Create one with ``JMSContext.create_producer``."""
 
     def __init__(self, context: JMSContext) -> None:
         super().__init__(context._validates_property_names())
         self._context = context
 
-    def send(self, destination: Destination, message_or_body: Any) -> JMSProducer:
-        """Send a message, or a body: str, bytes, dict, list or tuple, None, or any value that AMQP has a type for.
+    def send(
+        self,
+        destination: Destination | str,
+        message_or_body: Any = ...,
+        *,
+        json: object = ...,
+        correlation_id: str | None = None,
+        reply_to: Destination | str | None = None,
+    ) -> JMSProducer:
+        """Send a message. This producer's headers and properties override those of the message.
 
-        What was set on this producer goes before what the message says.  See `MessageProducer.send` for what it waits
-        for and raises.  Returns the producer.
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            message_or_body: A message or body, as for ``MessageProducer.send``. Other AMQP values are sent as an
+                ``ObjectMessage``.
+            json: A JSON value, dataclass or pydantic model to send instead of a body.
+            correlation_id: The correlation ID for this send only.
+            reply_to: The reply destination for this send only.
+
+        Returns:
+            This producer.
+
+        Raises:
+            MessageNotWriteableError: This producer has properties, and those of the message are read-only.
+            JMSError: The send failed; see :meth:`MessageProducer.send`.
         """
-        check_destination(destination)
-        with self._context._begun()._exclusive:
-            producer = self._context._anonymous()
+        destination = to_destination(destination)
+        with self._context._get_session()._exclusive:
+            producer = self._context._get_producer()
             self._configure(producer)
-            producer.send(self._made(message_or_body), destination=destination, on_completion=self._completion)
+            producer.send(
+                self._build_message(message_or_body, json),
+                correlation_id=correlation_id,
+                reply_to=reply_to,
+                destination=destination,
+                on_completion=self._completion,
+            )
         return self
 
     def __repr__(self) -> str:
         return f"<JMSProducer of {self._context!r}>"
 
 
-class JMSConsumer(JMSConsumerFace, Closing):
-    """Receives the messages of a destination: by `receive`, by iteration, or by a listener; made by a `JMSContext`."""
+class JMSConsumer(BaseJMSConsumer, Closeable):
+    """Receives messages through ``receive``, iteration or a listener. Create one with a ``JMSContext``."""
 
     _consumer: MessageConsumer
 
-    def receive(self, timeout: Duration | None = None) -> Message | None:
-        """The next message, or None: after `timeout` seconds (0 does not wait), or when the consumer is closed.
+    @property
+    def message_listener(self) -> Listener | None:
+        """The function that receives each message, or None; see ``MessageConsumer.listener``."""
+        return self._consumer.listener
 
-        See `MessageConsumer.receive`.
-        """
+    @message_listener.setter
+    def message_listener(self, listener: Listener | None) -> None:
+        self._consumer.listener = listener
+
+    @property
+    def listener(self) -> Listener | None:
+        """An alias of ``message_listener``."""
+        return self._consumer.listener
+
+    @listener.setter
+    def listener(self, listener: Listener | None) -> None:
+        self._consumer.listener = listener
+
+    @overload
+    def receive(self, timeout: None = None) -> Message | Any: ...
+    @overload
+    def receive(self, timeout: Duration) -> Message | None: ...
+
+    def receive(self, timeout: Duration | None = None) -> Message | None:
+        """Wait up to ``timeout`` seconds and return a message or None. See :meth:`MessageConsumer.receive`."""
         return self._consumer.receive(timeout)
 
     def receive_no_wait(self) -> Message | None:
-        """The next message if there is one; the broker is asked before the answer is None."""
+        """Return the next message, or None if the broker has none available."""
         return self._consumer.receive_no_wait()
 
     def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
-        """The body of the next message as `type`, or None as `receive` does.
-
-        See `MessageConsumer.receive_body`.
-        """
+        """Wait for a message and return its body as ``type``. See :meth:`MessageConsumer.receive_body`."""
         return self._consumer.receive_body(type, timeout)
 
     def receive_body_no_wait(self, type: type[Any]) -> Any:
-        """The body of the next message as `type`, or None when there is no message now."""
+        """Return the body of the next message as ``type``, or None if no message is available."""
         return self._consumer.receive_body(type, 0)
 
     def __iter__(self) -> Iterator[Message]:
-        """The messages as they come, until the consumer is closed."""
+        """Yield messages as they arrive, until the consumer is closed."""
         return iter(self._consumer)
 
     @signal_safe
     def close(self) -> None:
-        """Close the consumer; what it has not read goes back to the queue, unmarked and in its place.
-
-        Waits for a running listener of this consumer, unless that listener itself closes it.  Twice is silent.
-        """
+        """Close the consumer, and release its prefetched messages. See :meth:`MessageConsumer.close`."""
         self._consumer.close()

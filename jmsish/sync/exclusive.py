@@ -1,4 +1,4 @@
-"""A session is used by one thread at a time: a second one is refused, not made to wait."""
+"""Detects concurrent use of a session by two threads."""
 
 from __future__ import annotations
 
@@ -9,67 +9,61 @@ from typing import Any
 
 from jmsish.errors import ConcurrencyError
 
-LOOK = 0.01
-"""Seconds after which one who waits for the end of a look asks again whether it is one still."""
+_RECHECK_SECONDS = 0.01
 
 
-class Exclusive:
-    """Held by the thread that uses a session, for as long as its call lasts; the same thread may enter again.
+class SessionGuard:
+    """A re-entrant lock that raises ConcurrencyError instead of blocking.
 
-    A Ctrl-C may come between any two steps here. The lock knows by itself who has it, so that what was taken in the
-    very moment of an interrupt is given back, and a close does not wait for a thread that is not there.
+    A KeyboardInterrupt can arrive between any two steps. The RLock knows its owner, so an interrupted entry can always
+    be undone, and a later close does not wait for ever.
     """
 
-    __slots__ = ("_depth", "_lock", "_owner", "_process", "is_looking")
+    __slots__ = ("_depth", "_lock", "_owner", "_pid", "is_polling")
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._owner = 0
         self._depth = 0
-        self._process = getpid()
-        self.is_looking = False
-        """It is held by the thread of the listeners, which looks whether there is something for one of them: there may
-        be none any more, so whoever comes meanwhile waits for the answer, and is not refused for nothing."""
+        self._pid = getpid()
+        self.is_polling = False
+        """The listener thread is only checking for a message, so other threads wait for the result before failing."""
 
     def __enter__(self) -> None:
-        me = threading.get_ident()
-        if self._owner == me:
+        caller = threading.get_ident()
+        if self._owner == caller:
             self._depth += 1
             return
         try:
-            if not (self._lock.acquire(False) or self._await_look()):
-                raise refusal(me, self._owner)
-            self.is_looking = False
-            self._owner = me
+            if not (self._lock.acquire(False) or self._acquire_after_poll()):
+                raise _concurrency_error(caller, self._owner)
+            self.is_polling = False
+            self._owner = caller
             self._depth = 1
         except BaseException:
-            self._give_back()
+            self._undo_entry()
             raise
 
-    def _await_look(self) -> bool:
-        """Whether it came free as its holder had found nothing to do.
-
-        Who has just taken the lock has not said yet who it is and whether it only looks, and who is about to give it
-        back says nothing any more: both are over in a moment.
-        """
-        while (self.is_looking or not self._owner) and self._process == getpid():
-            if self._lock.acquire(timeout=LOOK):
+    def _acquire_after_poll(self) -> bool:
+        """Acquire the lock if its holder is only polling. Also wait while no owner is recorded, which is brief."""
+        while (self.is_polling or not self._owner) and self._pid == getpid():
+            if self._lock.acquire(timeout=_RECHECK_SECONDS):
                 return True
         return False
 
-    def __exit__(self, *failure: Any) -> None:
+    def __exit__(self, *exc_info: Any) -> None:
         self.leave()
 
     @property
-    def is_others(self) -> bool:
-        """Whether another thread of this process is in the session."""
-        return self._owner not in (0, threading.get_ident()) and self._process == getpid()
+    def is_held_by_other(self) -> bool:
+        """Whether another thread is using the session."""
+        return self._owner not in (0, threading.get_ident()) and self._pid == getpid()
 
-    def check(self, but: int | None) -> None:
-        """Raise `ConcurrencyError` while a thread other than the caller and `but` uses the session."""
-        me, owner = threading.get_ident(), self._owner
-        if owner and owner not in (me, but):
-            raise refusal(me, owner)
+    def check(self, allowed: int | None) -> None:
+        """Raise ConcurrencyError if a thread other than the caller and ``allowed`` is using the session."""
+        caller, owner = threading.get_ident(), self._owner
+        if owner and owner not in (caller, allowed):
+            raise _concurrency_error(caller, owner)
 
     def leave(self) -> None:
         self._depth -= 1
@@ -77,40 +71,37 @@ class Exclusive:
             self._owner = 0
             self._lock.release()
 
-    def wait(self, timeout: float | None = None, *, looking: bool = False) -> bool:
-        """Enter, waiting for whoever uses the session (for listeners and closes); whether that came in time.
-
-        ``looking`` is for :attr:`is_looking`.
-        """
-        me = threading.get_ident()
-        if self._process != getpid():  # in a child made by fork: whoever used it is not here
+    def wait(self, timeout: float | None = None, *, polling: bool = False) -> bool:
+        """Enter once the session is free, and return False on timeout. ``polling`` sets ``is_polling``."""
+        caller = threading.get_ident()
+        if self._pid != getpid():  # after a fork, the owning thread no longer exists
             self.__init__()  # type: ignore[misc]
-        if self._owner == me:
+        if self._owner == caller:
             self._depth += 1
             return True
         try:
             if not self._lock.acquire(timeout=-1 if timeout is None else min(timeout, threading.TIMEOUT_MAX)):
                 return False
-            self.is_looking = looking  # before it is known who it is: who knows that goes by this
-            self._owner = me
+            self.is_polling = polling  # set first: other threads read it as soon as they see an owner
+            self._owner = caller
             self._depth = 1
         except BaseException:
-            self._give_back()
+            self._undo_entry()
             raise
         return True
 
-    def _give_back(self) -> None:
-        """Entering was refused, or interrupted: then the lock may be ours already."""
+    def _undo_entry(self) -> None:
+        """Undo a failed or interrupted entry, which may already have acquired the lock."""
         if self._owner == threading.get_ident():
             self._owner = self._depth = 0
         with suppress(RuntimeError):  # raised unless this thread holds the lock
             self._lock.release()
 
 
-def refusal(me: int, owner: int) -> ConcurrencyError:
+def _concurrency_error(caller: int, owner: int) -> ConcurrencyError:
     return ConcurrencyError(
-        f"a session is used by one thread at a time: thread {name_of(me)!r} came while "
-        f"thread {name_of(owner)!r} uses it"
+        f"thread {name_of(caller)!r} cannot use the session while thread {name_of(owner)!r} is using it: "
+        "give each thread its own session, or share a JMSTemplate"
     )
 
 

@@ -1,4 +1,4 @@
-"""The thread that calls a session's listeners, one message after the other."""
+"""The thread that calls a session's message listeners."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from concurrent.futures import Future
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.session import NO_AUTOMATIC_ROLLBACK, PATIENCE, back_off
+from jmsish._api.listeners import (
+    IMMEDIATE_RETRIES,
+    NO_AUTOMATIC_ROLLBACK,
+    retry_delay,
+)
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.callbacks import reject_coroutine
@@ -31,13 +35,12 @@ _listener_threads: weakref.WeakSet[ListenerThread] = weakref.WeakSet()
 
 
 class ListenerThread:
-    """Hands messages to the listeners of one session, in the order in which they arrived."""
+    """Delivers messages to the listeners of one session, one at a time and in arrival order."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._busy = threading.Lock()
-        self.consumer: ClientConsumer | None = None
-        """Whose listener is running."""
+        self.consumer: ClientConsumer | None = None  # set while its listener runs
         self._thread = threading.Thread(target=self._run, name="jmsish listeners", daemon=True)
         self._thread.start()
         _listener_threads.add(self)
@@ -54,7 +57,7 @@ class ListenerThread:
 
     def wait_until_idle(self, timeout: float | None = None) -> None:
         """Wait for the listener that is running (JMS 3.1, 6.1.5: stop and close wait for it)."""
-        if not self.is_current and self._thread.is_alive():  # it is not in a child made by fork
+        if not self.is_current and self._thread.is_alive():  # the thread does not exist in a forked child
             limit = -1 if timeout is None else min(timeout, threading.TIMEOUT_MAX)
             if self._busy.acquire(timeout=limit):
                 self._busy.release()
@@ -65,38 +68,38 @@ class ListenerThread:
             self._session._driver.call(self._session._core.begin_close, self.consumer is not None)
             self.wait_until_idle(timeout)
 
-    def forbid(self, what: str) -> None:
+    def check_not_current(self, action: str) -> None:
         if self.is_current:
-            raise IllegalStateError(f"{what} from a listener of its own would wait for itself")
+            raise IllegalStateError(f"cannot {action} inside its own listener: do it from another thread")
 
     def _run(self) -> None:
         session = self._session
         driver, core = session._driver, session._core
         while True:
             try:
-                prompt: Future[None] | None = driver.call(core.dispatcher_wakeup)
-                if prompt is None:
+                wakeup: Future[None] | None = driver.call(core.dispatcher_wakeup)
+                if wakeup is None:
                     return
-                if not prompt.done():  # nothing to do: the session is left to others
-                    driver.wait(prompt, None)
+                if not wakeup.done():  # no message is ready, so do not hold the session
+                    driver.wait(wakeup, None)
                     continue
-                session._exclusive.wait(looking=True)
+                session._exclusive.wait(polling=True)
                 with self._busy:
                     try:
                         failures = self._deliver()
                     finally:
                         session._exclusive.leave()
-                pause = back_off(failures)
-                if pause:
-                    self._pause(pause, failures)
+                delay = retry_delay(failures)
+                if delay:
+                    self._pause(delay, failures)
             except JMSError as error:
                 if core.closing or core.failure is not None:
-                    log.debug("the listeners of a session end: %s", error)
+                    log.debug("message delivery ended for a session: %s", error)
                     return
-                log.warning("the broker was late to answer what a failed listener asked of it: %s", error)
+                log.warning("a broker request failed during message delivery: %s", error)
 
     def _deliver(self) -> int:
-        """Call one listener; how often its message has failed in a row."""
+        """Call one listener. Return its message's number of consecutive failures, or 0 on success."""
         driver, core = self._session._driver, self._session._core
         driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
@@ -105,9 +108,9 @@ class ListenerThread:
         if ready is None:
             return 0
         consumer, delivery, listener = ready
-        self._session._exclusive.is_looking = False
+        self._session._exclusive.is_polling = False
         try:
-            reject_coroutine(listener(self._session._message(delivery)))
+            reject_coroutine(listener(self._session._to_message(delivery)))
         except BaseException:
             log_exception(log, "a listener of %s failed", consumer.destination)
             return self._handle_failure(consumer)
@@ -124,20 +127,19 @@ class ListenerThread:
         return self._session._driver.run(core.listener_failed())
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
-        """The next message and the listener it is for, chosen in one step: whoever closes the consumer, or takes its
-        listener away, either comes before it or waits for it."""
+        """Select the next message and its listener atomically, so that a close or listener change cannot intervene."""
         ready = self._session._core.next_for_listener()
         if ready is None:
             return None
         self.consumer = ready[0]
-        listener = self._session._faces[self.consumer]._listener
+        listener = self._session._consumers[self.consumer]._listener
         assert listener is not None
         return (*ready, listener)
 
     def _pause(self, seconds: float, failures: int) -> None:
-        """Wait before the next try, or until the session closes."""
-        if failures == PATIENCE + 1:
-            log.warning("a message failed %d times in a row; its consumer backs off", failures)
+        """Wait before a retry, unless the session closes first."""
+        if failures == IMMEDIATE_RETRIES + 1:
+            log.warning("a message failed %d times in a row; delaying further retries", failures)
         core, driver = self._session._core, self._session._driver
         try:
             driver.wait(core.ending, core.connection.now + seconds)

@@ -1,4 +1,4 @@
-"""Producers that block."""
+"""Producers for the threaded API."""
 
 from __future__ import annotations
 
@@ -7,34 +7,42 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.session import CompletionListener, Duration, ProducerFace, forbid_in_completion
-from jmsish._api.streams import Parts, message_size, pieces_of, size_of_stream
+from jmsish._api.arguments import (
+    Body,
+    Duration,
+)
+from jmsish._api.listeners import (
+    CompletionListener,
+    check_not_in_completion,
+)
+from jmsish._api.producer import BaseProducer, Overrides
+from jmsish._api.streams import FrameSplitter, message_size, read_chunks, stream_size
 from jmsish.client.errors import error_for_outcome
 from jmsish.client.producer import ClientProducer
 from jmsish.client.streamed_send import StreamedSend
 from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.modes import DeliveryMode
-from jmsish.sync.closing import Closing
+from jmsish.sync.closing import Closeable
 from jmsish.sync.signals import signal_safe
 
 if TYPE_CHECKING:
     from jmsish.sync.session import Session
 
 
-class MessageProducer(ProducerFace, Closing):
-    """Sends messages to a destination, or, without one, to any."""
+class MessageProducer(BaseProducer, Closeable):
+    """Sends messages. Create one with ``Session.create_producer``."""
 
     def __init__(self, session: Session, core: ClientProducer) -> None:
         super().__init__(core)
         self._session = session
-        self._limited = core.session.connection.options.send_timeout is not None
+        self._has_send_timeout = core.session.connection.options.send_timeout is not None
 
     def send(
         self,
-        message_or_body: Any = ...,
+        message_or_body: Body = ...,
         *,
-        destination: Destination | None = None,
+        destination: Destination | str | None = None,
         delivery_mode: DeliveryMode | None = None,
         priority: int | None = None,
         time_to_live: Duration | None = None,
@@ -42,18 +50,38 @@ class MessageProducer(ProducerFace, Closing):
         properties: Mapping[str, Any] | None = None,
         on_completion: CompletionListener | None = None,
         stream: Any = None,
+        json: object = ...,
+        correlation_id: str | None = None,
+        reply_to: Destination | str | None = None,
     ) -> None:
-        """Send a message, or a body: str, bytes, dict, list or tuple, or None; with `stream`, a body piece by piece.
+        """Send a message.
 
-        A persistent message outside a transaction is sent when this returns: the broker has it.  With `on_completion`
-        the call returns at once, and `on_completion(message, error_or_None)` is called in another thread when the
-        broker has answered.  Durations are seconds.  `stream` is a file open for reading in binary mode, or an iterable
-        of bytes; it is read as fast as the broker takes it, and becomes the body of a `BytesMessage`: of the one that
-        is given beside it, for its headers and properties, or of a new one.  Raises `SendRejectedError` when the broker
-        does not take the message, `OperationTimeoutError` after `send_timeout`, `ConnectionLostError` when the
-        connection fails (both with `outcome_unknown` where the broker may have the message), and whatever the stream
-        raises, with nothing sent (JMS 3.1, 7.2 and 7.3).  A message of more than `max_message_size` octets raises
-        `SendRejectedError` at once, with both sizes; a stream whose size is not known does when it has given more.
+        Outside a transaction, a persistent send waits until the broker has accepted the message. Other sends wait only
+        with the ``force_sync_send`` option. Settings that are None use the producer's values.
+
+        Args:
+            message_or_body: A message, or a body: a string, bytes, a flat dict, list or tuple, or None.
+            destination: For an anonymous producer: a destination, a queue name or ``"topic://NAME"``.
+            delivery_mode: Whether the broker should store the message.
+            priority: The priority, from 0 (lowest) to 9.
+            time_to_live: Seconds until the message expires; 0 for never.
+            delivery_delay: Seconds before the message may be delivered.
+            properties: Properties to set on the message.
+            on_completion: Makes the send asynchronous. It is called as ``on_completion(message, error)`` in another
+                thread or task when the broker responds; ``error`` is None on success.
+            stream: A binary file or an iterable of bytes, read as fast as the broker accepts it. An empty
+                ``BytesMessage`` can supply the headers. If reading raises, nothing is delivered.
+            json: A JSON value, dataclass or pydantic model to send as a ``TextMessage``, instead of a body.
+            correlation_id: The message's correlation ID.
+            reply_to: The destination for replies.
+
+        Raises:
+            MessageFormatError: The body or a property has an unsupported type.
+            SendRejectedError: The broker refused the message, or it exceeds ``max_message_size``.
+            OperationTimeoutError: ``send_timeout`` expired. If ``outcome_unknown`` is set, the broker may have the
+                message.
+            ConnectionLostError: The connection failed. It also has ``outcome_unknown``.
+            IllegalStateError: The producer is closed, or ``destination`` is missing or not allowed.
         """
         session = self._session
         with session._exclusive:
@@ -62,93 +90,99 @@ class MessageProducer(ProducerFace, Closing):
             target = core.destination
             if target is None or destination is not None:
                 target = self._choose_destination(destination)
-            wanted = (delivery_mode, priority, time_to_live, delivery_delay, properties)
+            if json is not ... or correlation_id is not None or reply_to is not None:
+                message_or_body = self._compose(message_or_body, json, stream, correlation_id, reply_to)
+            overrides = (delivery_mode, priority, time_to_live, delivery_delay, properties)
             if not core.has_own_link:
                 core = driver.run(core.producer_for(target))
             if stream is not None:
-                return self._send_stream(core, stream, message_or_body, target, wanted, on_completion)
-            message, payload, mode = self._make(message_or_body, target, wanted, on_completion is not None)
+                return self._send_stream(core, stream, message_or_body, target, overrides, on_completion)
+            message, payload, mode = self._encode(message_or_body, target, overrides, on_completion is not None)
             context = None
             if on_completion is not None or mode in core.blocking_modes:
-                context = self._context(message, mode, on_completion)
+                context = self._outcome_receiver(message, mode, on_completion)
             posted = driver.step(core.post, payload, context)
             if not posted:
                 driver.run(core.send(payload, context))
             if isinstance(context, Future):
                 self._await_outcome(context)
-            elif posted and not self._limited:
-                session._follow_up()
+            elif posted and not self._has_send_timeout:
+                session._schedule_flush()
             elif posted:
-                self._follow_up(on_completion is not None)
+                self._flush_with_deadline(on_completion is not None)
 
     def _await_outcome(self, outcome: Future[Any]) -> None:
-        """Wait until the broker has answered; raises what the answer means."""
+        """Wait for the broker's response, and raise unless it accepted the message."""
         driver, connection = self._session._driver, self._core.session.connection
         try:
-            refused = error_for_outcome(driver.wait(outcome, connection.send_deadline()))
-        except BaseException as gone:
+            rejection = error_for_outcome(driver.wait(outcome, connection.send_deadline()))
+        except BaseException as error:
             driver.call(connection.abandon_send, outcome)
-            if isinstance(gone, OperationTimeoutError):
-                gone.outcome_unknown = True
+            if isinstance(error, OperationTimeoutError):
+                error.outcome_unknown = True
             raise
-        if refused is not None:
-            raise refused
+        if rejection is not None:
+            raise rejection
 
-    def _follow_up(self, completes: bool) -> None:
-        """As `Session._follow_up`, within `send_timeout`: the peer may not take what is written."""
+    def _flush_with_deadline(self, has_callback: bool) -> None:
+        """Schedule a write within ``send_timeout``, in case the broker has stopped reading."""
         driver = self._session._driver
         deadline = self._core.session.connection.send_deadline()
         write = driver.flush_soon if self._session._core.controller is None else driver.linger
         try:
             write(deadline)
-        except OperationTimeoutError as late:
-            if not completes:  # else its completion tells
-                late.outcome_unknown = True
+        except OperationTimeoutError as error:
+            if not has_callback:  # otherwise the callback reports the outcome
+                error.outcome_unknown = True
                 raise
 
     def _send_stream(
         self,
         core: ClientProducer,
         stream: Any,
-        given: Any,
+        body: Any,
         target: Destination,
-        wanted: tuple[Any, ...],
+        overrides: Overrides,
         on_completion: CompletionListener | None,
     ) -> None:
         driver = self._session._driver
-        message, head, mode = self._make_head(given, target, wanted)
-        context = self._context(message, mode, on_completion)
-        sending = StreamedSend(core, context)
-        size = size_of_stream(stream)
-        if not driver.run(sending.begin(message_size(head, size))):
+        message, head, mode = self._encode_head(body, target, overrides)
+        context = self._outcome_receiver(message, mode, on_completion)
+        transfer = StreamedSend(core, context)
+        size = stream_size(stream)
+        if not driver.run(transfer.begin(message_size(head, size))):
             return
         try:
-            parts = Parts(head, size, sending.max_part_size)
-            for piece in pieces_of(stream, parts.piece):
-                full = parts.add(piece)
-                sending.check_size(parts.octets)
-                for part in full:
-                    self._put(sending, part, last=False)
-            self._put(sending, parts.end(), last=True)
+            splitter = FrameSplitter(head, size, transfer.max_part_size)
+            for chunk in read_chunks(stream, splitter.chunk_size):
+                parts = splitter.add(chunk)
+                transfer.check_size(splitter.encoded_size)
+                for part in parts:
+                    self._write_part(transfer, part, last=False)
+            self._write_part(transfer, splitter.end(), last=True)
         except BaseException:
-            driver.call(sending.abort)
+            driver.call(transfer.abort)
             with suppress(JMSError):
                 driver.flush(driver.time())
             raise
         if isinstance(context, Future):
             self._await_outcome(context)
 
-    def _put(self, sending: StreamedSend, part: bytes, last: bool) -> None:
-        """Write a part: as long as session and socket do not take it, nothing more is read from the stream."""
+    def _write_part(self, transfer: StreamedSend, part: bytes, last: bool) -> None:
+        """Write one part. Waiting for the session window and the socket limits how fast the stream is read."""
         driver = self._session._driver
-        if not driver.step(sending.put, part, last):
-            driver.run(sending.wait())
+        if not driver.step(transfer.put, part, last):
+            driver.run(transfer.wait())
         driver.flush(self._core.session.connection.send_deadline())
 
     @signal_safe
     def close(self) -> None:
-        """Close the producer, once the outcome of everything it sent is known.  Twice is silent."""
+        """Wait for the outcomes of all sends, then close the producer. Closing again has no effect.
+
+        Raises:
+            IllegalStateError: The caller is a completion callback of this session.
+        """
         driver = self._session._driver
-        forbid_in_completion(driver.callbacks.calling, "closing a producer", self._session._core)
+        check_not_in_completion(driver.callbacks.calling, "close a producer", self._session._core)
         driver.run(self._core.close())
         driver.finish_callbacks(self._session._core.connection.options.close_timeout)

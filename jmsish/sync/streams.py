@@ -1,4 +1,4 @@
-"""Bodies of messages as files: what `message.open()` gives."""
+"""File-like access to streamed message bodies."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ if TYPE_CHECKING:
 
 
 class BodyFile(io.RawIOBase):
-    """The body of a message that may still be arriving, to be read once from its beginning.
+    """A message body that may still be arriving. It can be read once, from the start.
 
-    `read` waits until something has arrived, and gives what there is. To close it before the end skips the rest. A
-    connection that is lost meanwhile raises its error from `read`.
+    Reads wait for data and may return fewer bytes than requested. They raise if the connection fails.
     """
 
     def __init__(self, session: Session, body: StreamedBody) -> None:
@@ -25,40 +24,40 @@ class BodyFile(io.RawIOBase):
         self._body = body
 
     def __del__(self) -> None:
-        """Nothing: `close` takes a lock, and this may be called in the middle of anything."""
+        """Skip the inherited close: it takes a lock, and a finalizer can interrupt the lock's holder."""
 
     def readable(self) -> bool:
-        """True."""
+        """Return True."""
         return True
 
     def readinto(self, buffer: Any) -> int:
-        """Fill `buffer` with what is there, waiting until something is; 0 at the end."""
+        """Wait for data and copy it into ``buffer``. Return the number of bytes, or 0 at the end."""
         if self.closed:
             raise ValueError("the file is closed")
         view = memoryview(buffer).cast("B")
         session = self._session
         with session._exclusive:
-            driver, piece = session._driver, b""
-            while view and not piece:
+            driver, chunk = session._driver, b""
+            while view and not chunk:
                 taken = driver.step(self._body.take, len(view))
                 if taken is None:
                     driver.run(self._body.wait())
                 else:
-                    piece = taken
+                    chunk = taken
                     driver.flush_soon()
                     break
-        view[: len(piece)] = piece
-        return len(piece)
+        view[: len(chunk)] = chunk
+        return len(chunk)
 
     def close(self) -> None:
-        """Be done with it; what was not read is skipped.  Twice is silent."""
+        """Close the file and skip the unread data. Closing again has no effect."""
         if not self.closed:
             super().close()
-            self._session._driver.defer(self._body.close)  # a finalizer of what reads this file may have called it
+            self._session._driver.defer(self._body.close)  # deferred, because a wrapper's finalizer may be the caller
 
 
 def open_body(session: Session, message: BytesMessage) -> io.RawIOBase | io.BytesIO:
-    """The body of a received message as a file."""
+    """Return the body of a received message as a file."""
     body = getattr(message._source, "arriving", None)
     if body is None:
         return io.BytesIO(message._buffer())

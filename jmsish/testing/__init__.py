@@ -1,5 +1,6 @@
-"""For tests of programs that use jmsish: a clock that moves only when told to, and a wire that breaks when told to."""
+"""Test utilities: a virtual clock, simulated connection failures and in-process router networks."""
 
-from jmsish.testing.controls import ClockListener, RouterNetwork, VirtualClock, cut
+from jmsish.testing.controls import ClockListener, VirtualClock, cut
+from jmsish.testing.network import RouterNetwork
 
 __all__ = ["ClockListener", "RouterNetwork", "VirtualClock", "cut"]

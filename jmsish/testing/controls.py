@@ -1,4 +1,4 @@
-"""For tests of programs that use jmsish: a clock that moves only when told to, and a wire that breaks when told to."""
+"""Control over time and network failures in tests."""
 
 from __future__ import annotations
 
@@ -8,78 +8,80 @@ import time
 import weakref
 from typing import Any, Protocol
 
-from jmsish.testing.network import RouterNetwork
-
-__all__ = ["ClockListener", "RouterNetwork", "VirtualClock", "cut"]
-
 
 def cut(connection: Any) -> None:
-    """Break the wire under a connection of either face, as a failing network would: neither side says a word.
+    """Drop a connection's transport without a close handshake, as a network failure would.
 
-    Calls that wait raise ``ConnectionLostError``, the broker takes back what was unsettled, and nothing of the
-    connection's buffers is handed over any more.
+    Pending calls raise ``ConnectionLostError``, unless the connection uses failover. Prefetched messages are dropped,
+    and the broker requeues all unsettled messages.
+
+    Args:
+        connection: A threaded or asyncio connection.
     """
     connection._driver.cut()
 
 
 class ClockListener(Protocol):
-    """Who lives by a :class:`VirtualClock`: a broker's driver, a client's."""
+    """An object whose timers follow a :class:`VirtualClock`, such as a broker or client driver."""
 
     @property
     def deadline(self) -> float | None:
-        """When it wants to be called next, by this clock."""
+        """The clock time of the next timer, or None."""
 
     def time_passed(self) -> None:
-        """The clock was moved: do what is due, before returning."""
+        """Run all timers that are due before returning."""
 
 
 class VirtualClock:
-    """A clock that starts at the real time and stands still until :meth:`advance`.
+    """A clock that starts at the real time and moves only on :meth:`advance`.
 
-    ::
+    Calling it returns the time in seconds since the epoch. For example::
 
         clock = VirtualClock()
         with jmsish.EmbeddedBroker(clock=clock) as broker:
-            ...                             # send with time_to_live=30
-            clock.advance(31)               # and it has expired
-
-    Calling it gives the time: seconds since the epoch.
+            ...                # send with time_to_live=30
+            clock.advance(31)  # the message expires
     """
 
     def __init__(self) -> None:
         self._now = time.time()
         self._target = self._now
-        self._lock = threading.Lock()  # a leaf: no listener is called under it
+        self._lock = threading.Lock()  # never held while calling a listener
         self._listeners: weakref.WeakSet[ClockListener] = weakref.WeakSet()
 
     def __call__(self) -> float:
         return self._now
 
     def advance(self, seconds: float) -> None:
-        """Move on by ``seconds``. Everything that falls due on the way is done at its time, in this thread.
+        """Move the clock forward, running timers in this thread.
 
-        So a redelivery that is delayed by ten seconds after a transaction that times out after five is there after
-        fifteen, as it would be by a real clock.
+        The clock stops at each deadline on the way, so a timer that another timer starts also runs on time.
+
+        Args:
+            seconds: The amount of time to add.
+
+        Raises:
+            ValueError: ``seconds`` is negative or not finite.
         """
         if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
-            raise TypeError(f"a clock is moved by a number of seconds, not by {seconds!r}")
+            raise TypeError(f"advance() requires a number of seconds, not {seconds!r}")
         if not 0 <= seconds < math.inf:
-            raise ValueError(f"time only goes forward, by a number of seconds, not by {seconds!r}")
+            raise ValueError(f"the clock only moves forward: expected finite seconds of 0 or more, not {seconds!r}")
         with self._lock:
             self._target += seconds
             target = self._target
         while True:
-            arrived = self._move_on(target)
+            arrived = self._step_towards(target)
             for listener in self._subscribed():
                 listener.time_passed()
             if arrived:
                 return
 
-    def _move_on(self, target: float) -> bool:
-        """To the next deadline on the way, or to the target: then it is true."""
+    def _step_towards(self, target: float) -> bool:
+        """Move to the next deadline or the target, and return whether the target was reached."""
         deadlines = [due for listener in self._subscribed() if (due := listener.deadline) is not None]
         with self._lock:
-            # Only what lies ahead: somebody whose deadline has passed already was told so at this very time.
+            # Listeners with past deadlines have already been notified at the current time.
             next_stop = min((due for due in deadlines if self._now < due < target), default=target)
             self._now = max(self._now, next_stop)
             return next_stop >= target
@@ -89,11 +91,12 @@ class VirtualClock:
             return list(self._listeners)
 
     def subscribe(self, listener: ClockListener) -> None:
-        """Call ``listener`` when the clock moves; it is held weakly."""
+        """Notify ``listener`` whenever the clock moves. The clock keeps only a weak reference to it."""
         with self._lock:
             self._listeners.add(listener)
 
     def unsubscribe(self, listener: ClockListener) -> None:
+        """Stop notifying ``listener``."""
         with self._lock:
             self._listeners.discard(listener)
 

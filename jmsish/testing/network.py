@@ -1,9 +1,9 @@
-"""A whole network of routers in one process, for the tests of programs whose production has one."""
+"""An in-process network of routers for tests."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import count
+from itertools import count, pairwise
 from secrets import token_hex
 from types import TracebackType
 from typing import Any, Final
@@ -20,45 +20,47 @@ TRANSPORTS: Final = ("vm", "tcp")
 
 
 class NetworkRouter(EmbeddedBroker):
-    """One router of a network. Its ``url`` reaches the door for clients, by the transport of the network."""
+    """One router in a :class:`RouterNetwork`. Clients connect to its ``url``."""
 
     def __init__(self, router: str, transport: str, name: str, config: dict[str, Any], **options: Any) -> None:
         super().__init__(name, config=config, **options)
         self.id = router
         self._transport = transport
-        self._doors: dict[str, Listener] = {}
+        self._role_listeners: dict[str, Listener] = {}
         self._ports: dict[str, int] = {}
         self._urls: dict[str, str] = {}
 
     @property
     def url(self) -> str:
-        return super().url if self._transport == "vm" else self.door(NORMAL)
+        return super().url if self._transport == "vm" else self.listener_url(NORMAL)
 
-    def door(self, role: str) -> str:
-        """The URL of the door for a role."""
+    def listener_url(self, role: str) -> str:
+        """Return the URL of the listener for ``role``: ``"normal"``, ``"inter-router"`` or ``"edge"``."""
         return super().url if self._transport == "vm" else self._urls[role]
+
+    door = listener_url  # the name in 0.1.0
 
     def start(self) -> None:
         super().start()
-        if self._transport == "vm" or self._doors:
+        if self._transport == "vm" or self._role_listeners:
             return
         for role in (NORMAL, INTER_ROUTER, EDGE) if self.router.mode == INTERIOR else (NORMAL,):
-            # A router that is revived is found where it was.
-            self._doors[role] = self.listen(port=self._ports.get(role, 0), role=role)
-            self._ports[role], self._urls[role] = self._doors[role].port, self._doors[role].url
+            # Reuse the ports after a restart.
+            self._role_listeners[role] = self.listen(port=self._ports.get(role, 0), role=role)
+            self._ports[role], self._urls[role] = self._role_listeners[role].port, self._role_listeners[role].url
 
     def stop(self) -> None:
         super().stop()
-        self._doors.clear()
+        self._role_listeners.clear()
 
     def kill(self) -> None:
-        """End it as a crash would: without a word to anybody."""
+        """Stop without closing connections cleanly, as a crash would."""
         self._driver.stop(farewell=False)
         self.stop()
 
 
 class RouterNetwork:
-    """Several routers, joined as a line says, and whole when the block begins.
+    """A tree of connected routers. Index it by router name, or iterate over it.
 
     ::
 
@@ -66,11 +68,18 @@ class RouterNetwork:
             with jmsish.connect(network["EA1"].url) as connection:
                 ...
 
-    Names that begin with ``E`` are edges, others interiors. A line has two routers at least, or one alone; several
-    lines, divided by commas, make any tree: ``"EA1-INT.A, EA2-INT.A, INT.A-INT.B"``. ``limits`` are maximum message
-    sizes in octets by router, ``multicast`` prefixes of addresses whose messages go to everybody, and ``routes`` link
-    routes: a prefix, and the router whose connector leads to the broker of a URL. ``configs`` are further sections of a
-    router's configuration, and ``transport`` is ``"vm"``, in memory, or ``"tcp"``, over sockets of this machine.
+    Args:
+        line: The topology. Hyphens connect routers, and commas separate chains: ``"EA1-INT.A, EA2-INT.A"``. Names that
+            start with ``E`` are edge routers; the others are interior routers.
+        limits: The maximum message size in bytes, by router name.
+        transport: ``"vm"`` for in-process connections, or ``"tcp"`` for loopback sockets.
+        multicast: The address prefixes whose messages go to every consumer.
+        routes: Link routes, as a mapping from address prefix to router name and broker URL.
+        configs: Additional configuration sections, by router name.
+        clock: A :class:`VirtualClock`, or None for real time.
+
+    Raises:
+        ValueError: The topology is not a valid tree, or an argument names an unknown router.
     """
 
     def __init__(
@@ -88,32 +97,33 @@ class RouterNetwork:
             raise ValueError(f"transport must be one of {', '.join(TRANSPORTS)}, not {transport!r}")
         if isinstance(multicast, str):
             raise TypeError(f"multicast must be a list of prefixes, not {multicast!r}")
-        names, self._edges = parse(line)
+        names, self._pairs = parse_topology(line)
         self._configs = {name: dict((configs or {}).get(name, {})) for name in names}
         self._check(limits or {}, routes or {}, configs or {})
         number = next(_networks)
         options = {} if clock is None else {"clock": clock}
         for name, config in self._configs.items():
-            self._fill(name, config, limits or {}, routes or {}, tuple(multicast))
+            self._configure(name, config, limits or {}, routes or {}, tuple(multicast))
         self._logins: dict[tuple[str, str], str] = {}
-        for near, far in self._edges:
-            self._let_in(near, far)
+        for initiator, acceptor in self._pairs:
+            self._add_account(initiator, acceptor)
         self.routers = {
             name: NetworkRouter(name, transport, f"network-{number}.{name}", config, **options)
             for name, config in self._configs.items()
         }
-        """The routers by their names, in the order of the line."""
+        """The routers by name, in topology order."""
 
-    def _check(self, *given: Mapping[str, Any]) -> None:
-        limits, routes, configs = given
+    def _check(
+        self, limits: Mapping[str, int], routes: Mapping[str, tuple[str, str]], configs: Mapping[str, Any]
+    ) -> None:
         for prefix, route in routes.items():
-            if not isinstance(route, tuple) or len(route) != 2:  # noqa: PLR2004  # a router, and a URL
+            if not isinstance(route, tuple) or len(route) != 2:
                 raise TypeError(f"routes[{prefix!r}] must be (router, url of the broker), not {route!r}")
         for name in (*limits, *configs, *(router for router, _ in routes.values())):
             if name not in self._configs:
                 raise ValueError(f"there is no router {name!r} in this network: {', '.join(self._configs)}")
 
-    def _fill(
+    def _configure(
         self,
         name: str,
         config: dict[str, Any],
@@ -121,52 +131,55 @@ class RouterNetwork:
         routes: Mapping[str, tuple[str, str]],
         multicast: tuple[str, ...],
     ) -> None:
-        mine = {prefix: url for prefix, (router, url) in routes.items() if router == name}
-        brokers = {url: f"broker-{index}" for index, url in enumerate(dict.fromkeys(mine.values()), 1)}
+        own_routes = {prefix: url for prefix, (router, url) in routes.items() if router == name}
+        brokers = {url: f"broker-{index}" for index, url in enumerate(dict.fromkeys(own_routes.values()), 1)}
         config["router"] = {"id": name, "mode": EDGE if name.startswith("E") else INTERIOR}
         if name in limits:
             config["policy"] = {**config.get("policy", {}), "max_message_size": limits[name]}
         if multicast:
             config["addresses"] = {"multicast": [*config.get("addresses", {}).get("multicast", ()), *multicast]}
-        if mine:
+        if own_routes:
             connectors = [{"url": url, "name": broker} for url, broker in brokers.items()]
             config["connectors"] = [*config.get("connectors", ()), *connectors]
-            leads = [{"prefix": prefix, "connector": brokers[url]} for prefix, url in mine.items()]
-            config["link_routes"] = [*config.get("link_routes", ()), *leads]
-
-    # --- life
+            link_routes = [{"prefix": prefix, "connector": brokers[url]} for prefix, url in own_routes.items()]
+            config["link_routes"] = [*config.get("link_routes", ()), *link_routes]
 
     def start(self) -> None:
-        """Start all routers, and return when each knows all others, and which link routes there are."""
+        """Start all routers, and wait until each has discovered the others and the link routes."""
         try:
             for router in self.routers.values():
                 router.start()
-            for near, far in self._edges:
-                self._join(near, far)
+            for initiator, acceptor in self._pairs:
+                self._connect(initiator, acceptor)
             self.wait()
         except BaseException:
             self.stop()
             raise
 
-    def _join(self, near: str, far: str) -> None:
-        role = EDGE if near.startswith("E") else INTER_ROUTER
-        head, _, door = self.routers[far].door(role).partition("//")
-        self.routers[near].connector(f"{head}//{self._logins.get((near, far), '')}{door}", role=role, name=f"to {far}")
+    def _connect(self, initiator: str, acceptor: str) -> None:
+        role = EDGE if initiator.startswith("E") else INTER_ROUTER
+        scheme, _, address = self.routers[acceptor].listener_url(role).partition("//")
+        login = self._logins.get((initiator, acceptor), "")
+        self.routers[initiator].connector(f"{scheme}//{login}{address}", role=role, name=f"to {acceptor}")
 
-    def _let_in(self, near: str, far: str) -> None:
-        """Where a router has users, its neighbour is one: by its own name, with the password it has there, or a new."""
-        config = self._configs[far]
+    def _add_account(self, initiator: str, acceptor: str) -> None:
+        """If the acceptor requires authentication, find or create an account for the initiator."""
+        config = self._configs[acceptor]
         if not config.get("users") and "users_file" not in config.get("authentication", {}):
             return
         users = config["users"] = dict(config.get("users", {}))
-        known = users.setdefault(near, {"password": token_hex(16)})
-        password = str(known.get("password", "")) if isinstance(known, Mapping) else ""  # what is wrong is told later
-        self._logins[near, far] = f"{quote(near, safe='')}:{quote(password, safe='')}@"
+        account = users.setdefault(initiator, {"password": token_hex(16)})
+        password = str(account.get("password", "")) if isinstance(account, Mapping) else ""  # validated by the broker
+        self._logins[initiator, acceptor] = f"{quote(initiator, safe='')}:{quote(password, safe='')}@"
 
     def wait(self, timeout: float | None = 10.0) -> None:
-        """Wait until the network is whole (again), the brokers of its link routes included.
+        """Wait until all routers and link routes are connected.
 
-        ``OperationTimeoutError`` after ``timeout`` seconds for a router, which says what is not connected, and why.
+        Args:
+            timeout: The longest wait for each router or route, in seconds. None has no limit.
+
+        Raises:
+            OperationTimeoutError: The timeout expired. The error lists the failed connections.
         """
         try:
             self._wait(timeout)
@@ -188,11 +201,11 @@ class RouterNetwork:
                     router.router.wait_for_link_route(route["prefix"], timeout)
 
     def stop(self) -> None:
-        """Stop all routers. Twice is silent."""
+        """Stop all routers. Stopping again has no effect."""
         for router in self.routers.values():
             if router.is_running:
                 for connector in router.router.connectors:
-                    connector.close()  # none is to look for a neighbour that was stopped before it
+                    connector.close()  # prevents reconnects to routers that have already stopped
         for router in self.routers.values():
             router.stop()
 
@@ -201,11 +214,9 @@ class RouterNetwork:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.stop()
-
-    # --- asked
 
     def __getitem__(self, name: str) -> NetworkRouter:
         router = self.routers.get(name)
@@ -217,46 +228,53 @@ class RouterNetwork:
         return iter(self.routers.values())
 
     def wait_for_address(self, address: str, at: str | None = None, timeout: float | None = 10.0) -> None:
-        """Wait until an address can be reached from the router ``at``, or from all."""
+        """Wait until an address is reachable.
+
+        Args:
+            address: The address.
+            at: The name of the router to check. None checks all routers.
+            timeout: The longest wait for each router, in seconds. None has no limit.
+
+        Raises:
+            OperationTimeoutError: The timeout expired.
+        """
         for router in self if at is None else (self[at],):
             router.router.wait_for_address(address, timeout)
 
-    # --- trouble
-
     def kill(self, name: str) -> None:
-        """End a router as a crash would, without a word to anybody; its neighbours look for it again and again."""
+        """Stop the router ``name`` as a crash would. Its neighbours keep trying to reconnect."""
         self[name].kill()
 
     def revive(self, name: str) -> None:
-        """Start a router again that was killed or stopped, where it was. One that runs is left as it is."""
+        """Restart the router ``name`` at its previous address, unless it is running."""
         if self[name].is_running:
             return
         self[name].start()
-        for near, far in self._edges:
-            if near == name:
-                self._join(near, far)
+        for initiator, acceptor in self._pairs:
+            if initiator == name:
+                self._connect(initiator, acceptor)
 
     def __repr__(self) -> str:
-        return f"<RouterNetwork {', '.join(f'{near}-{far}' for near, far in self._edges) or ', '.join(self.routers)}>"
+        return f"<RouterNetwork {', '.join(map('-'.join, self._pairs)) or ', '.join(self.routers)}>"
 
 
-def parse(line: str) -> tuple[list[str], list[tuple[str, str]]]:
-    """The routers of a line, and who dials whom: an edge its interior, and of two interiors the first."""
+def parse_topology(line: str) -> tuple[list[str], list[tuple[str, str]]]:
+    """Return the router names and (initiator, acceptor) pairs. The edge, or else the first router, initiates."""
     names: dict[str, None] = {}
-    edges = []
+    pairs = []
     for part in line.split(","):
-        row = [name.strip() for name in part.split("-")]
-        if not all(row):
-            raise ValueError(f"{part.strip()!r} is no line of routers: write EA1-INT.A-INT.B-EB1")
-        names.update(dict.fromkeys(row))
-        for near, far in zip(row, row[1:]):  # noqa: B905 - neighbours of one line
-            if near.startswith("E") and far.startswith("E"):
-                raise ValueError(f"the edges {near!r} and {far!r} cannot be neighbours: an edge hangs from an interior")
-            edges.append((far, near) if far.startswith("E") else (near, far))
+        chain = [name.strip() for name in part.split("-")]
+        if not all(chain):
+            raise ValueError(f"invalid topology {part.strip()!r}: expected a form such as EA1-INT.A-INT.B-EB1")
+        names.update(dict.fromkeys(chain))
+        for initiator, acceptor in pairwise(chain):
+            if initiator.startswith("E") and acceptor.startswith("E"):
+                raise ValueError(f"edge routers {initiator!r} and {acceptor!r} need an interior router between them")
+            pairs.append((acceptor, initiator) if acceptor.startswith("E") else (initiator, acceptor))
     for name in names:
-        uplinks = [far for near, far in edges if near == name]
+        uplinks = [acceptor for initiator, acceptor in pairs if initiator == name]
         if name.startswith("E") and len(uplinks) > 1:
-            raise ValueError(f"the edge {name!r} hangs from {' and '.join(map(repr, uplinks))}: it can from one only")
-    if len(edges) != len(set(map(frozenset, edges))) or len(edges) != len(names) - 1:
-        raise ValueError(f"{line!r} is no tree: between any two routers there is to be exactly one way")
-    return list(names), edges
+            raise ValueError(f"edge router {name!r} must connect to one interior router, not to {uplinks}")
+    if len(pairs) != len(set(map(frozenset, pairs))) or len(pairs) != len(names) - 1:
+        raise ValueError(f"{line!r} is not a tree: there must be exactly one path between any two routers")
+    return list(names), pairs

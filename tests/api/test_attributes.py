@@ -19,14 +19,20 @@ def refused(thing: Any, name: str) -> str:
 
 
 NAMES = {
-    "MessageConsumer": ("message_listener", "a MessageConsumer has no 'message_listener': did you mean 'listener'?"),
-    "JMSConsumer": ("listner", "a JMSConsumer has no 'listner': did you mean 'listener'?"),
-    "MessageProducer": ("time_to_lve", "a MessageProducer has no 'time_to_lve': did you mean 'time_to_live'?"),
-    "JMSProducer": ("prioritty", "a JMSProducer has no 'prioritty': did you mean 'priority'?"),
-    "Connection": ("exceptionListener", "a Connection has no 'exceptionListener': did you mean 'exception_listener'?"),
-    "Session": ("zzz", "a Session has no 'zzz'"),
-    "QueueBrowser": ("zzz", "a QueueBrowser has no 'zzz'"),
-    "JMSContext": ("autostart", "a JMSContext has no 'autostart': did you mean 'auto_start'?"),
+    "MessageConsumer": (
+        "message_listener",
+        "MessageConsumer has no attribute 'message_listener': did you mean 'listener'?",
+    ),
+    "JMSConsumer": ("listner", "JMSConsumer has no attribute 'listner': did you mean 'listener'?"),
+    "MessageProducer": ("time_to_lve", "MessageProducer has no attribute 'time_to_lve': did you mean 'time_to_live'?"),
+    "JMSProducer": ("prioritty", "JMSProducer has no attribute 'prioritty': did you mean 'priority'?"),
+    "Connection": (
+        "exceptionListener",
+        "Connection has no attribute 'exceptionListener': did you mean 'exception_listener'?",
+    ),
+    "Session": ("zzz", "Session has no attribute 'zzz'"),
+    "QueueBrowser": ("zzz", "QueueBrowser has no attribute 'zzz'"),
+    "JMSContext": ("autostart", "JMSContext has no attribute 'autostart': did you mean 'auto_start'?"),
 }
 
 

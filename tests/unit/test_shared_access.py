@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, quote_plus
 
 import pytest
 
-from jmsish._api.session import make_core
+from jmsish._api.connect import create_core
 from jmsish.options import parse_url
 from jmsish.profiles.shared_access import AccessKey, expiry_of, read_connection_string, token_type
 
@@ -78,20 +78,20 @@ def test_a_token_says_what_it_is_and_how_long_it_holds(token: str, kind: str, ex
 
 
 def test_the_option_cbs_logs_in_as_nobody() -> None:
-    core = make_core(parse_url(STRING, cbs=True), None)
+    core = create_core(parse_url(STRING, cbs=True), None)
     assert core.cbs is not None
-    assert make_core(parse_url(STRING), None).cbs is None
+    assert create_core(parse_url(STRING), None).cbs is None
 
 
 def test_a_list_of_brokers_has_its_token_when_one_is_reached() -> None:
     """A `failover:` connection asks for it at each attempt, so there is none before the first."""
-    core = make_core(parse_url("failover:(amqps://h)", cbs=True, token=lambda: "t"), None)
+    core = create_core(parse_url("failover:(amqps://h)", cbs=True, token=lambda: "t"), None)
     assert core.cbs is not None and core.cbs.create_token is None
 
 
 def test_cbs_needs_something_to_make_tokens_of() -> None:
-    with pytest.raises(ValueError, match="cbs needs token, or user name and password"):
-        make_core(parse_url("amqps://h", cbs=True), None)
+    with pytest.raises(ValueError, match="cbs requires token"):
+        create_core(parse_url("amqps://h", cbs=True), None)
 
 
 def test_emulator_keeps_its_port_and_uses_no_tls():

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 import jmsish
+from jmsish.app.dead_letters import ORIGINAL_DESTINATION
 from jmsish.cli.connection import (
     add_connection_arguments,
     connect,
@@ -240,6 +241,9 @@ class TransactedMove:
     def _original_queue(self, message: jmsish.Message) -> jmsish.Queue | None:
         """Return a dead letter's original queue, or record why it cannot be used and return None."""
         name = message.annotations.get(ORIGINAL_QUEUE)
+        origin = message.properties.get(ORIGINAL_DESTINATION)  # set by a Worker
+        if name is None and isinstance(origin, str) and origin.startswith("queue://"):
+            name = origin.removeprefix("queue://")
         problem = "is unknown"
         if isinstance(name, str) and name:
             queue = jmsish.Queue(name)

@@ -70,7 +70,7 @@ def run(arguments: argparse.Namespace) -> int:
     with connect(arguments) as connection:
         session = open_session(connection, arguments)
         consumer = session.create_consumer(source, arguments.selector, prefetch=prefetch(arguments))
-        consumer._core.include_unreadable = arguments.include_unreadable
+        consumer.include_unreadable = arguments.include_unreadable
         received = receive_all(session, consumer, write, arguments)
         if arguments.rollback:
             session.rollback()

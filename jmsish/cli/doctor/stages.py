@@ -8,7 +8,7 @@ from collections.abc import Callable
 from errno import ECONNRESET, EPROTO
 from time import perf_counter
 
-from jmsish._api.session import layers
+from jmsish._api.connect import transport_layers
 from jmsish.cli.doctor.findings import OK, SKIPPED, Finding, Report, StageError
 from jmsish.cli.doctor.protocols import DEFAULT_ADVICE, advice_for, detect_protocol, identify_protocol
 from jmsish.codec.frames import SASL_FRAME, SASL_HEADER, read_descriptor
@@ -34,7 +34,7 @@ class ConnectionProbe:
         self.endpoint = f"{target.host}:{target.port}"
         self.context = context
         self.timeout = timeout
-        self.websocket, self.proxy = layers(target)
+        self.websocket, self.proxy = transport_layers(target)
         self.addresses: list[tuple[int, tuple[object, ...]]] = []
 
     def run(self, report: Report) -> None:
@@ -223,7 +223,7 @@ class ConnectionProbe:
         return f"the subprotocol amqp at {self.target.path}"
 
     def _websocket_handshake(self, sock: socket.socket) -> tuple[WebSocketCodec, bytes]:
-        codec, _ = layers(self.target)
+        codec, _ = transport_layers(self.target)
         assert codec is not None
         codec.start()
         sock.sendall(codec.take())

@@ -458,7 +458,7 @@ def test_a_clock_only_goes_forward() -> None:
     clock.advance(1.5)
     assert clock() == before + 1.5
     for wrong in (-1, float("nan"), float("inf")):
-        with pytest.raises(ValueError, match="only goes forward"):
+        with pytest.raises(ValueError, match="forward"):
             clock.advance(wrong)
     assert repr(clock).startswith("<VirtualClock at 20")
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from jmsish.aio.exclusive import INSIDE
-from jmsish.aio.exclusive import Exclusive as AioExclusive
+from jmsish.aio.exclusive import LISTENER_CALL
+from jmsish.aio.exclusive import SessionGuard as AioSessionGuard
 from jmsish.errors import ConcurrencyError
-from jmsish.sync.exclusive import Exclusive
+from jmsish.sync.exclusive import SessionGuard
 
 
 class InterruptedLock:
@@ -33,7 +33,7 @@ class InterruptedLock:
         self._lock.release()
 
 
-def rejects_other_thread(guard: Exclusive) -> bool:
+def rejects_other_thread(guard: SessionGuard) -> bool:
     refused: list[bool] = []
 
     def enter() -> None:
@@ -50,7 +50,7 @@ def rejects_other_thread(guard: Exclusive) -> bool:
 
 
 def test_guard_is_reentrant_and_exclusive() -> None:
-    guard = Exclusive()
+    guard = SessionGuard()
     with guard, guard:
         assert guard.wait(0)
         assert rejects_other_thread(guard)
@@ -61,7 +61,7 @@ def test_guard_is_reentrant_and_exclusive() -> None:
 
 @pytest.mark.parametrize("action", ["with", "wait"])
 def test_interrupt_on_entry_releases_the_guard(action: str) -> None:
-    guard = Exclusive()
+    guard = SessionGuard()
     guard._lock = InterruptedLock()  # type: ignore[assignment]
     with pytest.raises(KeyboardInterrupt):
         if action == "wait":
@@ -76,7 +76,7 @@ def test_interrupt_on_entry_releases_the_guard(action: str) -> None:
 
 
 def test_rejection_does_not_release_the_guard() -> None:
-    guard = Exclusive()
+    guard = SessionGuard()
     with guard:
         assert rejects_other_thread(guard) and rejects_other_thread(guard)
         assert guard.wait(0)
@@ -116,12 +116,12 @@ class PausingLock:
 @pytest.mark.parametrize("pause_at", ["acquire", "release"])
 def test_listener_poll_does_not_reject_other_threads(pause_at: str) -> None:
     """The listener thread holds the guard briefly to check for messages. Other threads must wait, not fail."""
-    guard = Exclusive()
+    guard = SessionGuard()
     lock = PausingLock(pause_at)
     guard._lock = lock  # type: ignore[assignment]
 
     def poll() -> None:
-        assert guard.wait(30, looking=True)
+        assert guard.wait(30, polling=True)
         guard.leave()
 
     poller = threading.Thread(target=poll)
@@ -133,7 +133,7 @@ def test_listener_poll_does_not_reject_other_threads(pause_at: str) -> None:
     assert not refused
 
 
-async def child_task_admitted(call: object, *guards: AioExclusive) -> bool:
+async def child_task_admitted(call: object, *guards: AioSessionGuard) -> bool:
     """Return whether a task started within this listener call can enter all the guards."""
 
     async def enter() -> bool:
@@ -145,22 +145,22 @@ async def child_task_admitted(call: object, *guards: AioExclusive) -> bool:
                 return False
             return True
 
-    token = INSIDE.set(call)
+    token = LISTENER_CALL.set(call)
     try:
         return await asyncio.create_task(enter())
     finally:
-        INSIDE.reset(token)
+        LISTENER_CALL.reset(token)
 
 
 def test_only_tasks_of_the_listener_are_admitted() -> None:
     async def main() -> None:
-        guard, call = AioExclusive(), object()
+        guard, call = AioSessionGuard(), object()
         with guard:
             assert not await child_task_admitted(call, guard)
-            guard.lent = call
+            guard.listener_call = call
             assert await child_task_admitted(call, guard) and await child_task_admitted(call, guard, guard)
             assert not await child_task_admitted(None, guard) and not await child_task_admitted(object(), guard)
-            guard.lent = None
+            guard.listener_call = None
             assert not await child_task_admitted(call, guard)
         assert await child_task_admitted(None, guard)
 
@@ -169,7 +169,7 @@ def test_only_tasks_of_the_listener_are_admitted() -> None:
 
 def test_child_task_holds_guard_after_listener_returns() -> None:
     async def main() -> None:
-        guard, call = AioExclusive(), object()
+        guard, call = AioSessionGuard(), object()
         inside, leave = asyncio.Event(), asyncio.Event()
 
         async def stay() -> None:
@@ -179,15 +179,15 @@ def test_child_task_holds_guard_after_listener_returns() -> None:
                     await leave.wait()
 
         with guard:
-            guard.lent = call
-            token = INSIDE.set(call)
+            guard.listener_call = call
+            token = LISTENER_CALL.set(call)
             child = asyncio.create_task(stay(), name="child")
-            INSIDE.reset(token)
+            LISTENER_CALL.reset(token)
             await inside.wait()
             assert not await child_task_admitted(call, guard)
             with pytest.raises(ConcurrencyError, match="'child'"):
                 guard.__enter__()
-            guard.lent = None
+            guard.listener_call = None
         assert not await child_task_admitted(None, guard)
         waiting = asyncio.create_task(guard.wait())
         leave.set()

@@ -7,6 +7,7 @@ To cover another API, add an entry to one of the two tables:
 - A sender sends bodies to a queue and yields those that it was told had been sent.
 """
 
+import logging
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,6 +16,7 @@ from functools import partial
 import jmsish
 from tests.interop.loss.pipeline import Pipeline, PoisonError
 from tests.interop.support import TIMEOUT
+from tests.support.app import blocking_api
 
 RETRY_DELAY = 0.2
 
@@ -98,10 +100,36 @@ def listener(pipeline, *, raise_on_poison=False):
         yield False
 
 
+@contextmanager
+def managed_worker(pipeline, *, api, batch_size=1):
+    """Use `Worker`. Its log records, other than those about a poison message, count as reported errors."""
+
+    def report(record):
+        error = record.exc_info and record.exc_info[1]
+        if isinstance(error, jmsish.JMSError) and pipeline.source.name in record.getMessage():
+            pipeline.report(error)
+        return True
+
+    def handle(body: str, context):
+        context.send(pipeline.target, pipeline.handle(body))
+
+    pipeline.dead_letter = pipeline.server.create_queue()
+    with blocking_api(api) as app, ExitStack() as stack:
+        logger = logging.getLogger("jmsish.app")
+        logger.addFilter(report)
+        stack.callback(logger.removeFilter, report)
+        worker = app.Worker(pipeline.url)
+        worker.listener(pipeline.source, backoff=0.05, dead_letter=pipeline.dead_letter, batch_size=batch_size)(handle)
+        with worker:
+            yield pipeline.server.transactions
+
+
 WORKERS = {
     "loop": receive_loop,
     "loop-anonymous": partial(receive_loop, anonymous=True),
     "listener": listener,
+    "Worker": partial(managed_worker, api="sync"),
+    "aio-Worker-batches": partial(managed_worker, api="aio", batch_size=4),
 }
 
 
@@ -148,7 +176,25 @@ def send_batches(server, queue, bodies):
             yield from batch
 
 
+def send_with_template(server, queue, bodies, *, api):
+    with blocking_api(api) as app, app.JMSTemplate(server.url) as jms:
+        for body in bodies:
+            jms.send(queue, body)
+            yield body
+
+
+def send_template_batches(server, queue, bodies):
+    with jmsish.JMSTemplate(server.url) as jms:
+        for start in range(0, len(bodies), 4):
+            with jms.transaction() as transaction:
+                for body in bodies[start : start + 4]:
+                    transaction.send(queue, body)
+            yield from bodies[start : start + 4]
+
+
 SENDERS = {
+    "JMSTemplate": partial(send_with_template, api="sync"),
+    "aio-JMSTemplate": partial(send_with_template, api="aio"),
     "blocking": send_blocking,
     "blocking-anonymous": partial(send_blocking, anonymous=True),
     "callback": send_with_callback,

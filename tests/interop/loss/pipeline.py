@@ -43,6 +43,7 @@ class Pipeline:
         self.source = server.create_queue()
         self.target = server.create_queue(target)
         self._target_readable = target in ("plain", "full")
+        self.dead_letter = None  # set by a worker that has its own dead-letter queue
         self.inputs = []
         self.poison = set()
         self.handled = set()
@@ -88,11 +89,13 @@ class Pipeline:
         wait_until(lambda: self.handled >= set(self.inputs) - self.poison, self)
 
     def audit(self):
-        """Empty the queues and assert that no input is lost. Only a message whose handler raised may be missing."""
+        """Empty the queues and assert that no input is lost. Without `dead_letter`, poison messages may be."""
         audit = Audit()
         queues = [(self.source, audit.queued)]
         if self._target_readable:
             queues.append((self.target, audit.processed))
+        if self.dead_letter:
+            queues.append((self.dead_letter, audit.dead_lettered))
         if self.server.dead_letter_queue:
             queues.append((jmsish.Queue(self.server.dead_letter_queue), audit.dead_lettered))
         deadline = time.monotonic() + TIMEOUT
@@ -103,7 +106,7 @@ class Pipeline:
                 for consumer, bodies in consumers:
                     # The dead-letter queue also holds messages of other tests.
                     bodies += [body for body in drain(consumer) if body in self.inputs]
-                lost = set(self.inputs) - set(audit.found) - set(self.failures)
+                lost = set(self.inputs) - set(audit.found) - set(() if self.dead_letter else self.failures)
                 if not lost:
                     return audit
                 assert time.monotonic() < deadline, f"{len(lost)} messages lost; {self}"

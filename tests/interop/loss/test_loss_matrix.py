@@ -9,7 +9,14 @@ import pytest
 
 import jmsish
 from tests.interop.brokers import CAPACITY
-from tests.interop.loss.applications import SENDERS, WORKERS, listener, running_workers, send_batches
+from tests.interop.loss.applications import (
+    SENDERS,
+    WORKERS,
+    listener,
+    running_workers,
+    send_batches,
+    send_template_batches,
+)
 from tests.interop.loss.pipeline import Pipeline, interrupt
 from tests.interop.support import (
     JAVA_BROKERS,
@@ -63,8 +70,9 @@ def test_only_stored_sends_are_confirmed(server, target, sender):
 
 @transactional_brokers
 @refusing_targets
-def test_only_stored_batches_are_committed(server, target):
-    check_sender(server, target, send_batches)
+@pytest.mark.parametrize("sender", [send_batches, send_template_batches], ids=["session", "JMSTemplate"])
+def test_only_stored_batches_are_committed(server, target, sender):
+    check_sender(server, target, sender)
 
 
 @all_brokers

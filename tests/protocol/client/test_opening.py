@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish._api.session import make_core
+from jmsish._api.connect import create_core
 from jmsish.codec.performatives import Open
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.connection import Engine
@@ -22,7 +22,7 @@ OTHER_BROKER = {Symbol("network-host"): "b.example", Symbol("port"): 5671, Symbo
 
 def open_frame(url: str) -> Open:
     """Return the open frame that the client sends for a URL."""
-    core = make_core(parse_url(url), None)
+    core = create_core(parse_url(url), None)
     broker = Engine(server=True, container_id="b", sasl=SaslServer(["ANONYMOUS"], lambda *credentials: "anybody"))
     next(core.open())
     for _ in range(4):
@@ -100,8 +100,8 @@ def test_hostname_defaults_to_the_url_host(query: str, hostname: str | None) -> 
 
 def test_container_id_is_the_client_id_or_unique() -> None:
     target = parse_url("vm://b")
-    assert make_core(target, "ann").engine.container_id == "ann"
-    names = {make_core(target, None).engine.container_id for _ in range(2)}
+    assert create_core(target, "ann").engine.container_id == "ann"
+    names = {create_core(target, None).engine.container_id for _ in range(2)}
     assert len(names) == 2 and all(names)
 
 
@@ -114,7 +114,7 @@ def test_open_names_product_version_and_platform() -> None:
 @pytest.mark.parametrize("marker", [True, "true"])
 def test_establishment_failure_waits_for_the_close(marker: bool | str) -> None:
     """The close frame carries the reason. Artemis sends the flag as a string."""
-    core = make_core(parse_url("vm://b"), "ann")
+    core = create_core(parse_url("vm://b"), "ann")
     broker = Engine(server=True, container_id="b", properties={"amqp:connection-establishment-failed": marker})
     opened, _ = next(core.open())
     broker.receive(core.take_output())

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish._api.streams import EMPTY_BODY, LONGEST_PIECE, Parts, pieces_of, size_of_stream
+from jmsish._api.streams import EMPTY_BODY, MAX_CHUNK_BYTES, FrameSplitter, read_chunks, stream_size
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import section_at, skip
 from jmsish.message.fields import DATA
@@ -19,7 +19,7 @@ HEAD = b"\x00Sp\xc0\x02\x01A"
 
 
 def parts_of(chunks: list[bytes], size: int | None, frame_size: int) -> list[bytes]:
-    splitter = Parts(HEAD, size, frame_size)
+    splitter = FrameSplitter(HEAD, size, frame_size)
     return [part for chunk in chunks for part in splitter.add(chunk)] + [splitter.end()]
 
 
@@ -58,8 +58,8 @@ def test_size_mismatch_is_rejected(size: int, text: str) -> None:
 def test_source_size_is_remaining_bytes_or_unknown() -> None:
     file = io.BytesIO(b"0123456789")
     file.seek(4)
-    assert size_of_stream(file) == 6 and file.tell() == 4
-    assert size_of_stream(memoryview(b"abc")) == 3
+    assert stream_size(file) == 6 and file.tell() == 4
+    assert stream_size(memoryview(b"abc")) == 3
 
     class Pipe(io.RawIOBase):
         def seekable(self) -> bool:
@@ -67,14 +67,17 @@ def test_source_size_is_remaining_bytes_or_unknown() -> None:
 
     broken: Any = type("Broken", (), {"seekable": lambda self: True, "tell": lambda self: None})()
     sizeless: list[Any] = [io.BytesIO(), Pipe(), [b"a"], broken]
-    assert [size_of_stream(each) for each in sizeless] == [None] * 4
+    assert [stream_size(each) for each in sizeless] == [None] * 4
 
 
 def test_sources_are_split_into_chunks() -> None:
-    assert list(pieces_of(io.BytesIO(b"abcde"), 2)) == [b"ab", b"cd", b"e"]
-    assert [bytes(chunk) for chunk in pieces_of(b"abcde", 2)] == [b"ab", b"cd", b"e"]
-    assert list(pieces_of(iter([b"a", b"b"]), 1)) == [b"a", b"b"]
-    assert Parts(HEAD, None, 1 << 20).piece == LONGEST_PIECE and Parts(HEAD, None, 500).piece < 500
+    assert list(read_chunks(io.BytesIO(b"abcde"), 2)) == [b"ab", b"cd", b"e"]
+    assert [bytes(chunk) for chunk in read_chunks(b"abcde", 2)] == [b"ab", b"cd", b"e"]
+    assert list(read_chunks(iter([b"a", b"b"]), 1)) == [b"a", b"b"]
+    assert (
+        FrameSplitter(HEAD, None, 1 << 20).chunk_size == MAX_CHUNK_BYTES
+        and FrameSplitter(HEAD, None, 500).chunk_size < 500
+    )
 
 
 def test_non_blocking_read_is_not_treated_as_eof() -> None:
@@ -87,4 +90,4 @@ def test_non_blocking_read_is_not_treated_as_eof() -> None:
             return self.reads.pop(0)
 
     with pytest.raises(BlockingIOError, match="block"):
-        list(pieces_of(Pipe(), 10))
+        list(read_chunks(Pipe(), 10))

@@ -106,7 +106,7 @@ def test_a_source_that_never_gives_holds_nobody_up(url: str, cancel: bool) -> No
 
 
 class Pausing:
-    """An asynchronous file, or an iterable, that has nothing to give in the middle."""
+    """An asynchronous file, or an iterable, that has no data in the middle."""
 
     def __init__(self) -> None:
         self.gives = iter([b"one", None, b"two", b""])
@@ -124,7 +124,7 @@ def test_a_source_that_gives_nothing_in_the_middle_is_not_at_its_end(url: str, s
             session = await connection.create_session()
             queue = session.create_queue("q")
             producer, consumer = await session.create_producer(queue), await session.create_consumer(queue)
-            with pytest.raises((BlockingIOError, TypeError), match="nothing to give|NoneType"):
+            with pytest.raises((BlockingIOError, TypeError), match="no data|NoneType"):
                 await producer.send(stream=source())
             assert await consumer.receive_no_wait() is None
 

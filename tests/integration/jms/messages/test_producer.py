@@ -249,8 +249,8 @@ async def test_invalid_destination_or_message(api: Api) -> None:
     nowhere: Any = 7
     with pytest.raises(jmsish.InvalidDestinationError):
         await anonymous.send("m1", destination=nowhere)
-    name: Any = "orders"
-    with pytest.raises(TypeError, match="create_queue"):
+    name = "topics://orders"
+    with pytest.raises(ValueError, match="topic://orders"):
         await anonymous.send("m1", destination=name)
     with pytest.raises(jmsish.MessageFormatError):
         await anonymous.send(object(), destination=env.destination)

@@ -1,0 +1,114 @@
+"""Types, validation and conversion of the arguments that applications pass to the API."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import timedelta
+from types import EllipsisType
+from typing import Any, Protocol
+
+from jmsish.destination import Destination, Topic, parse_destination
+from jmsish.errors import InvalidDestinationError
+from jmsish.message import Message, body_to_message, json_message
+from jmsish.modes import AcknowledgeMode
+from jmsish.selector import Selector
+
+
+class ForeignMessage(Protocol):
+    """A message object from another JMS-style library."""
+
+    @property
+    def body(self) -> Any: ...
+
+    @property
+    def jms_correlation_id(self) -> Any: ...
+
+
+Body = (
+    ForeignMessage
+    | Message
+    | str
+    | bytes
+    | bytearray
+    | memoryview
+    | Mapping[str, Any]
+    | list[Any]
+    | tuple[Any, ...]
+    | EllipsisType
+    | None
+)
+"""A value that ``send`` accepts. ``...`` means omitted, because None is a message without a body."""
+
+Duration = float | timedelta
+"""Seconds, or a timedelta."""
+
+_MAX_SECONDS = 2**62 / 1000  # a deadline must fit AMQP's 64-bit millisecond timestamp
+
+
+def to_seconds(duration: Duration, name: str) -> float:
+    if isinstance(duration, timedelta):
+        duration = duration.total_seconds()
+    if isinstance(duration, bool) or not isinstance(duration, (int, float)):
+        raise TypeError(f"{name} must be a number of seconds or a timedelta, not {duration!r}")
+    if not 0 <= duration <= _MAX_SECONDS:
+        raise ValueError(f"{name} must be 0 or more seconds, and finite, not {duration!r}")
+    return float(duration)
+
+
+def to_positive_seconds(duration: Duration, name: str) -> float:
+    seconds = to_seconds(duration, name)
+    if not seconds:
+        raise ValueError(f"{name} must be more than 0 seconds")
+    return seconds
+
+
+def to_timeout(timeout: Duration | None) -> float | None:
+    return None if timeout is None else to_seconds(timeout, "timeout")
+
+
+def check_integer(value: int, name: str, minimum: int, maximum: int = 2**31 - 1) -> int:
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise TypeError(f"{name} must be an int, not {value!r}")
+    if not minimum <= value <= maximum:
+        raise ValueError(f"{name} must be {minimum} to {maximum}, not {value}")
+    return value
+
+
+def check_priority(priority: int) -> int:
+    return check_integer(priority, "priority", 0, 9)
+
+
+def check_selector(selector: str | None) -> str | None:
+    """Validate a selector. A blank one means no selector (JMS 3.1, 3.8.1)."""
+    return None if Selector.parse(selector) is None else selector
+
+
+def to_destination(destination: object) -> Destination:
+    if isinstance(destination, Destination):
+        return destination
+    if isinstance(destination, str):
+        return parse_destination(destination)
+    raise InvalidDestinationError(f"invalid destination {destination!r}: expected a Queue, a Topic or a name")
+
+
+def to_topic(topic: object) -> Destination:
+    """Convert the destination of a subscription, where a bare name can only mean a topic."""
+    return Topic(topic) if isinstance(topic, str) and "://" not in topic else to_destination(topic)
+
+
+def to_session_mode(transacted: object, acknowledge_mode: AcknowledgeMode) -> AcknowledgeMode:
+    if isinstance(transacted, AcknowledgeMode):  # Java's createSession(mode); it would count as true
+        raise TypeError(f"transacted must be True or False: pass acknowledge_mode=AcknowledgeMode.{transacted.name}")
+    mode = AcknowledgeMode(acknowledge_mode)
+    return AcknowledgeMode.TRANSACTED if transacted else mode
+
+
+def compose_message(body: object, json: object, validate_names: bool = True) -> Message:
+    """Return the message for a send that has either a body or ``json=``."""
+    if json is ...:
+        if body is ...:
+            raise TypeError("nothing to send: pass a message, a body or json=")
+        return body_to_message(body, validate_names)
+    if body is not ...:
+        raise TypeError("pass either a body or json=, not both")
+    return json_message(json)

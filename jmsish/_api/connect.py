@@ -1,0 +1,112 @@
+"""Builds the engine, client state and transport settings for a connection URL."""
+
+from __future__ import annotations
+
+import ssl
+import sys
+import uuid
+from collections.abc import Callable
+from time import time
+
+from jmsish._api.credentials import FetchToken, cbs_client, fetch_token, sasl_client, tls_context, token_factory
+from jmsish._version import VERSION
+from jmsish.client.connection import DESIRED_CAPABILITIES, ClientConnection
+from jmsish.client.failover import FailoverPolicy
+from jmsish.client.handshake import check_client_id
+from jmsish.client.telemetry import resolve_telemetry
+from jmsish.drivers.transports.proxy import proxy_from_environment
+from jmsish.drivers.transports.tcp import address_text
+from jmsish.drivers.transports.websocket import ClientWebSocket, WebSocketCodec
+from jmsish.engine.native.connection import Engine
+from jmsish.engine.native.session import INCOMING_WINDOW
+from jmsish.engine.native.transfers import SHARED_WINDOWS, STREAM_FRAME, STREAM_WINDOW
+from jmsish.engine.selection import load_backend
+from jmsish.engine.trace import engine_kind
+from jmsish.options import ConnectionTarget, Proxy
+
+
+def transport_layers(target: ConnectionTarget) -> tuple[WebSocketCodec | None, Proxy | None]:
+    """Return the WebSocket codec and the proxy to use, if any. Raise ImportError if the ``ws`` extra is missing."""
+    host, port, proxy = target.host or "", target.port or 0, target.options.proxy
+    if proxy is None and target.is_websocket:
+        proxy = proxy_from_environment(host, target.is_secure, port=port)
+    elif proxy is not None and not proxy.host:
+        proxy = None
+    if not target.is_websocket:
+        return None, proxy
+    is_default_port = port == (443 if target.is_secure else 80)
+    authority = address_text(host, port)
+    return ClientWebSocket(authority.rpartition(":")[0] if is_default_port else authority, target.path), proxy
+
+
+def check_brokers(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) -> None:
+    """Report invalid TLS settings and missing extras now, instead of on every reconnection attempt."""
+    for broker in target.targets:
+        tls_context(broker, ssl_context)
+        transport_layers(broker)
+        load_backend(broker.options.engine)
+
+
+def create_core(
+    target: ConnectionTarget,
+    client_id: str | None,
+    token: str | None = None,
+    ssl_context: ssl.SSLContext | None = None,
+    fetch: FetchToken = fetch_token,
+) -> ClientConnection:
+    """Create a client connection that has no transport yet. ``fetch`` renews tokens."""
+    if client_id is not None:
+        check_client_id(client_id)
+    broker = target.alternatives[0]
+    engine = create_engine(broker, token, ssl_context, client_id or "")
+    options = broker.options
+    clock: Callable[[], float] = options.clock or time
+    core = ClientConnection(engine, options, clock, broker.peer)
+    core.telemetry = resolve_telemetry(options.tracing)
+    if core.telemetry is not None:
+        core.telemetry.on_created(core)
+    core.cbs = cbs_client(core, broker, token, fetch)
+    core.user_id = broker.username if options.populate_user_id else None
+    core.client_id, core.client_id_preset = client_id, client_id is not None
+    if target.failover is not None:
+        core.failover = FailoverPolicy(target)
+    return core
+
+
+def create_engine(
+    target: ConnectionTarget, token: str | None, ssl_context: ssl.SSLContext | None, container_id: str
+) -> Engine:
+    """Create the engine for one broker. An empty container ID is replaced by a random one."""
+    options = target.options
+    in_process = target.scheme == "vm"
+    streams = options.stream_threshold is not None
+    return engine_kind()(
+        server=False,
+        backend=load_backend(options.engine),
+        container_id=container_id or f"jmsish:{uuid.uuid4()}",
+        hostname=(options.vhost or None) if options.vhost is not None else target.host,
+        max_frame_size=min(options.max_frame_size, STREAM_FRAME) if streams else options.max_frame_size,
+        incoming_window=STREAM_WINDOW if streams else INCOMING_WINDOW,
+        idle_timeout=None if in_process else options.idle_timeout or None,
+        desired_capabilities=DESIRED_CAPABILITIES,
+        properties={
+            "product": "jmsish",
+            "version": VERSION,
+            "platform": f"Python {sys.version.split()[0]}",
+            SHARED_WINDOWS: True,
+        },
+        sasl=sasl_client(target, token, ssl_context),
+    )
+
+
+def engine_factory(
+    core: ClientConnection, broker: ConnectionTarget, token: str | None, ssl_context: ssl.SSLContext | None
+) -> Callable[[str], Engine]:
+    """Return the function that the driver calls to create the engine once ``broker`` is connected."""
+
+    def create(container_id: str) -> Engine:
+        if core.cbs is not None and broker.options.cbs:
+            core.cbs.create_token = token_factory(broker, token)
+        return create_engine(broker, token, ssl_context, container_id)
+
+    return create

@@ -1,0 +1,55 @@
+"""Listener types, their validation, and the retry delay after a listener fails."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+from jmsish.client.send_tracker import Completion
+from jmsish.client.session import ClientSession
+from jmsish.errors import IllegalStateError, JMSError
+from jmsish.events import ConnectionEvent
+from jmsish.message import (
+    Message,
+)
+
+ExceptionListener = Callable[[JMSError], Any]
+EventListener = Callable[[ConnectionEvent], Any]
+CompletionListener = Callable[[Message, "JMSError | None"], Any]
+
+NO_AUTOMATIC_ROLLBACK = (
+    "a listener on %s raised inside a transaction, which is not rolled back automatically: the next commit will "
+    "acknowledge the failed message. Catch the exception in the listener and call session.rollback()"
+)
+
+IMMEDIATE_RETRIES = 3
+_FIRST_DELAY = 0.010
+_MAX_DELAY = 5.0
+
+
+def retry_delay(failures: int) -> float:
+    """Return the seconds to wait after consecutive failures of one message, so that it cannot cause a busy loop."""
+    if failures <= IMMEDIATE_RETRIES:
+        return 0.0
+    return min(_FIRST_DELAY * 2.0 ** min(failures - IMMEDIATE_RETRIES - 1, 64), _MAX_DELAY)
+
+
+def check_not_in_completion(callback: Any, action: str, session: ClientSession | None = None) -> None:
+    """Reject a call from a completion callback that it would wait for. ``session`` None means any (JMS 3.1, 7.3.4)."""
+    completion = getattr(callback, "__self__", None)
+    if isinstance(completion, Completion) and session in (None, completion.session):
+        raise IllegalStateError(f"cannot {action} inside a completion callback: do it after the callback returns")
+
+
+def check_listener(listener: Any) -> None:
+    if listener is not None and not callable(listener):
+        raise TypeError(f"a listener must be a callable or None, not {type(listener).__name__}")
+
+
+def check_sync_listener(listener: Any) -> None:
+    """Validate a listener for the threaded API, which would call an ``async def`` function without running its body."""
+    check_listener(listener)
+    for function in (listener, type(listener).__call__):
+        if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"the listener {listener!r} is async: use a plain function, or connect with jmsish.aio")

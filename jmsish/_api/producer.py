@@ -1,0 +1,298 @@
+"""Producer settings and message encoding, shared by both APIs."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping
+from concurrent.futures import Future
+from typing import Any
+
+from jmsish._api.arguments import (
+    Body,
+    Duration,
+    check_priority,
+    compose_message,
+    to_destination,
+    to_seconds,
+)
+from jmsish._api.base import StrictAttributes
+from jmsish._api.listeners import (
+    CompletionListener,
+)
+from jmsish._api.streams import EMPTY_BODY, stream_message
+from jmsish._freeze_context import ACTIVE as FROZEN
+from jmsish._freeze_context import check_send
+from jmsish.client.operations import StepFuture
+from jmsish.client.producer import ClientProducer
+from jmsish.client.send_tracker import Completion
+from jmsish.codec.message import MessageTemplate, encode_for_send
+from jmsish.destination import Destination
+from jmsish.errors import IllegalStateError
+from jmsish.message import (
+    Message,
+    body_to_message,
+    copy_send_headers,
+    is_message,
+)
+from jmsish.modes import DeliveryMode
+
+DEFAULT_PRIORITY = 4  # JMS 3.1, 3.4.10
+
+Overrides = tuple[DeliveryMode | None, int | None, Duration | None, Duration | None, Mapping[str, Any] | None]
+"""The delivery mode, priority, time to live, delivery delay and properties passed to one send."""
+
+_NO_OVERRIDES: Overrides = (None, None, None, None, None)
+
+
+class ProducerSettings(StrictAttributes):
+    """The defaults that a producer applies to each message."""
+
+    def __init__(self) -> None:
+        self._disable_message_id = False
+        self._disable_message_timestamp = False
+        self._delivery_mode = DeliveryMode.PERSISTENT
+        self._priority = DEFAULT_PRIORITY
+        self._time_to_live = 0.0
+        self._delivery_delay = 0.0
+
+    def _check_settable(self) -> None:
+        """Raise if the settings can no longer be changed."""
+
+    @property
+    def disable_message_id(self) -> bool:
+        """Whether messages are sent without a message ID. The default is False."""
+        return self._disable_message_id
+
+    @disable_message_id.setter
+    def disable_message_id(self, disabled: bool) -> None:
+        self._check_settable()
+        self._disable_message_id = bool(disabled)
+
+    @property
+    def disable_message_timestamp(self) -> bool:
+        """Whether messages are sent without a timestamp. The default is False."""
+        return self._disable_message_timestamp
+
+    @disable_message_timestamp.setter
+    def disable_message_timestamp(self, disabled: bool) -> None:
+        self._check_settable()
+        self._disable_message_timestamp = bool(disabled)
+
+    @property
+    def delivery_mode(self) -> DeliveryMode:
+        """The delivery mode of sent messages. The default is ``PERSISTENT``."""
+        return self._delivery_mode
+
+    @delivery_mode.setter
+    def delivery_mode(self, mode: DeliveryMode) -> None:
+        self._check_settable()
+        self._delivery_mode = DeliveryMode(mode)
+
+    @property
+    def priority(self) -> int:
+        """The priority of sent messages, from 0 (lowest) to 9. The default is 4."""
+        return self._priority
+
+    @priority.setter
+    def priority(self, priority: int) -> None:
+        self._check_settable()
+        self._priority = check_priority(priority)
+
+    @property
+    def time_to_live(self) -> float:
+        """Seconds until a sent message expires. The default, 0, means never."""
+        return self._time_to_live
+
+    @time_to_live.setter
+    def time_to_live(self, duration: Duration) -> None:
+        self._check_settable()
+        self._time_to_live = to_seconds(duration, "time_to_live")
+
+    @property
+    def delivery_delay(self) -> float:
+        """Seconds before a sent message may be delivered. The default is 0."""
+        return self._delivery_delay
+
+    @delivery_delay.setter
+    def delivery_delay(self, duration: Duration) -> None:
+        self._check_settable()
+        self._delivery_delay = to_seconds(duration, "delivery_delay")
+
+
+class BaseProducer(ProducerSettings):
+    """The non-blocking part of a producer."""
+
+    _core: ClientProducer
+
+    def __init__(self, core: ClientProducer) -> None:
+        super().__init__()
+        self._core = core
+        self._id_prefix = f"ID:{uuid.uuid4()}:"
+        self._template_key: tuple[Any, ...] = ()
+        self._template: MessageTemplate | None = None
+
+    def _check_settable(self) -> None:
+        self._core.check()
+
+    @property
+    def destination(self) -> Destination | None:
+        """The destination, or None for an anonymous producer, which takes one with each send."""
+        return self._core.destination
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the producer was closed, by the application, the broker or a failure."""
+        core, session = self._core, self._core.session
+        return core.closed or core.failure is not None or session.closed or session.failure is not None
+
+    @property
+    def max_message_size(self) -> int | None:
+        """The broker's size limit in bytes, including headers and properties, or None if it announced none."""
+        return self._core.max_message_size or None
+
+    def _choose_destination(self, destination: Destination | str | None) -> Destination:
+        fixed = self._core.destination
+        if destination is None:
+            if fixed is None:
+                raise IllegalStateError("an anonymous producer needs a destination: pass destination= to send()")
+            return fixed
+        if fixed is not None:
+            raise IllegalStateError(f"this producer sends only to {fixed}: use create_producer() without a destination")
+        return self._core.session.connection.temporary.current(to_destination(destination))
+
+    def _compose(
+        self, body: Body, json: object, stream: object, correlation_id: str | None, reply_to: Destination | str | None
+    ) -> Message:
+        """Create the message for a send with ``json``, ``correlation_id`` or ``reply_to``."""
+        if stream is not None:
+            if json is not ...:
+                raise TypeError("pass either stream= or json=, not both")
+            body = stream_message(body)
+        message = compose_message(body, json, self._core.session.connection.options.validate_property_names)
+        if correlation_id is not None:
+            message.jms_correlation_id = correlation_id
+        if reply_to is not None:
+            message.jms_reply_to = to_destination(reply_to)
+        return message
+
+    def _encode(
+        self, body: Any, destination: Destination, overrides: Overrides, needs_message: bool
+    ) -> tuple[Message | None, bytes, DeliveryMode]:
+        """Encode a send. A message object is created only if encoding needs one or ``needs_message`` is set."""
+        is_bare_body = body.__class__ is str or not is_message(body)
+        if body is ...:
+            raise TypeError("nothing to send: pass a message, a body, json= or stream=")
+        if needs_message or overrides != _NO_OVERRIDES or self._delivery_delay or not is_bare_body:
+            encoded: tuple[Message | None, bytes, DeliveryMode] = self._encode_message(body, destination, *overrides)
+        else:
+            encoded = None, self._encode_body(body, destination), self._delivery_mode
+        if FROZEN:
+            check_send(self._core.session.connection, destination, encoded[1])
+        return encoded
+
+    def _encode_head(
+        self, body: Any, destination: Destination, overrides: Overrides
+    ) -> tuple[Message, bytes, DeliveryMode]:
+        """Return the message for a streamed send, its encoding up to the body, and its delivery mode."""
+        message, payload, mode = self._encode_message(stream_message(body), destination, *overrides)
+        assert payload.endswith(EMPTY_BODY)
+        if FROZEN:
+            check_send(self._core.session.connection, destination, payload)
+        return message, payload[: -len(EMPTY_BODY)], mode
+
+    def _outcome_receiver(
+        self, message: Message | None, mode: DeliveryMode, on_completion: CompletionListener | None
+    ) -> Future[Any] | Completion | None:
+        """Return the callback or future that receives the send's outcome, or None if the send does not wait."""
+        if on_completion is not None and message is not None:
+            if not callable(on_completion):
+                raise TypeError(f"on_completion must be a callable or None, not {type(on_completion).__name__}")
+            return Completion(on_completion, message, self._core.session)
+        if mode in self._core.blocking_modes:
+            return StepFuture()
+        return None
+
+    def _encode_body(self, body: Any, destination: Destination) -> bytes:
+        """Encode a bare body with a cached template. This is the fast path."""
+        key = (
+            destination, self._delivery_mode, self._priority, self._time_to_live, self._disable_message_id,
+            self._disable_message_timestamp,
+        )  # fmt: skip
+        template = self._template
+        connection = self._core.session.connection
+        if template is None or key != self._template_key:
+            self._template_key = key
+            template = self._template = MessageTemplate(
+                destination,
+                prefixes=connection.prefixes,
+                delivery_mode=int(self._delivery_mode),
+                priority=self._priority,
+                ttl=int(self._time_to_live * 1000),
+                id_prefix=None if self._disable_message_id else self._id_prefix,
+                stamped=not self._disable_message_timestamp,
+                jmsx_user_id=connection.user_id,
+            )
+        core = self._core
+        number = core.sequence_number = core.sequence_number + 1
+        if body.__class__ is str:
+            return template.encode_text(body, number, int(connection.clock() * 1000))
+        return template.encode(body, number, connection.wall_milliseconds())
+
+    def _update_reply_to(self, message: Message) -> None:
+        """Update the reply-to if it is a temporary destination that was renamed by a reconnect."""
+        temporary = self._core.session.connection.temporary
+        if temporary.aliases and message.jms_reply_to is not None:
+            message.jms_reply_to = temporary.current(message.jms_reply_to)
+
+    def _encode_message(
+        self,
+        body: Any,
+        destination: Destination,
+        delivery_mode: DeliveryMode | None,
+        priority: int | None,
+        time_to_live: Duration | None,
+        delivery_delay: Duration | None,
+        properties: Mapping[str, Any] | None,
+    ) -> tuple[Message, bytes, DeliveryMode]:
+        """Set the headers that JMS assigns on send, and return the message, its encoding and its delivery mode."""
+        validate_names = self._core.session.connection.options.validate_property_names
+        message = body if isinstance(body, Message) else body_to_message(body, validate_names)
+        if properties:
+            message.validate_property_names &= validate_names
+            set_properties(message, properties)
+        mode = self._delivery_mode if delivery_mode is None else DeliveryMode(delivery_mode)
+        ttl = self._time_to_live if time_to_live is None else to_seconds(time_to_live, "time_to_live")
+        delay = self._delivery_delay if delivery_delay is None else to_seconds(delivery_delay, "delivery_delay")
+        if delay:
+            self._core.check_delay(destination)
+        connection = self._core.session.connection
+        self._update_reply_to(message)
+        now = connection.wall_milliseconds()
+        number = self._core.sequence_number = self._core.sequence_number + 1
+        payload = encode_for_send(
+            message,
+            message_id=None if self._disable_message_id else f"{self._id_prefix}{number}",
+            timestamp=0 if self._disable_message_timestamp else now,
+            now=now,
+            destination=destination,
+            delivery_mode=int(mode),
+            priority=self._priority if priority is None else check_priority(priority),
+            ttl=int(ttl * 1000),
+            delivery_time=now + int(delay * 1000) if delay else 0,
+            prefixes=connection.prefixes,
+            jmsx_user_id=connection.user_id,
+            delay_annotation=connection.profile.delay_annotation,
+        )
+        if message is not body and is_message(body):
+            copy_send_headers(body, message)
+        return message, payload, mode
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} to {self._core.destination or 'any destination'}>"
+
+
+def set_properties(message: Message, properties: Mapping[str, Any]) -> None:
+    if not isinstance(properties, Mapping):
+        raise TypeError(f"properties must be a mapping of names to values, not {type(properties).__name__}")
+    for name, value in properties.items():
+        message.properties[name] = value

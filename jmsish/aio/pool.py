@@ -1,0 +1,163 @@
+"""A shared connection, cached producers and pooled sessions, for the worker and template."""
+
+from __future__ import annotations
+
+import copy
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from jmsish.aio.concurrency import Semaphore
+from jmsish.aio.connection import Connection, connect
+from jmsish.aio.producer import MessageProducer
+from jmsish.aio.session import Session
+from jmsish.app.settings import ConnectionSettings
+from jmsish.destination import Destination
+from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
+from jmsish.events import ConnectionEvent, ConnectionInterrupted, ConnectionRestored
+
+_log = logging.getLogger("jmsish.app")
+
+MAX_CACHED_PRODUCERS = 32
+
+
+class SharedConnection:
+    """Connects on first use, and again after the connection has failed."""
+
+    def __init__(self, settings: ConnectionSettings) -> None:
+        self.settings = settings
+        self.on_lost: Callable[[Connection, JMSError], None] | None = None
+        self._connection: Connection | None = None
+        self._connecting = Semaphore(1)
+        self._connect_error: JMSError | None = None
+        self._interrupted = False
+        self._closed = False
+
+    @property
+    def is_connected(self) -> bool:
+        return self._connection is not None and not self._connection.is_closed and not self._interrupted
+
+    async def get(self) -> Connection:
+        """Return an open connection. Concurrent callers share one connection attempt and its result."""
+        earlier_error, timeout = self._connect_error, self.settings.timeout
+        if not await self._connecting.acquire(timeout):
+            raise OperationTimeoutError(f"could not connect to {self.settings.target.url} within {timeout:g} s")
+        try:
+            if self._connection is not None and not self._connection.is_closed:
+                return self._connection
+            if self._connect_error is not None and self._connect_error is not earlier_error:
+                raise copy.copy(self._connect_error)
+            return await self._connect()
+        finally:
+            self._connecting.release()
+
+    async def _connect(self) -> Connection:
+        await self._disconnect()
+        self._check_open()
+        try:
+            connection = await connect(self.settings.url, **self.settings.keywords)
+        except JMSError as error:
+            self._connect_error = error
+            raise
+        connection.exception_listener = lambda error: self._on_error(connection, error)
+        connection.event_listener = lambda event: self._on_event(connection, event)
+        self._connection, self._interrupted = connection, False
+        if self._closed:  # close() ran during the attempt
+            await self._disconnect()
+        self._check_open()
+        return connection
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise IllegalStateError("the connection is closed")
+
+    def _on_error(self, connection: Connection, error: JMSError) -> None:
+        # Cached producers are routinely detached, for example when a reply queue is deleted.
+        _log.log(logging.INFO if error.scope == "link" else logging.WARNING, "%s", error)
+        if connection.is_closed and self.on_lost is not None:
+            self.on_lost(connection, error)
+
+    def _on_event(self, connection: Connection, event: ConnectionEvent) -> None:
+        if isinstance(event, ConnectionRestored):
+            self._interrupted = False
+        elif isinstance(event, ConnectionInterrupted) and connection is self._connection:
+            self._interrupted = True
+            if self.on_lost is not None:
+                self.on_lost(connection, event.cause)
+
+    async def _disconnect(self) -> None:
+        if self._connection is not None:
+            with suppress(JMSError):
+                await self._connection.close()
+
+    async def close(self) -> None:
+        self._closed = True
+        await self._disconnect()
+
+
+class CachingSession:
+    """A session with a producer for each recently used destination.
+
+    Unlike an anonymous producer, these reveal a missing or forbidden destination before anything is sent.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self._producers: dict[Destination, MessageProducer] = {}
+
+    async def producer(self, destination: Destination) -> MessageProducer:
+        producer = self._producers.get(destination)
+        if producer is not None and not producer.is_closed:
+            return producer
+        if producer is not None:
+            await self._evict(destination)
+        if not self.session.transacted:
+            await self.trim()
+        producer = self._producers[destination] = await self.session.create_producer(destination)
+        return producer
+
+    async def trim(self) -> None:
+        """Close the oldest producers. For a transacted session, call this between transactions."""
+        while len(self._producers) > MAX_CACHED_PRODUCERS:
+            await self._evict(next(iter(self._producers)))
+
+    async def _evict(self, destination: Destination) -> None:
+        with suppress(JMSError):
+            await self._producers.pop(destination).close()
+
+    async def close(self) -> None:
+        with suppress(JMSError):
+            await self.session.close()
+
+
+class SessionPool:
+    """Lends a bounded number of sessions, and replaces those that have closed or failed."""
+
+    def __init__(self, connection: SharedConnection, size: int, *, transacted: bool = False) -> None:
+        self._connection = connection
+        self._size = size
+        self._transacted = transacted
+        self._permits = Semaphore(size)
+        self._idle: list[CachingSession | None] = [None] * size  # None: not created yet
+
+    async def acquire(self) -> CachingSession:
+        timeout = self._connection.settings.timeout
+        if not await self._permits.acquire(timeout):
+            raise OperationTimeoutError(
+                f"no session became free within {timeout:g} s (max_sessions={self._size}); nothing was sent"
+            )
+        pooled = self._idle.pop()
+        if pooled is not None and not pooled.session.is_closed:
+            return pooled
+        try:
+            if pooled is not None:
+                await pooled.close()
+            connection = await self._connection.get()
+            return CachingSession(await connection.create_session(self._transacted))
+        except BaseException:
+            self.release(None)
+            raise
+
+    def release(self, pooled: CachingSession | None) -> None:
+        self._idle.append(pooled)
+        self._permits.release()

@@ -1,0 +1,128 @@
+"""The context that a worker passes to a handler, and the sends that it collects."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Awaitable, Generator, Mapping
+from typing import Any, NamedTuple, TypedDict
+
+from typing_extensions import Unpack
+
+from jmsish._api.arguments import Body, Duration, compose_message, to_destination
+from jmsish.destination import Destination
+from jmsish.errors import IllegalStateError
+from jmsish.message import Message, body_to_message
+from jmsish.modes import DeliveryMode
+
+
+class DeliveryOptions(TypedDict, total=False):
+    """Per-message settings. See ``MessageProducer.send`` for their meaning."""
+
+    properties: Mapping[str, Any] | None
+    delivery_mode: DeliveryMode | None
+    priority: int | None
+    time_to_live: Duration | None
+    delivery_delay: Duration | None
+
+
+class SendOptions(DeliveryOptions, total=False):
+    """Per-message settings, including the request-reply headers."""
+
+    correlation_id: str | None
+    reply_to: Destination | str | None
+
+
+def check_send_options(options: Mapping[str, object], known: frozenset[str] = SendOptions.__optional_keys__) -> None:
+    for name in options:
+        if name not in known:
+            raise TypeError(f"unknown send option {name!r}: expected one of {', '.join(sorted(known))}")
+
+
+def snapshot_message(body: Body, json: object) -> Message:
+    """Return a message that shares no mutable state with the caller's value."""
+    return compose_message(copy.copy(body) if isinstance(body, Message) else body, json)
+
+
+class OutgoingMessage(NamedTuple):
+    """A send that waits for the handler to return."""
+
+    destination: Destination
+    content: Message | str
+    """Text stays a string, because producers encode a string faster than a message."""
+    options: SendOptions
+
+    @property
+    def message(self) -> Message:
+        """The content as a message. ``options`` have not been applied to it."""
+        return body_to_message(self.content)
+
+
+class _Completed:
+    """An awaitable that is already done, so that a forgotten ``await`` cannot lose a send."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
+
+
+COMPLETED = _Completed()
+
+
+class ListenerContext:
+    """One attempt to handle a message. To test a handler, pass it a ``ListenerContext()`` and inspect ``sent``.
+
+    Args:
+        message: The message being handled. The default is an empty message.
+        attempt: The number of this attempt.
+
+    Attributes:
+        attempt: The number of this attempt, starting at 1. Earlier deliveries of the message count as attempts.
+        sent: The sends so far, in order.
+    """
+
+    __slots__ = ("_closed", "_copy", "_message", "attempt", "sent")
+
+    def __init__(self, message: Message | None = None, attempt: int = 1) -> None:
+        self._message = Message() if message is None else message
+        self._copy: Message | None = None
+        self._closed = False
+        self.attempt = attempt
+        self.sent: list[OutgoingMessage] = []
+
+    @property
+    def message(self) -> Message:
+        """The message being handled. Changes to it do not affect later attempts or the dead letter."""
+        if self._copy is None:
+            self._copy = copy.copy(self._message)
+        return self._copy
+
+    def send(
+        self, destination: Destination | str, body: Body = ..., *, json: object = ..., **options: Unpack[SendOptions]
+    ) -> Awaitable[None]:
+        """Send a message when the handler returns. If the handler raises, nothing is sent.
+
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            body: A message or a body, as for ``MessageProducer.send``.
+            json: A value to send as JSON, instead of ``body``.
+            **options: Headers and properties; see :class:`~jmsish.app.SendOptions`.
+
+        Returns:
+            An awaitable, for symmetry with other asyncio calls. Awaiting it is optional.
+
+        Raises:
+            MessageFormatError: The body cannot be encoded.
+            IllegalStateError: The handler has already returned.
+        """
+        if self._closed:
+            raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
+        if options:
+            check_send_options(options)
+            if properties := options.get("properties"):
+                options["properties"] = dict(properties)
+        content = body if isinstance(body, str) and json is ... else snapshot_message(body, json)
+        self.sent.append(OutgoingMessage(to_destination(destination), content, options))
+        return COMPLETED
+
+    def close(self) -> None:
+        """Reject further sends. The worker calls this when the handler returns or raises."""
+        self._closed = True

@@ -1,0 +1,72 @@
+"""The settings of a worker's listener, and its retry policy."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass
+
+from jmsish._api.arguments import check_integer
+from jmsish.destination import Destination
+from jmsish.message import Message
+
+_MAX_REMEMBERED_ROLLBACKS = 1000
+
+
+class RetryPolicy:
+    """Computes retry delays, and carries a message's attempt count across a rollback."""
+
+    def __init__(self, max_attempts: int, max_deliveries: int, backoff: float, max_backoff: float) -> None:
+        self.max_attempts = check_integer(max_attempts, "max_attempts", 1)
+        self.max_deliveries = check_integer(max_deliveries, "max_deliveries", 1)
+        self._backoff = backoff
+        self._max_backoff = max(backoff, max_backoff)
+        self._rollbacks: OrderedDict[str, tuple[int, Exception]] = OrderedDict()
+
+    def delay(self, failures: int) -> float:
+        """Return the seconds to wait after a number of failed attempts."""
+        return min(self._backoff * 2.0 ** min(failures - 1, 64), self._max_backoff)
+
+    def record_rollback(self, message: Message, attempts: int, error: Exception) -> None:
+        if message.jms_message_id is not None:
+            self._rollbacks[message.jms_message_id] = (attempts, error.with_traceback(None))
+            if len(self._rollbacks) > _MAX_REMEMBERED_ROLLBACKS:  # other processes have received these messages
+                self._rollbacks.popitem(last=False)
+
+    def history(self, message: Message) -> tuple[int, Exception | None]:
+        """Return the number of earlier attempts for a new delivery, and the last error if this process saw it."""
+        attempts = message.delivery_count - 1
+        if self._rollbacks and (rollback := self._rollbacks.pop(message.jms_message_id or "", None)):
+            return max(attempts, rollback[0]), rollback[1]
+        return attempts, None
+
+
+@dataclass(frozen=True)
+class ListenerSettings:
+    """The validated arguments of ``Worker.listener``."""
+
+    destination: Destination
+    dead_letter: Destination
+    retry: RetryPolicy
+    concurrency: int
+    batch_size: int
+    prefetch: int
+    selector: str | None
+    subscription: str | None
+    durable: bool
+    shared: bool
+
+    def __post_init__(self) -> None:
+        check_integer(self.concurrency, "concurrency", 1, 1000)
+        check_integer(self.batch_size, "batch_size", 1, 0xFFFF)
+        check_integer(self.prefetch, "prefetch", 0, 0xFFFF)
+        if self.dead_letter == self.destination:
+            raise ValueError(f"dead_letter must differ from the listener's destination, {self.destination}")
+        if bool(self.subscription) != bool(self.durable or self.shared):
+            raise ValueError("subscription=NAME must be used together with durable=True, shared=True or both")
+        if self.subscription and not self.destination.is_topic:
+            raise ValueError(f"a subscription requires a topic, not {self.destination}: use 'topic://NAME'")
+        if self.destination.is_topic and self.concurrency > 1 and not self.shared:
+            raise ValueError(
+                f"concurrency={self.concurrency} on {self.destination} requires a shared subscription: "
+                "pass subscription=NAME and shared=True"
+            )

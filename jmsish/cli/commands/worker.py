@@ -1,0 +1,63 @@
+"""`jmsish worker`: import a Worker and run it."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import logging
+import os
+import sys
+from typing import Any
+
+import jmsish
+from jmsish.cli.errors import UsageError
+from jmsish.cli.logs import log_to_stderr
+from jmsish.cli.parsing import add_command
+
+EPILOG = """\
+examples:
+  jmsish worker billing                 run the object named "worker" in billing.py
+  jmsish worker shop.tasks:invoices
+
+Modules are also searched for in the current directory. On SIGTERM or Ctrl-C, the running handlers finish and the
+command exits with status 0. A second signal ends it immediately, and the broker redelivers uncommitted messages.
+"""
+
+
+def add_parser(commands: Any) -> None:
+    parser = add_command(
+        commands,
+        "worker",
+        run,
+        help="run a worker's message handlers",
+        description="Import a jmsish.Worker or jmsish.aio.Worker, and run it until it is stopped.",
+        epilog=EPILOG,
+    )
+    parser.add_argument("worker", metavar="MODULE[:NAME]", help="the module and variable (default name: worker)")
+
+
+def run(arguments: argparse.Namespace) -> int:
+    worker = load_worker(arguments.worker)
+    with log_to_stderr(None if logging.getLogger("jmsish").hasHandlers() else "info"):
+        if isinstance(worker, jmsish.Worker):
+            worker.run()
+        else:
+            import asyncio  # slow to import, and most commands do not need it
+
+            asyncio.run(worker.run())
+    return 0
+
+
+def load_worker(reference: str) -> jmsish.Worker | jmsish.aio.Worker:
+    module_name, _, name = reference.partition(":")
+    name = name or "worker"
+    if module_name.endswith(".py") or not all(part.isidentifier() for part in module_name.split(".")):
+        raise UsageError(f"invalid module name {module_name!r}: expected a form such as shop.tasks:worker")
+    sys.path.insert(0, os.getcwd())
+    module = importlib.import_module(module_name)
+    if not hasattr(module, name):
+        raise UsageError(f"module {module_name!r} has no variable {name!r}: name the worker with MODULE:NAME")
+    worker = getattr(module, name)
+    if not isinstance(worker, (jmsish.Worker, jmsish.aio.Worker)):
+        raise UsageError(f"{module_name}:{name} has type {type(worker).__name__}: expected a jmsish.Worker")
+    return worker

@@ -1,0 +1,99 @@
+# Generated from jmsish/aio/replies.py by tools/generate_sync.py. Do not edit.
+"""Matches the replies on a template's temporary queue to the requests that wait for them."""
+
+from __future__ import annotations
+
+import logging
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from jmsish.destination import Destination
+from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
+from jmsish.message import Message
+from jmsish.sync.concurrency import Event, Semaphore
+from jmsish.sync.connection import Connection
+from jmsish.sync.consumer import MessageConsumer
+from jmsish.sync.pool import SharedConnection
+from jmsish.sync.session import Session
+
+_log = logging.getLogger("jmsish.app")
+
+
+class PendingRequest:
+    """A request that waits for its reply."""
+
+    def __init__(self, message: Message, connection: Connection) -> None:
+        self.message = message
+        self.connection = connection
+        self._result: Message | JMSError | None = None
+        self._done = Event()
+
+    def complete(self, result: Message | JMSError) -> None:
+        if self._result is None:
+            self._result = result
+            self._done.set()
+
+    def wait(self, timeout: float) -> Message | None:
+        self._done.wait(timeout)
+        if isinstance(self._result, JMSError):
+            raise self._result
+        return self._result
+
+
+class ReplyQueue:
+    """One temporary queue for all requests. It is created on first use, and again after a failure."""
+
+    def __init__(self, connection: SharedConnection) -> None:
+        self._connection = connection
+        self._opening = Semaphore(1)
+        self._session: Session | None = None
+        self._consumer: MessageConsumer | None = None
+        self._pending: dict[str, PendingRequest] = {}
+        connection.on_lost = self.fail_pending
+
+    @contextmanager
+    def expect(self, message: Message) -> Iterator[PendingRequest]:
+        """Set the message's reply-to and correlation ID, and accept its reply until the block ends."""
+        connection = self._connection.get()
+        message.jms_reply_to = self._destination(connection)
+        message.jms_message_id = None
+        correlation_id = message.jms_correlation_id = uuid.uuid4().hex
+        request = self._pending[correlation_id] = PendingRequest(message, connection)
+        try:
+            yield request
+        finally:
+            del self._pending[correlation_id]
+
+    def _destination(self, connection: Connection) -> Destination:
+        timeout = self._connection.settings.timeout
+        if not self._opening.acquire(timeout):
+            raise OperationTimeoutError(f"could not create the reply queue within {timeout:g} s; nothing was sent")
+        try:
+            if self._consumer is None or self._consumer.is_closed:
+                if self._session is not None:
+                    with suppress(JMSError):
+                        self._session.close()
+                self._session = connection.create_session()
+                self._consumer = self._session.create_consumer(self._session.create_temporary_queue())
+                self._consumer.listener = self._on_reply
+            return self._consumer.destination
+        finally:
+            self._opening.release()
+
+    def _on_reply(self, reply: Message) -> None:
+        correlation_id = reply.jms_correlation_id or ""
+        request = self._pending.get(correlation_id)
+        if request is None:  # many JMS responders return the request's message ID instead
+            pending = self._pending.copy().values()
+            request = next((each for each in pending if each.message.jms_message_id == correlation_id), None)
+        if request is None:
+            _log.debug("discarded a late or unknown reply with correlation ID %r", correlation_id)
+        else:
+            request.complete(reply)
+
+    def fail_pending(self, connection: Connection | None, cause: JMSError) -> None:
+        """Fail the requests whose reply queue ended with ``connection``, or all requests if it is None."""
+        for request in self._pending.copy().values():
+            if connection in (None, request.connection):
+                request.complete(ConnectionLostError(f"cannot receive the reply: {cause}", outcome_unknown=True))

@@ -1,0 +1,209 @@
+# Generated from jmsish/aio/template.py by tools/generate_sync.py. Do not edit.
+"""JMSTemplate: a sender that a whole application can share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from time import monotonic
+
+from typing_extensions import Self, Unpack
+
+from jmsish._api.arguments import Body, Duration, check_integer, to_destination, to_positive_seconds
+from jmsish.app.context import DeliveryOptions, SendOptions, check_send_options, snapshot_message
+from jmsish.app.settings import ConnectionSettings, ConnectKeywords
+from jmsish.destination import Destination
+from jmsish.errors import IllegalStateError, OperationTimeoutError
+from jmsish.message import Message
+from jmsish.sync.concurrency import Scope, current_scope
+from jmsish.sync.pool import CachingSession, SessionPool, SharedConnection
+from jmsish.sync.replies import ReplyQueue
+
+
+class _Resources:
+    """The connection and sessions of a template in one process or event loop."""
+
+    def __init__(self, settings: ConnectionSettings, max_sessions: int) -> None:
+        self.connection = SharedConnection(settings)
+        # Separate pools, so that a plain send inside a transaction block cannot deadlock.
+        self.sessions = SessionPool(self.connection, max_sessions)
+        self.transacted_sessions = SessionPool(self.connection, max_sessions, transacted=True)
+        self.replies = ReplyQueue(self.connection)
+
+
+class JMSTemplate:
+    """Sends messages and requests from any number of threads or tasks. Create one per application.
+
+    The template connects on first use and reconnects after a failure. A forked process, or another event loop, gets
+    its own connection. A send is never repeated automatically. As a context manager, the template closes when the
+    block ends, and can be entered again.
+
+    Args:
+        url: The broker's URL, as for ``connect``.
+        max_sessions: The maximum number of concurrent sends and, separately, of concurrent transactions.
+        timeout: Seconds allowed for each step: getting a free session, connecting, sending, committing and closing.
+            A specific option, such as ``send_timeout``, takes precedence.
+        **options: Credentials and connection options, as for ``connect``. ``force_sync_send`` is on by default.
+
+    Raises:
+        ValueError: The URL or an option is invalid.
+    """
+
+    def __init__(
+        self, url: str, *, max_sessions: int = 16, timeout: Duration = 10.0, **options: Unpack[ConnectKeywords]
+    ) -> None:
+        options.setdefault("force_sync_send", True)
+        self._settings = ConnectionSettings(url, to_positive_seconds(timeout, "timeout"), options)
+        self._max_sessions = check_integer(max_sessions, "max_sessions", 1, 0xFFFF)
+        self._by_scope: dict[Scope, _Resources] = {}
+        self._closed = False
+
+    def send(
+        self, destination: Destination | str, body: Body = ..., *, json: object = ..., **options: Unpack[SendOptions]
+    ) -> None:
+        """Send a message and wait until the broker has accepted it.
+
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            body: A message or a body, as for ``MessageProducer.send``.
+            json: A JSON value, dataclass or pydantic model to send instead of ``body``.
+            **options: Headers and properties; see :class:`~jmsish.app.SendOptions`.
+
+        Raises:
+            ConnectionLostError: The broker is unreachable. If ``outcome_unknown`` is set, it may have the message.
+            OperationTimeoutError: A step timed out. If ``outcome_unknown`` is set, the broker may have the message.
+            JMSError: The broker refused the destination or the message, or the template is closed.
+        """
+        check_send_options(options)
+        target, pool = to_destination(destination), self._resources().sessions
+        pooled = pool.acquire()
+        try:
+            producer = pooled.producer(target)
+            producer.send(body, json=json, **options)
+        finally:
+            pool.release(pooled)
+
+    def request(
+        self,
+        destination: Destination | str,
+        body: Body = ...,
+        *,
+        json: object = ...,
+        timeout: Duration | None = None,
+        **options: Unpack[DeliveryOptions],
+    ) -> Message:
+        """Send a request and wait for the reply. A reply that arrives after the timeout is discarded.
+
+        The responder must reply to ``jms_reply_to``, using the request's correlation ID or message ID as the
+        correlation ID. A ``Worker`` does this with its handler's return value.
+
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            body: A message or a body, as for ``MessageProducer.send``.
+            json: A JSON value, dataclass or pydantic model to send instead of ``body``.
+            timeout: Seconds from this call until the reply is due. None uses the template's timeout, which also
+                limits connecting and sending.
+            **options: Headers and properties. Set ``time_to_live`` to let an unanswered request expire.
+
+        Returns:
+            The first reply.
+
+        Raises:
+            OperationTimeoutError: No reply arrived in time. The request may still be processed.
+            ConnectionLostError: The connection failed before the reply arrived.
+            JMSError: The request could not be sent; see ``send``.
+        """
+        check_send_options(options, DeliveryOptions.__optional_keys__)
+        seconds = self._settings.timeout if timeout is None else to_positive_seconds(timeout, "timeout")
+        deadline = monotonic() + seconds
+        message = snapshot_message(body, json)
+        with self._resources().replies.expect(message) as request:
+            self.send(destination, message, **options)
+            reply = request.wait(max(deadline - monotonic(), 0))
+        if reply is None:
+            raise OperationTimeoutError(
+                f"no reply from {destination} within {seconds:g} s; the request may still be processed",
+                outcome_unknown=True,
+            )
+        return reply
+
+    @contextmanager
+    def transaction(self) -> Iterator[TemplateTransaction]:
+        """Return a context manager that commits its sends when the block ends, or rolls back if the block raises.
+
+        Only sends on the yielded object belong to the transaction.
+
+        Raises:
+            UnsupportedFeatureError: The broker has no transactions.
+            TransactionRolledBackError: The commit failed, and nothing was sent.
+            TransactionInDoubtError: The response to the commit was lost. Either all messages were sent, or none.
+        """
+        pool = self._resources().transacted_sessions
+        pooled = pool.acquire()
+        transaction = TemplateTransaction(pooled)
+        try:
+            pooled.trim()
+            with pooled.session.transaction():
+                try:
+                    yield transaction
+                finally:
+                    transaction._ended = True
+        except BaseException:
+            pooled.close()  # an interrupted commit or rollback must not leak into the next transaction
+            raise
+        finally:
+            pool.release(pooled)
+
+    def close(self) -> None:
+        """Close the connection, and fail the requests that are waiting. Closing again has no effect."""
+        self._closed = True
+        resources = self._by_scope.pop(current_scope(), None)
+        if resources is not None:
+            resources.connection.close()
+            resources.replies.fail_pending(None, IllegalStateError("the template was closed"))
+
+    def _resources(self) -> _Resources:
+        if self._closed:
+            raise IllegalStateError("the template is closed")
+        scope = current_scope()
+        resources = self._by_scope.get(scope)
+        if resources is None:
+            # No lock here: a forked child could inherit it in the locked state.
+            for other in self._by_scope.copy():
+                if other.has_ended():
+                    self._by_scope.pop(other, None)
+            resources = self._by_scope.setdefault(scope, _Resources(self._settings, self._max_sessions))
+        return resources
+
+    def __enter__(self) -> Self:
+        self._closed = False
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<JMSTemplate for {self._settings.target.url}>"
+
+
+class TemplateTransaction:
+    """The sends of one ``JMSTemplate.transaction`` block. Use it from one thread or task at a time."""
+
+    def __init__(self, pooled: CachingSession) -> None:
+        self._pooled = pooled
+        self._ended = False
+
+    def send(
+        self, destination: Destination | str, body: Body = ..., *, json: object = ..., **options: Unpack[SendOptions]
+    ) -> None:
+        """Add a message to the transaction. The arguments are those of ``JMSTemplate.send``.
+
+        Raises:
+            IllegalStateError: The block has ended.
+            JMSError: The message could not be sent.
+        """
+        if self._ended:
+            raise IllegalStateError("the transaction has ended: send inside its block")
+        check_send_options(options)
+        producer = self._pooled.producer(to_destination(destination))
+        producer.send(body, json=json, **options)

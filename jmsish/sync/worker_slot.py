@@ -1,0 +1,332 @@
+# Generated from jmsish/aio/worker_slot.py by tools/generate_sync.py. Do not edit.
+"""The receive, handle and commit loop that a worker runs for each unit of concurrency.
+
+A slot keeps a failed message and retries it itself. Returning it would use up the broker's delivery limit, at which
+RabbitMQ deletes a message. The handler's sends are buffered until it returns, so undoing an attempt needs no rollback
+at the broker, and works without transactions.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from jmsish.app.context import ListenerContext, OutgoingMessage
+from jmsish.app.dead_letters import create_dead_letter
+from jmsish.app.handlers import Handler, create_reply
+from jmsish.app.listeners import ListenerSettings
+from jmsish.errors import (
+    ConnectionLostError,
+    InvalidSelectorError,
+    JMSError,
+    JMSSecurityError,
+    MessageFormatError,
+    TransactionRolledBackError,
+    UnsupportedFeatureError,
+)
+from jmsish.message import Message
+from jmsish.modes import AcknowledgeMode, DeliveryMode
+from jmsish.sync.concurrency import Event, call_handler
+from jmsish.sync.consumer import MessageConsumer
+from jmsish.sync.pool import CachingSession, SessionPool, SharedConnection
+from jmsish.sync.session import Session
+
+_log = logging.getLogger("jmsish.app")
+
+_MIN_RECOVERY_DELAY = 0.1
+_MAX_RECOVERY_DELAY = 5.0
+
+# At startup, these errors mean that the configuration is wrong, so waiting would not help.
+_CONFIGURATION_ERRORS = (JMSSecurityError, InvalidSelectorError, UnsupportedFeatureError)
+
+
+class _Abandoned(Exception):
+    """The worker is stopping, or the consumer has failed, while a message waits for a retry."""
+
+
+class _RollbackRequired(Exception):
+    """A send failed inside the transaction, which must therefore not be committed."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+@dataclass(slots=True)
+class _Batch:
+    """The messages that have been received since the last commit."""
+
+    size: int = 0
+    dead_lettered: int = 0
+    attempts: int = 0  # for the latest message
+    temporary_replies: list[OutgoingMessage] = field(default_factory=list)
+
+
+class Slot:
+    """Handles one message at a time on its own session, and resubscribes after a failure."""
+
+    _session: CachingSession
+    _consumer: MessageConsumer
+
+    def __init__(
+        self, settings: ListenerSettings, handler: Handler, connection: SharedConnection, stopping: Event, index: int
+    ) -> None:
+        self.name = f"jmsish {handler.name} {index}"
+        self.started = Event()  # the first attempt to subscribe has ended
+        self.problem: str | None = "connecting"
+        self.transacted = False
+        self.processed = self.failures = self.dead_lettered = 0
+        self._settings = settings
+        self._handler = handler
+        self._connection = connection
+        self._stopping = stopping
+        self._index = index
+        # Non-transacted sends have their own session: RabbitMQ ends a session that uses a missing queue.
+        self._direct_session = SessionPool(connection, 1)
+        self._has_subscribed = False
+        self._is_idle = False
+        self._unbatched = 0  # messages to commit one by one, to find the one that made a batch fail
+
+    def run(self) -> None:
+        """Process messages until the worker stops."""
+        delay = _MIN_RECOVERY_DELAY
+        while not self._stopping.is_set():
+            try:
+                self._consume()
+                return
+            except _Abandoned:
+                continue
+            except JMSError as error:
+                if isinstance(error, _CONFIGURATION_ERRORS) and not self._has_subscribed:
+                    raise
+                if self._stopping.is_set():
+                    return
+                delay = _MIN_RECOVERY_DELAY if self.problem is None else min(2 * delay, _MAX_RECOVERY_DELAY)
+                problem = f"cannot consume from {self._settings.destination}: {error}"
+                if problem != self.problem:
+                    _log.warning("%s; retrying", problem)
+                self.problem = problem
+            self.started.set()
+            self._stopping.wait(delay)
+
+    def interrupt(self) -> None:
+        """Wake the slot if it is waiting for a message. A message that arrives meanwhile can still be committed."""
+        if self._is_idle:
+            with suppress(JMSError):
+                self._consumer.close()
+
+    def _consume(self) -> None:
+        self._session = CachingSession(self._create_session())
+        try:
+            self._consumer = self._subscribe(self._session.session)
+            self._consumer.include_unreadable = True
+            if self._index == 0:
+                self._log_subscription()
+            self._has_subscribed, self.problem = True, None
+            self.started.set()
+            while True:
+                self._is_idle = True  # set before the check, so that interrupt() cannot miss this receive
+                message = None if self._stopping.is_set() else self._consumer.receive()
+                self._is_idle = False
+                if message is None:
+                    return
+                self._process_batch(message)
+        finally:
+            self._is_idle = False
+            self._session.close()
+
+    def _create_session(self) -> Session:
+        connection = self._connection.get()
+        try:
+            session = connection.create_session(transacted=True)
+        except UnsupportedFeatureError:
+            if self.transacted:  # never weaken the guarantee of a running worker
+                raise
+            session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+        self.transacted = session.transacted
+        return session
+
+    def _subscribe(self, session: Session) -> MessageConsumer:
+        settings = self._settings
+        if not settings.subscription:
+            return session.create_consumer(settings.destination, settings.selector, prefetch=settings.prefetch)
+        create = session.create_shared_durable_consumer if settings.durable else session.create_shared_consumer
+        if not settings.shared:
+            create = session.create_durable_consumer
+        topic = session.create_topic(settings.destination.name)
+        return create(topic, settings.subscription, settings.selector, prefetch=settings.prefetch)
+
+    def _log_subscription(self) -> None:
+        _log.info("%s is listening on %s", self._handler.name, self._settings.destination)
+        if not self.transacted and not self._has_subscribed:
+            _log.warning(
+                "the broker has no transactions, so processing of %s is at-least-once: "
+                "a failure between a send and the acknowledgement duplicates the send",
+                self._settings.destination,
+            )
+
+    def _process_batch(self, message: Message) -> None:
+        """Process this message and any others that are ready, up to the batch size, and commit them."""
+        batch, limit = _Batch(), self._settings.batch_size
+        if self._unbatched:
+            self._unbatched, limit = self._unbatched - 1, 1
+        try:
+            while True:
+                batch.size += 1
+                self._process(message, batch)
+                if batch.size == limit or batch.attempts > 1 or batch.dead_lettered or self._stopping.is_set():
+                    break
+                following = self._consumer.receive_no_wait()
+                if following is None:
+                    break
+                message = following
+            if self.transacted:
+                self._session.session.commit()
+            else:
+                message.acknowledge()
+        except _RollbackRequired as failure:
+            self._record_rollback(message, batch, failure.error)
+            self._session.session.rollback()
+        except TransactionRolledBackError as error:
+            self._record_rollback(message, batch, error)
+        else:
+            self.problem = None
+            self.processed += batch.size - batch.dead_lettered
+            self.dead_lettered += batch.dead_lettered
+            for reply in batch.temporary_replies:
+                self._send_temporary_reply(reply)
+        self._session.trim()
+
+    def _record_rollback(self, message: Message, batch: _Batch, error: Exception) -> None:
+        self.failures += 1
+        _log.error("rolled back %d message(s) from %s", batch.size, self._settings.destination, exc_info=error)
+        if isinstance(error, ConnectionLostError) or isinstance(error.__cause__, ConnectionLostError):
+            return  # not caused by a message
+        if batch.size > 1:
+            self._unbatched = batch.size
+        else:
+            self._settings.retry.record_rollback(message, batch.attempts, error)
+
+    def _process(self, message: Message, batch: _Batch) -> None:
+        """Return once the message has been handled or dead-lettered, so that it can be committed."""
+        if not message.delivery_count:  # see MessageConsumer.include_unreadable
+            return self._reject(message, batch, MessageFormatError("malformed message; the body is its raw AMQP"))
+        retry = self._settings.retry
+        batch.attempts, error = retry.history(message)
+        if message.delivery_count > retry.max_deliveries:
+            error = error or JMSError(f"delivered {batch.attempts} times without a commit; it may crash the worker")
+            return self._reject(message, batch, error)
+        if error is None and batch.attempts > 1:  # a single redelivery is normal after a restart
+            self._pause(retry.delay(batch.attempts - 1))
+        unsent: deque[OutgoingMessage] = deque()
+        reply = None
+        while True:
+            if error is not None:
+                delay = retry.delay(batch.attempts)
+                if batch.attempts >= retry.max_attempts:
+                    if self._dead_letter(message, batch, error):
+                        return
+                    delay = max(delay, _MIN_RECOVERY_DELAY)
+                self._pause(delay)
+            batch.attempts += 1
+            try:
+                body = self._handler.decode(message)
+            except Exception as decode_error:
+                self._log_failure(message, batch, decode_error)
+                return self._reject(message, batch, decode_error)
+            try:
+                with self._consumer.processing(message):
+                    if not unsent:  # otherwise the handler has succeeded, and only its sends need a retry
+                        reply = self._call_handler(message, body, batch.attempts, unsent)
+                    self._send(unsent, self.transacted)
+            except _RollbackRequired:
+                raise
+            except Exception as failure:
+                error = failure
+                self._log_failure(message, batch, error)
+            else:
+                if reply is not None:
+                    batch.temporary_replies.append(reply)
+                return
+
+    def _call_handler(
+        self, message: Message, body: object, attempt: int, unsent: deque[OutgoingMessage]
+    ) -> OutgoingMessage | None:
+        """Call the handler and add its sends to ``unsent``. Return its reply if that must wait for the commit."""
+        context = ListenerContext(message, attempt)
+        try:
+            reply = create_reply(message, call_handler(self._handler, body, context))
+        finally:
+            context.close()
+        unsent += context.sent
+        if reply is None or reply.destination.is_temporary:
+            return reply
+        unsent.append(reply)
+        return None
+
+    def _log_failure(self, message: Message, batch: _Batch, error: Exception) -> None:
+        self.failures += 1
+        text = "%s failed on message %s from %s (attempt %d)"
+        source = self._settings.destination
+        _log.error(text, self._handler.name, message.jms_message_id, source, batch.attempts, exc_info=error)
+
+    def _pause(self, seconds: float) -> None:
+        if self._consumer.is_closed or self._stopping.wait(seconds) or self._consumer.is_closed:
+            raise _Abandoned
+
+    def _reject(self, message: Message, batch: _Batch, error: Exception) -> None:
+        """Dead-letter a message that the handler cannot be given, however long that takes."""
+        delay = _MIN_RECOVERY_DELAY
+        while not self._dead_letter(message, batch, error):
+            self._pause(delay)
+            delay = min(2 * delay, _MAX_RECOVERY_DELAY)
+
+    def _dead_letter(self, message: Message, batch: _Batch, error: Exception) -> bool:
+        """Try to send the dead letter, and return whether that succeeded."""
+        if self._session.session.is_closed:  # the broker has taken the message back
+            raise _Abandoned
+        source, target = self._settings.destination, self._settings.dead_letter
+        # Near the broker's delivery limit, risk a duplicate dead letter instead of another rollback.
+        atomic = self.transacted and message.delivery_count <= self._settings.retry.max_deliveries
+        try:
+            self._send(deque([create_dead_letter(message, source, target, error, batch.attempts)]), atomic)
+        except JMSError as send_error:
+            self.problem = f"cannot move message {message.jms_message_id} from {source} to {target}: {send_error}"
+            _log.error("%s; keeping the message. Check that the destination exists and has room", self.problem)
+            return False
+        _log.warning("moving message %s from %s to %s", message.jms_message_id, source, target)
+        batch.dead_lettered += 1
+        return True
+
+    def _send(self, unsent: deque[OutgoingMessage], transacted: bool) -> None:
+        """Send messages in order. After a failure, ``unsent`` holds those that remain."""
+        if not transacted:
+            while unsent:
+                self._send_confirmed(unsent[0])
+                unsent.popleft()
+            return
+        # Attach first: a refused destination then leaves the transaction intact.
+        producers = [self._session.producer(outgoing.destination) for outgoing in unsent]
+        try:
+            for producer in producers:
+                _, content, options = unsent.popleft()
+                producer.send(content, **options)
+        except Exception as error:
+            raise _RollbackRequired(error) from error
+
+    def _send_confirmed(self, outgoing: OutgoingMessage) -> None:
+        outgoing.options["delivery_mode"] = DeliveryMode.PERSISTENT  # makes send() wait for the broker
+        pooled = self._direct_session.acquire()
+        try:
+            producer = pooled.producer(outgoing.destination)
+            producer.send(outgoing.content, **outgoing.options)
+        finally:
+            self._direct_session.release(pooled)
+
+    def _send_temporary_reply(self, reply: OutgoingMessage) -> None:
+        """Reply after the commit, so that a requester that has disconnected cannot fail the transaction."""
+        try:
+            self._send_confirmed(reply)
+        except (JMSError, ValueError) as error:
+            _log.warning("could not reply to %s; the requester may have disconnected: %s", reply.destination, error)

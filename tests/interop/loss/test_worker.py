@@ -1,0 +1,76 @@
+"""The failure handling of Worker, and request-reply with JMSTemplate, on every broker."""
+
+import threading
+from contextlib import suppress
+
+import pytest
+
+import jmsish
+from tests.interop.brokers import CAPACITY
+from tests.interop.support import REAL_BROKERS, TIMEOUT, drain_queue, fill, on_brokers
+from tests.support.app import take, wait_for
+
+pytestmark = on_brokers(*REAL_BROKERS, "bundled")
+
+ATTEMPTS = 25  # above every default delivery limit
+
+
+def fail(message):
+    raise RuntimeError("poison")
+
+
+def test_retries_outlast_delivery_limit(server):
+    source, dead = server.create_queue(), server.create_queue()
+    fill(server.url, source, ["a", "b"])
+    worker = jmsish.Worker(server.url)
+    worker.listener(source, max_attempts=ATTEMPTS, backoff=0, dead_letter=dead)(fail)
+    with worker:
+        wait_for(lambda: worker.health.dead_lettered == 2)
+    letters = take(server.url, dead, 2)
+    assert [(each.body, each.properties["jmsish_attempts"]) for each in letters] == [("a", ATTEMPTS), ("b", ATTEMPTS)]
+    take(server.url, source, 0)
+
+
+@pytest.mark.parametrize("target", ["full", "forbidden", "missing"])
+def test_message_survives_refusing_dead_letter_queue(server, target, monkeypatch, caplog):
+    monkeypatch.setattr("jmsish.sync.worker_slot._MIN_RECOVERY_DELAY", 0)
+    source, dead = server.create_queue(), server.create_queue(target)
+    with suppress(jmsish.JMSError), jmsish.JMSTemplate(server.url) as jms:
+        for _ in range(4 * CAPACITY):
+            jms.send(dead, "filler")
+    fill(server.url, source, ["a", "b"])
+    worker = jmsish.Worker(server.url)
+    worker.listener(source, max_attempts=1, backoff=0, dead_letter=dead)(fail)
+    with worker:
+        wait_for(lambda: caplog.text.count("keeping the message") >= ATTEMPTS)
+        assert not worker.health
+    assert sorted(drain_queue(server.url, source, 2)) == ["a", "b"]
+
+
+def test_backlog_reaches_every_slot(server):
+    source, together = server.create_queue(), threading.Barrier(4)
+    fill(server.url, source, [str(number) for number in range(12)])
+    worker, waited = jmsish.Worker(server.url), set()
+
+    @worker.listener(source, concurrency=4)
+    def handle(message):
+        if threading.get_ident() not in waited:
+            together.wait(TIMEOUT)
+            waited.add(threading.get_ident())
+
+    with worker:
+        wait_for(lambda: worker.health.processed == 12)
+    assert len(waited) == 4 and not worker.health.failures
+
+
+def test_request_reply_after_requester_left(server):
+    queue = server.create_queue()
+    with jmsish.JMSTemplate(server.url) as jms, pytest.raises(jmsish.OperationTimeoutError, match="no reply"):
+        jms.request(queue, json=0, timeout=0.01)
+    worker = jmsish.Worker(server.url)
+    worker.listener(queue)(lambda message: {"echo": message.json()})
+    with worker:
+        for number in (1, 2):
+            with jmsish.JMSTemplate(server.url, timeout=TIMEOUT) as jms:
+                assert jms.request(queue, json=number).json() == {"echo": number}
+    assert (worker.health.processed, worker.health.failures) == (3, 0)
