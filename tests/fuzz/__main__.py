@@ -12,8 +12,7 @@ import logging
 import sys
 import traceback
 from pathlib import Path
-
-from wall_seconds import monotonic, process_time
+from time import monotonic, process_time
 
 from tests.fuzz.arena import signature_of
 from tests.fuzz.campaign import Campaign, Report, replay_steps
@@ -140,7 +139,8 @@ def main() -> int:
     command.add_argument("files", type=Path, nargs="+")
     command.set_defaults(run=replay)
     arguments = parser.parse_args()
-    logging.disable(logging.CRITICAL)
+    # The sockets command detects failures through the error log of the broker.
+    logging.disable(logging.WARNING if arguments.run is sockets else logging.CRITICAL)
     return int(arguments.run(arguments))
 
 

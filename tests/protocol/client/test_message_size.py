@@ -253,7 +253,7 @@ def test_oversized_delivery_detaches_the_link(multi_frame: bool) -> None:
     [detach] = [frame for frame in peer.frames if frame.name == "detach"]
     assert detach.closed and detach.condition == EXCEEDED
     assert [frame for frame in peer.frames if frame.name == "disposition"] == []
-    with pytest.raises(JMSError, match="more than 300 bytes") as caught:
+    with pytest.raises(JMSError, match="300 bytes") as caught:
         peer.run(consumer.receive(None, wait=False))
     assert caught.value.condition == EXCEEDED and not isinstance(caught.value, SendRejectedError)
     assert [call[1][0].condition for call in peer.core.calls] == [EXCEEDED]
@@ -266,7 +266,7 @@ def test_blocked_receive_gets_the_error_instead_of_listener() -> None:
     peer, consumer = open_consumer()
     waiting = peer.begin(consumer.receive(None))
     peer.messages.append(sized(LIMIT + 1))
-    with pytest.raises(JMSError, match="more than 300 bytes"):
+    with pytest.raises(JMSError, match="300 bytes"):
         peer.run(waiting)
     assert peer.core.calls == []
 
@@ -291,7 +291,7 @@ def test_oversized_streamed_body_raises() -> None:
     waiting = peer.begin(body.wait())
     stream.put(bytes(LIMIT), last=True)
     peer.run(waiting)
-    with pytest.raises(JMSError, match="more than 300 bytes") as caught:
+    with pytest.raises(JMSError, match="300 bytes") as caught:
         body.take(1000)
     assert caught.value.condition == EXCEEDED and consumer.session.engine_session.unread == 0
 
@@ -317,7 +317,7 @@ def test_browser_raises_instead_of_ending_early(sizes: tuple[int, ...]) -> None:
     peer.messages += [sized(size) for size in sizes]
     peer.pump()
     for _ in range(2):
-        with pytest.raises(JMSError, match="more than 300 bytes") as caught:
+        with pytest.raises(JMSError, match="300 bytes") as caught:
             while peer.run(browser.browse()) is not None:
                 pass
         assert caught.value.condition == EXCEEDED

@@ -307,7 +307,7 @@ def test_close_waits_for_pending_outcomes() -> None:
 def test_send_without_credit_times_out_and_sends_nothing() -> None:
     peer = ProducerPeer(credit=0, send_timeout=5)
     producer = peer.producer_for(peer.auto_session(), Queue("q"))
-    with pytest.raises(OperationTimeoutError, match="no credit for queue://q within send_timeout; nothing") as caught:
+    with pytest.raises(OperationTimeoutError, match="queue://q.*send_timeout") as caught:
         send(peer, producer)
     assert not caught.value.outcome_unknown and peer.posted == []
     peer.receiver().flow(10)

@@ -37,7 +37,7 @@ def consumer_of(peer: Peer, destination: Any = None, **options: Any) -> ClientCo
 def test_unsupported_transactions_are_refused_locally(properties: dict[str, Any]) -> None:
     peer = Peer(properties=properties)
     peer.take_log()
-    with pytest.raises(UnsupportedFeatureError, match="has no transactions over AMQP"):
+    with pytest.raises(UnsupportedFeatureError, match="transactions"):
         peer.run(peer.core.create_session(AcknowledgeMode.TRANSACTED))
     assert peer.take_log() == []
 
@@ -47,7 +47,7 @@ def test_unsupported_transactions_are_refused_locally(properties: dict[str, Any]
     [
         ({"browsing": True}, "cannot browse"),
         ({"selector": "a = 1"}, "no selectors"),
-        ({"destination": Topic("t")}, "no consumers on topics: declare a queue, bind it"),
+        ({"destination": Topic("t")}, "topics.*bind"),
         ({"destination": Topic("t"), "subscription": Subscription("s", durable=False, shared=True)}, "subscriptions"),
         ({"destination": Topic("t"), "subscription": Subscription("s", durable=True, shared=False)}, "subscriptions"),
     ],

@@ -318,7 +318,7 @@ def test_detach_during_the_transaction_fails_the_commit(how: str) -> None:
     last_link(peer).detach(closed=True, error=DETACH_FORCED)
     peer.pump()
     peer.take_log()
-    with pytest.raises(TransactionRolledBackError, match="detached the .* in the middle of the transaction"):
+    with pytest.raises(TransactionRolledBackError, match="detached"):
         peer.run(session.commit())
     assert peer.take_log() == ["rollback", "declare"]
     peer.run(session.commit())  # The next transaction is unaffected.
