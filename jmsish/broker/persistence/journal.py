@@ -144,7 +144,10 @@ class Journal:
     def trim_cache(self) -> None:
         """Drop the oldest cached bodies until the broker is within its memory budget."""
         memory = self._memory
-        allowed = memory.limit - memory.queued - memory.held - self.message_count * INDEX_BYTES
+        free = memory.limit - memory.queued - memory.held - self.message_count * INDEX_BYTES
+        # The allocator seldom returns the memory of evicted bodies, so a cache that once filled the whole budget would
+        # double the size of the process as the index grows.
+        allowed = min(free, memory.limit // 4)
         while self._cache and self._cache_bytes > allowed:
             self._evict(next(iter(self._cache)))
 

@@ -164,7 +164,7 @@ def test_management_response_waits_for_the_sync(world):
     request = encode_described(0x73, encode(["1", None, None, None, "me"]))
     request += encode_described(0x74, encode({"operation": "CREATE", "type": "queue", "name": "new"}))
     world.sync_held = True
-    peer.sender("$management").send_octets(request + encode_described(0x77, encode({})))
+    peer.sender("$management").send_payload(request + encode_described(0x77, encode({})))
     assert not replies.arrived
     world.sync_once()
     assert replies.arrived
@@ -218,7 +218,7 @@ def test_order_priority_and_bytes_survive(world):
     ]
     sender = world.connect().sender()
     for payload in payloads:
-        sender.send_octets(payload)
+        sender.send_payload(payload)
     world.crash()
     assert world.payloads() == [payloads[index] for index in (1, 4, 0, 2, 3)]
     assert world.queue().octets == sum(map(len, payloads))
