@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from sys import maxsize
 from typing import Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, Rejection
 from jmsish.codec.message import encode_header, split_header, with_annotations, with_header
 from jmsish.codec.transactions import AmqpError, DeliveryState, Modified, TransactionalState
 
@@ -47,7 +47,7 @@ def check_default_annotations(outcome: DeliveryState | None) -> None:
     size = annotations_size(outcome)
     if size > MAX_DEFAULT_ANNOTATION_BYTES:
         text = f"default-outcome has {size} bytes of message-annotations; the limit is {MAX_DEFAULT_ANNOTATION_BYTES}"
-        raise Refusal(INVALID_FIELD, text, {"field": "default-outcome"})
+        raise Rejection(INVALID_FIELD, text, {"field": "default-outcome"})
 
 
 def unsettled_limit(default: DeliveryState | None, limit: int) -> int:

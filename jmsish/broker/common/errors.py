@@ -18,7 +18,7 @@ RESOURCE_LOCKED: Final = "amqp:resource-locked"
 UNAUTHORIZED_ACCESS: Final = "amqp:unauthorized-access"
 
 
-class Refusal(Exception):
+class Rejection(Exception):
     """An attach or message is rejected. ``error`` is sent to the peer."""
 
     def __init__(self, condition: str, description: str, info: Mapping[Any, Any] | None = None) -> None:
@@ -26,7 +26,7 @@ class Refusal(Exception):
         self.error = AmqpError(condition, description, info)
 
 
-class Unroutable(Refusal):
+class Unroutable(Rejection):
     """No binding matches a message, and its exchange does not discard such messages."""
 
     def __init__(self, description: str, *, released: bool) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Refusal
+from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Rejection
 from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
 
@@ -46,4 +46,4 @@ def check_selector_quota(used: int, size: int) -> None:
     """Reject a selector that would take a connection, whose selectors total ``used``, over its limit."""
     if size and used + size > MAX_SIZE_PER_CONNECTION:
         text = f"the selectors of a connection may total at most {MAX_SIZE_PER_CONNECTION} characters"
-        raise Refusal(RESOURCE_LIMIT_EXCEEDED, text)
+        raise Rejection(RESOURCE_LIMIT_EXCEEDED, text)

@@ -8,7 +8,7 @@ from typing import Final
 
 from jmsish.broker.common.errors import (
     UNAUTHORIZED_ACCESS,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import QueueSettings
@@ -40,7 +40,7 @@ class ActiveMQNodes(EmulatedNodes):
             key = _binding_key(name)
             # The permission check saw ">" as an ordinary word.
             if key != name and not grant.sources(prefix + key):
-                raise Refusal(UNAUTHORIZED_ACCESS, f"receiving from every topic of {name!r} is not permitted")
+                raise Rejection(UNAUTHORIZED_ACCESS, f"receiving from every topic of {name!r} is not permitted")
             return super().resolve(key, kind, grant)
         node = super().resolve(name, kind, grant)
         if isinstance(node, Queue):
@@ -66,7 +66,7 @@ class ActiveMQNodes(EmulatedNodes):
 
     def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
         queue = super()._create(name, settings, owner)
-        with suppress(GateClosed, Refusal):  # The first link to the queue tries again and gets the error.
+        with suppress(GateClosed, Rejection):  # The first link to the queue tries again and gets the error.
             self._bind_to_virtual_topic(queue)
         return queue
 

@@ -6,7 +6,7 @@ from jmsish.broker.common.errors import (
     INVALID_FIELD,
     NOT_FOUND,
     UNAUTHORIZED_ACCESS,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.emulation.nodes import EmulatedNodes
@@ -34,17 +34,17 @@ class ArtemisNodes(EmulatedNodes):
             alias = None if kind == TOPIC else self._anycast_queue(address)
             return super().resolve(address, kind, grant) if alias is None else alias
         if not (address and name):
-            raise Refusal(INVALID_FIELD, f"invalid name {address + separator + name!r}: expected address::queue")
+            raise Rejection(INVALID_FIELD, f"invalid name {address + separator + name!r}: expected address::queue")
         queue = self.queues.get(name)
         if queue is None:
             if not (grant.may_bind and grant.sources(address)):
-                raise Refusal(UNAUTHORIZED_ACCESS, f"adding a queue to {address!r} needs may_bind and sources")
+                raise Rejection(UNAUTHORIZED_ACCESS, f"adding a queue to {address!r} needs may_bind and sources")
             create = self._create_anycast if kind == QUEUE else self._create_multicast
             return create(address, name, grant)
         topic = self._multicast_address(address)
         is_anycast = name == address or self._anycast_queue(address) is queue
         if not (is_anycast or self._is_bound(queue, topic.exchange, topic.key)):
-            raise Refusal(NOT_FOUND, f"Queue: {name!r} does not exist for address {address!r}")
+            raise Rejection(NOT_FOUND, f"Queue: {name!r} does not exist for address {address!r}")
         return queue
 
     def _anycast_binding(self, address: str) -> tuple[Exchange, str]:
@@ -72,7 +72,7 @@ class ArtemisNodes(EmulatedNodes):
     def _create_bound(self, name: str, exchange: Exchange, key: str, grant: Grant) -> Queue:
         # The link was authorised for the qualified name only, but the queue is also reachable by its own name.
         if not (grant.sources(name) or grant.targets(name)):
-            raise Refusal(UNAUTHORIZED_ACCESS, f"creating the queue {name!r} is not permitted (sources, targets)")
+            raise Rejection(UNAUTHORIZED_ACCESS, f"creating the queue {name!r} is not permitted (sources, targets)")
         self._check_bindable(exchange, key)
         queue = super().resolve(name, QUEUE, grant)
         if isinstance(queue, Topic):

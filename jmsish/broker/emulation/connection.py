@@ -7,7 +7,7 @@ from typing import Any
 
 from jmsish.broker.common.errors import (
     NOT_IMPLEMENTED,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.emulation.idle import IdleLinkTimer
 from jmsish.broker.emulation.nodes import EmulatedNodes
@@ -69,7 +69,7 @@ class EmulatedConnection(ServerConnection):
     control_link_class: type[ControlLink] = EmulatedControlLink
 
     # The base table refers to the base methods directly, which would bypass overrides.
-    acts = {
+    handlers = {
         **HANDLERS,
         events.OPENED: lambda connection: connection._opened(),
         events.ATTACHED: lambda connection, *event: connection._attached(*event),
@@ -104,10 +104,10 @@ class EmulatedConnection(ServerConnection):
         terminus = link.remote_source if link.is_sender else link.remote_target
         try:
             if isinstance(terminus, Coordinator) and not self.emulation.transactions:
-                raise Refusal(NOT_IMPLEMENTED, "Transactions not supported")
+                raise Rejection(NOT_IMPLEMENTED, "Transactions not supported")
             if isinstance(terminus, (Source, Target)):
                 self._check_terminus(terminus)
-        except Refusal as rejection:
+        except Rejection as rejection:
             self.refuse(link, rejection.error)
             return
         self._drop_ignored_settings(link)
@@ -148,11 +148,11 @@ class EmulatedConnection(ServerConnection):
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
         handler = link.context
-        if isinstance(handler, IncomingLink) and not handler.over:
+        if isinstance(handler, IncomingLink) and not handler.ended:
             try:
                 self._post(handler, delivery)
                 return
-            except Refusal as rejection:
+            except Rejection as rejection:
                 handler.detach(rejection.error)
             except DecodeError as error:
                 handler.detach(AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))

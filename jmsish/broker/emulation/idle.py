@@ -28,7 +28,7 @@ class IdleLinkTimer:
         self._delivery_count = link.delivery_count
 
     def schedule(self, now: float) -> None:
-        self._connection.broker.remind(now + self._timeout / _CHECKS_PER_TIMEOUT, self)
+        self._connection.broker.call_at(now + self._timeout / _CHECKS_PER_TIMEOUT, self)
 
     def on_timer(self, now: float) -> None:
         link, handler = self._link, self._link.context

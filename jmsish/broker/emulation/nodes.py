@@ -8,7 +8,7 @@ from typing import Any
 
 from jmsish.broker.common.errors import (
     INVALID_FIELD,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
 from jmsish.broker.config import BrokerConfig
@@ -75,6 +75,6 @@ class EmulatedNodes(NodeRegistry):
         try:
             parse_binding(exchange.type, key, None)
         except ValueError as error:
-            raise Refusal(INVALID_FIELD, str(error)) from None
+            raise Rejection(INVALID_FIELD, str(error)) from None
         if exchange.gate.closed:
             raise GateClosed(exchange.gate, exchange)

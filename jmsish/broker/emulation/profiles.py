@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
-from jmsish.broker.common.errors import NOT_IMPLEMENTED, Refusal
+from jmsish.broker.common.errors import NOT_IMPLEMENTED, Rejection
 from jmsish.broker.config.settings import QueueSettings, near_miss
 from jmsish.types import Symbol
 
@@ -97,9 +97,9 @@ class Emulation:
             "properties": {Symbol(name): value for name, value in properties.items() if value is not None},
         }
 
-    def unsupported(self, feature: str) -> Refusal:
+    def unsupported(self, feature: str) -> Rejection:
         """Return the error for a feature that the real broker has and this emulation lacks."""
-        return Refusal(NOT_IMPLEMENTED, f"the {self.name} emulation does not support {feature}")
+        return Rejection(NOT_IMPLEMENTED, f"the {self.name} emulation does not support {feature}")
 
 
 def find_emulation(name: str | None) -> Emulation | None:

@@ -11,7 +11,7 @@ from jmsish.broker.common.errors import (
     INVALID_FIELD,
     NOT_FOUND,
     NOT_IMPLEMENTED,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
@@ -53,12 +53,12 @@ class RabbitMQ3Nodes(EmulatedNodes):
                 return Topic(self.exchanges.topic, key)
             case ["", "exchange", name, *keys] if len(keys) <= 1:
                 return self._resolve_exchange(name, *keys)
-        raise Refusal(INVALID_FIELD, f"unknown_destination: {address!r}")
+        raise Rejection(INVALID_FIELD, f"unknown_destination: {address!r}")
 
     def _resolve_exchange(self, name: str, key: str = "") -> Topic:
         exchange = self.exchanges.get(name)
         if exchange is None:
-            raise Refusal(NOT_FOUND, f"no exchange {name!r} in vhost '/'")
+            raise Rejection(NOT_FOUND, f"no exchange {name!r} in vhost '/'")
         return Topic(exchange, key)
 
 
@@ -71,7 +71,7 @@ class RabbitMQNodes(RabbitMQ3Nodes):
                 if name in self.queues:
                     return self.queues[name]
                 if self.attaching is not None:
-                    raise Refusal(NOT_FOUND, f"no queue {name!r} in vhost '/'")
+                    raise Rejection(NOT_FOUND, f"no queue {name!r} in vhost '/'")
                 return Topic(self.exchanges.nameless, name)  # An anonymous send is released as unroutable.
             case ["", "exchanges", name, *keys] if name and len(keys) <= 1 and not self.is_resolving_source:
                 return self._resolve_exchange(name, *keys)
@@ -107,7 +107,7 @@ class RabbitMQConnection(EmulatedConnection):
 
     def _check_terminus(self, terminus: Source | Target) -> None:
         if terminus.dynamic and "temporary-queue" not in terminus.capabilities:
-            raise Refusal(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
+            raise Rejection(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         """Grant no filters: RabbitMQ applies them to streams only."""
@@ -115,7 +115,7 @@ class RabbitMQConnection(EmulatedConnection):
 
     def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
         if not ReceivedMessage(delivery.payload).body_section():
-            raise Refusal(DECODE_ERROR, "message has no body")
+            raise Rejection(DECODE_ERROR, "message has no body")
         handler.posted(delivery)
 
 
@@ -127,9 +127,9 @@ class RabbitMQ3Connection(EmulatedConnection):
 
     def _check_terminus(self, terminus: Source | Target) -> None:
         if terminus.dynamic:
-            raise Refusal(NOT_IMPLEMENTED, "Dynamic sources not supported")
+            raise Rejection(NOT_IMPLEMENTED, "Dynamic sources not supported")
         if isinstance(terminus, Target) and terminus.address is None:
-            raise Refusal(INVALID_FIELD, "address_not_utf8_string")
+            raise Rejection(INVALID_FIELD, "address_not_utf8_string")
 
     def _drop_ignored_settings(self, link: Link) -> None:
         super()._drop_ignored_settings(link)

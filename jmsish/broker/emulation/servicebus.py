@@ -16,7 +16,7 @@ from jmsish.broker.common.annotations import for_delivery
 from jmsish.broker.common.errors import (
     NOT_FOUND,
     RESOURCE_LIMIT_EXCEEDED,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS
@@ -74,7 +74,7 @@ class ServiceBusNodes(EmulatedNodes):
                 return self._create(parent.name + _DEAD_LETTER_SUFFIX, DEFAULT_SETTINGS)
         if "/subscriptions/" in path.lower():
             advice = "declare a queue of that name and bind it to the topic's exchange"
-            raise Refusal(NOT_FOUND, f"there is no subscription {path!r}: {advice}")
+            raise Rejection(NOT_FOUND, f"there is no subscription {path!r}: {advice}")
         return super().resolve(path, TOPIC if self.exchanges.get(path) is not None else kind, grant)
 
     def _find_queue(self, path: str) -> Queue | None:
@@ -206,7 +206,7 @@ class ServiceBusConnection(EmulatedConnection):
             part = copy(delivery)
             part.payload, part.remote_settled = payload, True
             handler.posted(part)
-            if handler.over:
+            if handler.ended:
                 return
         handler.posted(delivery)
 

@@ -274,7 +274,7 @@ class TimerService(Protocol):
     def now(self) -> float:
         """Return the time in seconds."""
 
-    def remind(self, due: float, timed: TimerTarget) -> None:
+    def call_at(self, due: float, timed: TimerTarget) -> None:
         """Schedule a timer for the time ``due``."""
 
     def cancel_timers(self, timed: TimerTarget) -> None:
@@ -333,7 +333,7 @@ class FreezeManager:
         if timeout <= 0:
             on_timeout()
         else:
-            self._timers.remind(self._timers.now() + timeout, TimeoutTimer(on_timeout))
+            self._timers.call_at(self._timers.now() + timeout, TimeoutTimer(on_timeout))
 
     def _would_deadlock(self, freeze: Freeze) -> bool:
         """Return whether the gate's holder waits, directly or indirectly, for this freeze's owner.
@@ -361,7 +361,7 @@ class FreezeManager:
         """Start the hold once all gates are acquired."""
         freeze.state = HOLDING
         if freeze.holds:  # otherwise the outer freeze's limit applies
-            self._timers.remind(self._timers.now() + freeze.max_hold, freeze)
+            self._timers.call_at(self._timers.now() + freeze.max_hold, freeze)
         freeze.granted.set_result(None)
 
     def fail(self, freeze: Freeze, error: Exception) -> None:
@@ -444,7 +444,7 @@ class FreezeManager:
                 other.holds.append(hold)
             if shared and other.state == HOLDING:
                 self._timers.cancel_timers(other)
-                self._timers.remind(self._timers.now() + other.max_hold, other)
+                self._timers.call_at(self._timers.now() + other.max_hold, other)
 
     def expire(self, freeze: Freeze, now: float) -> None:
         """End a freeze that has exceeded ``max_hold``."""
@@ -508,7 +508,7 @@ class FreezeManager:
             self._drop_dead(hold.freeze)
         else:
             hold.check_scheduled = True
-            self._timers.remind(self._timers.now() + OWNER_CHECK_SECONDS, OwnerCheck(self, gate, hold))
+            self._timers.call_at(self._timers.now() + OWNER_CHECK_SECONDS, OwnerCheck(self, gate, hold))
 
     def _drop_dead(self, freeze: Freeze) -> None:
         for other in (freeze, *(other for other in self._by_owner.get(freeze.owner, ()) if other is not freeze)):

@@ -17,7 +17,7 @@ from jmsish.broker.common.errors import (
     NOT_IMPLEMENTED,
     RESOURCE_LOCKED,
     UNAUTHORIZED_ACCESS,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.common.selectors import check_selector_quota
 from jmsish.broker.config.bindings import DIRECT, HEADERS, TOPIC
@@ -68,7 +68,7 @@ _log = logging.getLogger("jmsish.broker")
 class PendingAttach(Waiter):
     """An attach that waits for a frozen exchange to thaw. If the link ends first, no subscription is created."""
 
-    __slots__ = ("_answer", "_connection", "_flow", "_link", "created_node", "over")
+    __slots__ = ("_answer", "_connection", "_flow", "_link", "created_node", "ended")
     kind: ClassVar[int] = WRITER
 
     def __init__(self, connection: LinkHost, link: Link, answer: Callable[[LinkHost, Link], Any]) -> None:
@@ -78,7 +78,7 @@ class PendingAttach(Waiter):
         self._answer = answer
         self._flow: Mapping[Any, Any] | None = None
         self.created_node = None
-        self.over = False
+        self.ended = False
 
     @property
     def receives(self) -> bool:
@@ -132,7 +132,7 @@ class PendingAttach(Waiter):
     def lost(self) -> None:
         """Stop waiting."""
         self.leave_queue()
-        self.over = True
+        self.ended = True
 
 
 OUTCOMES: Final = ("amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list")
@@ -176,10 +176,10 @@ def answer_attach(connection: LinkHost, link: Link) -> LinkHandler | None:
         if isinstance(link.remote_target, Coordinator):
             return _attach_control(connection, link)
         return _attach_incoming(connection, link)
-    except Refusal as refusal:
-        if refusal.error.condition == UNAUTHORIZED_ACCESS or isinstance(refusal, LinkDenied):
-            record_link_denied(connection, link, refusal)
-        connection.refuse(link, refusal.error)
+    except Rejection as rejection:
+        if rejection.error.condition == UNAUTHORIZED_ACCESS or isinstance(rejection, LinkDenied):
+            record_link_denied(connection, link, rejection)
+        connection.refuse(link, rejection.error)
         return None
     except GateClosed as closed:
         waiting: LinkHandler | None = PendingAttach(connection, link, answer_attach).wait(closed.gate)
@@ -189,7 +189,7 @@ def answer_attach(connection: LinkHost, link: Link) -> LinkHandler | None:
 def _attach_control(connection: LinkHost, link: Link) -> ControlLink:
     if link.remote_unsettled:
         # "The control link cannot be resumed" (AMQP 4.1).
-        raise Refusal(NOT_IMPLEMENTED, "a link to the coordinator cannot be resumed", {"field": "unsettled"})
+        raise Rejection(NOT_IMPLEMENTED, "a link to the coordinator cannot be resumed", {"field": "unsettled"})
     control = connection.control_link_class(connection, link)
     control.attach()
     return control
@@ -203,7 +203,7 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
     if source is None:
         return _look_up(connection, link)
     if not isinstance(source, Source):
-        raise Refusal(INVALID_FIELD, "the source has an unsupported type", {"field": "source"})
+        raise Rejection(INVALID_FIELD, "the source has an unsupported type", {"field": "source"})
     check_default_outcome(source.default_outcome)
     request_node = None if source.dynamic else connection.request_node(source.address)
     if request_node is not None:
@@ -214,7 +214,7 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
     resolved = _resolve(connection, link, source, "source")
     node, created = resolved.node, resolved.created_node
     if node is None:
-        raise Refusal(INVALID_FIELD, "the source has no address", {"field": "source"})
+        raise Rejection(INVALID_FIELD, "the source has no address", {"field": "source"})
     if not isinstance(node, Topic) or SHARED in source.capabilities:
         filters = filters.without_no_local()
     bindings: tuple[SubscriptionBinding, ...] = ()
@@ -228,8 +228,8 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
     if isinstance(node, Topic):
-        content = SubscriptionSpec(node.exchange, bindings, filters.selector, filters.no_local)
-        subscription = _subscribe(connection, link, granted, content, filters)
+        spec = SubscriptionSpec(node.exchange, bindings, filters.selector, filters.no_local)
+        subscription = _subscribe(connection, link, granted, spec, filters)
         consumer = _create_consumer(connection, link, subscription.queue)
         consumer.subscription = subscription
     else:
@@ -279,10 +279,10 @@ def _create_consumer(
 def _check_reader(connection: LinkHost, queue: Queue, copies: bool) -> Subscription | None:
     """Enforce exclusive access to temporary queues and unshared subscriptions. Return the queue's subscription."""
     if queue.owner is not None and queue.owner is not connection:
-        raise Refusal(RESOURCE_LOCKED, f"only the connection that created {queue.name!r} may receive from it")
+        raise Rejection(RESOURCE_LOCKED, f"only the connection that created {queue.name!r} may receive from it")
     subscription = connection.broker.nodes.subscriptions.of(queue)
     if subscription is not None and subscription.is_active and not (subscription.shared or copies):
-        raise Refusal(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer, and is not shared")
+        raise Rejection(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer, and is not shared")
     return subscription
 
 
@@ -297,14 +297,14 @@ def _priority_of(link: Link) -> int:
 
 
 def _subscribe(
-    connection: LinkHost, link: Link, source: Source, content: SubscriptionSpec, filters: Filters
+    connection: LinkHost, link: Link, source: Source, spec: SubscriptionSpec, filters: Filters
 ) -> Subscription:
-    exchange = content.exchange
+    exchange = spec.exchange
     if exchange.owner is not None and exchange.owner is not connection:
-        raise Refusal(RESOURCE_LOCKED, f"only the connection that created {exchange.name!r} may subscribe to it")
+        raise Rejection(RESOURCE_LOCKED, f"only the connection that created {exchange.name!r} may subscribe to it")
     subscriptions = connection.broker.nodes.subscriptions
     check_replace = partial(check_superseded, connection)
-    subscription = subscriptions.subscribe(connection, link, source, content, filters.selects, check_replace)
+    subscription = subscriptions.subscribe(connection, link, source, spec, filters.selects, check_replace)
     if subscription.durable:
         connection.hold_output()
     return subscription
@@ -330,7 +330,7 @@ def _look_up(connection: LinkHost, link: Link) -> LookupLink:
     subscriptions = connection.broker.nodes.subscriptions
     subscription = subscriptions.find(link.name, connection.container_id, link.remote_desired_capabilities)
     if subscription is None:
-        raise Refusal(NOT_FOUND, f"there is no subscription {link.name.partition('|')[0]!r}")
+        raise Rejection(NOT_FOUND, f"there is no subscription {link.name.partition('|')[0]!r}")
     check_source(connection, subscription.source)
     link.attach(source=subscription.source, offered_capabilities=_offered_capabilities(link))
     return LookupLink(link, subscription)
@@ -348,10 +348,10 @@ def check_default_outcome(outcome: DeliveryState | None) -> None:
     if isinstance(outcome, UnknownState) and outcome.descriptor is not None:
         if not _is_standard(outcome.descriptor):
             description = f"default-outcome: the outcome {outcome.descriptor!r} is not supported"
-            raise Refusal(NOT_IMPLEMENTED, description, info)
+            raise Rejection(NOT_IMPLEMENTED, description, info)
     elif type(outcome).__name__ == "Declared":
-        raise Refusal(NOT_IMPLEMENTED, "default-outcome: declared is not supported for messages", info)
-    raise Refusal(INVALID_FIELD, "default-outcome: expected accepted, rejected, released or modified", info)
+        raise Rejection(NOT_IMPLEMENTED, "default-outcome: declared is not supported for messages", info)
+    raise Rejection(INVALID_FIELD, "default-outcome: expected accepted, rejected, released or modified", info)
 
 
 def _is_standard(descriptor: object) -> bool:
@@ -367,7 +367,7 @@ def _is_standard(descriptor: object) -> bool:
 def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
     target = link.remote_target
     if not isinstance(target, Target):
-        raise Refusal(INVALID_FIELD, "a sender needs a target", {"field": "target"})
+        raise Rejection(INVALID_FIELD, "a sender needs a target", {"field": "target"})
     request_node = None if target.dynamic else connection.request_node(target.address)
     if request_node is not None:
         request_node.check(connection, receives=False)
@@ -414,7 +414,7 @@ def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: 
     if terminus.dynamic:
         if terminus.address is not None:
             # The address of a dynamic terminus "MUST NOT be set" (AMQP 3.5.3, 3.5.4).
-            raise Refusal(INVALID_FIELD, f"a dynamic {role} cannot have an address", {"field": role})
+            raise Rejection(INVALID_FIELD, f"a dynamic {role} cannot have an address", {"field": role})
         # Only its own connection may consume from a JMS temporary destination. Other dynamic nodes are open to all.
         exclusive = any(name.startswith("temporary-") for name in terminus.capabilities)
         options = NodeOptions.read(

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Rejection
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.config.acl import AddressPredicate
@@ -43,7 +43,7 @@ ALWAYS_LOGGED: Final = 10
 _log = logging.getLogger("jmsish.broker")
 
 
-class LinkDenied(Refusal):
+class LinkDenied(Rejection):
     """Policy denies a link. The peer gets a generic description; the reason goes to the log."""
 
     def __init__(self, reason: str, condition: str = UNAUTHORIZED_ACCESS, description: str = LINK_DISALLOWED) -> None:
@@ -56,7 +56,7 @@ def should_log(denials: int) -> bool:
     return denials <= ALWAYS_LOGGED or 10 ** (len(str(denials)) - 1) == denials
 
 
-def record_link_denied(connection: PolicySubject, link: Link, denied: Refusal) -> None:
+def record_link_denied(connection: PolicySubject, link: Link, denied: Rejection) -> None:
     """Count and log a denied link. The peer controls names and frequency, so both are limited in the log."""
     grant = connection.grant
     connection.broker.denials.link_denied(grant.vhost, sender=not link.is_sender)
@@ -100,13 +100,13 @@ def check_link_limits(connection: PolicySubject, link: Link) -> None:
     if limits.max_links and connection.engine.remote_link_count > limits.max_links:
         # A broker limit rather than a policy decision. It is not logged, because a flood would log every frame.
         connection.broker.denials.link_denied(connection.grant.vhost, sender=not link.is_sender)
-        raise Refusal(
+        raise Rejection(
             RESOURCE_LIMIT_EXCEEDED, f"a connection may have at most {limits.max_links} links (limits.max_links)"
         )
     length = len(link.name.encode())
     if length > limits.max_name_length:
         text = f"the link name has {length} bytes; the limit is {limits.max_name_length} (limits.max_name_length)"
-        raise Refusal(INVALID_FIELD, text, {"field": "name"})
+        raise Rejection(INVALID_FIELD, text, {"field": "name"})
     grant = connection.grant
     limit = grant.max_receivers if link.is_sender else grant.max_senders
     if limit is None or isinstance(link.remote_target, Coordinator):
@@ -145,14 +145,14 @@ def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[
             raise LinkDenied(f"it may not receive from {exchange.name}/{binding.key}, which its filter asks for")
 
 
-def check_superseded(connection: AddressSubject, name: str, content: SubscriptionSpec) -> None:
+def check_superseded(connection: AddressSubject, name: str, spec: SubscriptionSpec) -> None:
     """Require permission to replace a subscription, which discards its messages.
 
     Subscription names are scoped by container id, which any client can choose. The client must therefore be allowed
     to receive the messages that would be lost.
     """
-    if not all(may_receive_key(connection, content.exchange, binding.key) for binding in content.bindings):
-        raise LinkDenied(f"it may not end the subscription {name!r}, which is for {content}")
+    if not all(may_receive_key(connection, spec.exchange, binding.key) for binding in spec.bindings):
+        raise LinkDenied(f"it may not end the subscription {name!r}, which is for {spec}")
 
 
 def may_receive_key(connection: AddressSubject, exchange: Exchange, key: str) -> bool:
@@ -220,6 +220,6 @@ class UserCheckingParser(MessageParser):
         bare = bare_offset(payload)
         user: Any = property_at(payload, bare, USER_ID)
         if user is not None and user != self._user:
-            raise Refusal(UNAUTHORIZED_ACCESS, "the user-id of the message does not match the authenticated user")
+            raise Rejection(UNAUTHORIZED_ACCESS, "the user-id of the message does not match the authenticated user")
         check_order(payload, bare)
         return super().read(payload)

@@ -44,17 +44,9 @@ class ControlLink:
     """A link to the coordinator. Its transactions end when it does (AMQP 4.1)."""
 
     __slots__ = (
-        "_connection",
-        "_held",
-        "_link",
-        "_owned",
-        "_storing",
-        "_behind_store",
-        "_waiting",
-        "capabilities",
-        "credit",
-        "over",
-    )
+        "_behind_store", "_connection", "_held", "_link", "_owned", "_storing", "_waiting", "capabilities", "credit",
+        "ended",
+    )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link) -> None:
         self._connection = connection
@@ -68,7 +60,7 @@ class ControlLink:
         """Commits that wait for the store."""
         self._behind_store: list[tuple[Delivery, DeliveryState]] = []
         """Responses to declares that were pipelined behind those commits."""
-        self.over = False
+        self.ended = False
         """The link is detached, and transfers still in flight are dropped."""
         self.capabilities: tuple[str, ...] = CAPABILITIES
         self.credit = _CREDIT
@@ -163,14 +155,14 @@ class ControlLink:
 
     def _stored(self, delivery: Delivery, transaction: Transaction, error: str | None) -> None:
         self._storing -= 1
-        if self.over:
+        if self.ended:
             return
         if error is None:
             self._confirm_commit(delivery, transaction)
         else:
             self._refuse(delivery, AmqpError(ROLLBACK, error))
         responses, self._behind_store = self._behind_store, []
-        for response in () if self.over else responses:
+        for response in () if self.ended else responses:
             self._answer(*response)
 
     def _confirm_commit(self, delivery: Delivery, transaction: Transaction) -> None:
@@ -197,7 +189,7 @@ class ControlLink:
         """Retry the held responses."""
         held, self._held = self._held, deque()
         for delivery, outcome in held:
-            if not self.over:
+            if not self.ended:
                 self._answer(delivery, outcome)
 
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
@@ -228,7 +220,7 @@ class ControlLink:
 
     def lost(self, reason: str) -> None:
         """Roll back all transactions. A control link cannot be resumed, even after a non-closing detach."""
-        self.over = True
+        self.ended = True
         owned, self._owned = self._owned, {}
         settlement = self._connection.broker.settlement
         for txn_id, transaction in owned.items():

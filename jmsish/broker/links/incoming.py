@@ -20,7 +20,7 @@ from jmsish.broker.common.errors import (
     RESOURCE_DELETED,
     RESOURCE_LIMIT_EXCEEDED,
     UNAUTHORIZED_ACCESS,
-    Refusal,
+    Rejection,
     Unroutable,
 )
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
@@ -57,7 +57,7 @@ class ParkedDelivery(Waiter):
         freezes: FreezeManager,
         delivery: Delivery,
         arrival: int | Arrival,
-        entry: object,
+        exchange: object,
         transaction: Transaction | None,
     ) -> None:
         super().__init__()
@@ -65,10 +65,10 @@ class ParkedDelivery(Waiter):
         self._freezes = freezes
         self.delivery = delivery
         self.arrival = arrival
-        self.exchange = entry
+        self.exchange = exchange
         """The exchange that it was sent to."""
         self.transaction = transaction
-        self._backlog: deque[ParkedDelivery] = link.parked.setdefault(entry, deque())
+        self._backlog: deque[ParkedDelivery] = link.parked.setdefault(exchange, deque())
         self._backlog.append(self)
         link.parked_count += 1
         link.memory.held += len(delivery.payload)
@@ -141,7 +141,7 @@ class IncomingLink:
 
     __slots__ = (
         "_blocked_on", "_connection", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second", "_store",
-        "_storing", "created_node", "memory", "over", "parked", "parked_count", "queue", "sink", "topic", "unroutable",
+        "_storing", "created_node", "ended", "memory", "parked", "parked_count", "queue", "sink", "topic", "unroutable",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
@@ -163,7 +163,7 @@ class IncomingLink:
         """If both ``queue`` and ``topic`` are None, each message carries its address."""
         self.created_node: Queue | Exchange | None = None
         """The dynamic node that this link created."""
-        self.over = False
+        self.ended = False
         """The link is detached, and transfers still in flight are dropped."""
         self.parked: dict[object, deque[ParkedDelivery]] = {}
         """Parked deliveries in arrival order, by the exchange they were sent to."""
@@ -262,8 +262,8 @@ class IncomingLink:
         except ValueError as error:
             self.reject(delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
             return
-        except Refusal as refusal:
-            self.reject(delivery, refusal.error, released=isinstance(refusal, Unroutable) and refusal.released)
+        except Rejection as rejection:
+            self.reject(delivery, rejection.error, released=isinstance(rejection, Unroutable) and rejection.released)
             return
         except GateClosed as closed:
             self._park(delivery, arrival, closed)
@@ -293,7 +293,7 @@ class IncomingLink:
 
     def _stored(self, delivery: Delivery, error: str | None) -> None:
         self._storing -= 1
-        if self.over:
+        if self.ended:
             self._link.session.forget(delivery)
         elif error is not None:
             self.reject(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, error))
@@ -320,9 +320,9 @@ class IncomingLink:
             return self._route(self.topic, payload, arrival)
         address, kind = address_of(payload)
         if address is None:
-            raise Refusal("amqp:precondition-failed", "a message on an anonymous link needs an address in 'to'")
+            raise Rejection("amqp:precondition-failed", "a message on an anonymous link needs an address in 'to'")
         if not may_send(self._connection, address):
-            raise Refusal(
+            raise Rejection(
                 UNAUTHORIZED_ACCESS, f"messages may not be sent to {address!r}", {"delivery-tag": delivery.tag}
             )
         request_node = self._connection.request_node(address)
@@ -330,9 +330,9 @@ class IncomingLink:
             return request_node.requests(self._connection)
         try:
             node = self._connection.broker.nodes.resolve(address, kind, self._connection.grant)
-        except Refusal as refusal:
-            error = refusal.error
-            raise Refusal(error.condition, error.description or "", {"delivery-tag": delivery.tag}) from None
+        except Rejection as rejection:
+            error = rejection.error
+            raise Rejection(error.condition, error.description or "", {"delivery-tag": delivery.tag}) from None
         if isinstance(node, Queue):
             if node.limited or self._recent:
                 self._remember((node,))
@@ -358,7 +358,9 @@ class IncomingLink:
         history = None if isinstance(arrival, int) else arrival.history
         key = subject_of(payload) if topic.key is None else topic.key
         if has_too_many_words(key):
-            raise Refusal(PRECONDITION_FAILED, f"the key of the message has more than {MAX_WORDS} words: {key[:40]!r}…")
+            raise Rejection(
+                PRECONDITION_FAILED, f"the key of the message has more than {MAX_WORDS} words: {key[:40]!r}…"
+            )
         unroutable = self.unroutable or (topic.unroutable if topic.published else exchange.unroutable)
         routed = exchange.route(key, payload, 0 if history is None else history.count, self._connection, unroutable)
         if self.topic is not None:
@@ -369,7 +371,7 @@ class IncomingLink:
         reason = routed.capacity_error(1, len(payload))
         if reason is not None:
             exchange.count_overflow()
-            raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
+            raise Rejection(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed(routed.present)
         return routed
@@ -379,7 +381,7 @@ class IncomingLink:
         if reason is not None:
             deleted = isinstance(queue, Queue) and queue.deleted
             condition = RESOURCE_DELETED if deleted else RESOURCE_LIMIT_EXCEEDED
-            raise Refusal(condition, reason)
+            raise Rejection(condition, reason)
         if isinstance(queue, Queue) and not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed((queue,))
 
@@ -401,7 +403,7 @@ class IncomingLink:
         if not isinstance(target, Queue):
             transaction.copies += max(0, len(target.present) - 1)
         transaction.record_activity()
-        if not (delivery.remote_settled or self.over):
+        if not (delivery.remote_settled or self.ended):
             self._answer_in_transaction(transaction, delivery, ACCEPTED)
 
     def _transaction_of(self, state: TransactionalState, delivery: Delivery) -> Transaction | None:
@@ -497,7 +499,7 @@ class IncomingLink:
         if self.memory.headroom < 0:
             try:
                 self._connection.broker.check_memory(len(delivery.payload), stored=False)
-            except Refusal as rejection:
+            except Rejection as rejection:
                 self.reject(delivery, rejection.error)
                 return
         state = delivery.remote_state
@@ -519,8 +521,8 @@ class IncomingLink:
         try:
             target = self._find_target(delivery, arrival)
             self._check_capacity(target, delivery, arrival)
-        except Refusal as refusal:
-            self._refuse_parked(parked, refusal)
+        except Rejection as rejection:
+            self._refuse_parked(parked, rejection)
         else:
             if transaction is not None:
                 self._enlist(transaction, target, arrival, delivery)
@@ -530,12 +532,12 @@ class IncomingLink:
                     self._answer(delivery, ACCEPTED)
         parked.leave()
         self._connection.touched()
-        if not self.over:
+        if not self.ended:
             self.top_up()
 
-    def _refuse_parked(self, parked: ParkedDelivery, rejection: Refusal) -> None:
+    def _refuse_parked(self, parked: ParkedDelivery, rejection: Rejection) -> None:
         transaction = parked.transaction
-        if not self.over:
+        if not self.ended:
             released = isinstance(rejection, Unroutable) and rejection.released
             self.reject(parked.delivery, rejection.error, released=released, transaction=transaction)
         elif transaction is not None:
@@ -544,20 +546,20 @@ class IncomingLink:
     def settle_rolled_back(self, parked: ParkedDelivery) -> None:
         """Settle a parked message whose transaction rolled back. The provisional outcome no longer matters."""
         assert parked.transaction is not None
-        if not (self.over or parked.delivery.remote_settled):
+        if not (self.ended or parked.delivery.remote_settled):
             self._answer(parked.delivery, TransactionalState(parked.transaction.id, ACCEPTED))
             self._connection.touched()
-        if not self.over:
+        if not self.ended:
             self.top_up()
 
     def release_parked(self, parked: ParkedDelivery) -> None:
         """Release a parked message because the broker is stopping."""
-        if not (self.over or parked.delivery.remote_settled or parked.transaction is not None):
+        if not (self.ended or parked.delivery.remote_settled or parked.transaction is not None):
             self._answer(parked.delivery, RELEASED)
 
     def has_partial_post(self, txn_id: bytes) -> bool:
         """Return whether a message of this transaction has only partly arrived."""
-        delivery = None if self.over else self._link.current
+        delivery = None if self.ended else self._link.current
         state = None if delivery is None else delivery.remote_state
         return isinstance(state, TransactionalState) and state.txn_id == txn_id
 
@@ -585,8 +587,8 @@ class IncomingLink:
     def _drop_partial(self) -> None:
         """Fail the transaction of a partly received message. Oversize messages are handled separately."""
         link, partial = self._link, self._link.current
-        if partial is not None and not (self.over or partial.oversize):
-            self._connection.missed(link.session, f"the link {link.name!r}", partial.remote_state)
+        if partial is not None and not (self.ended or partial.oversize):
+            self._connection.record_dropped(link.session, f"the link {link.name!r}", partial.remote_state)
 
     def queue_deleted(self) -> None:
         assert self.queue is not None
@@ -603,7 +605,7 @@ class IncomingLink:
         self._connection.touched()
 
     def _unregister(self) -> None:
-        self.over = True
+        self.ended = True
         for parked in [item for backlog in self.parked.values() for item in backlog if not item.outlives_its_link]:
             parked.leave()
         queue = self.queue
@@ -632,6 +634,6 @@ def _check_delay_allowed(queues: Iterable[Queue]) -> None:
     """Reject a delayed message if one of the queues does not allow delays."""
     for queue in queues:
         if not queue.destination.settings.delayed_delivery:
-            raise Refusal(
+            raise Rejection(
                 PRECONDITION_FAILED, f"the queue {queue.name!r} does not accept delayed messages (delayed_delivery)"
             )

@@ -272,7 +272,7 @@ class OutgoingLink(Consumer):
         """Close the link from this side and apply the default outcome to its unsettled deliveries."""
         self.link.detach(closed=True, error=error)
         self.leave_queue()
-        self.give_back()
+        self.abandon_unsettled()
         if self.subscription is not None:
             self.subscription.detached(False)
 
@@ -305,7 +305,7 @@ class OutgoingLink(Consumer):
                 self.connection.temporaries.release(self.created_node)
             self._unsettled_at_detach = self._unsettled()
             if self._unsettled_at_detach:
-                self.connection.grant_grace(self)
+                self.connection.start_grace_period(self)
 
     def leave_queue(self) -> None:
         """Stop consuming and leave the acquiring transaction."""
@@ -317,7 +317,7 @@ class OutgoingLink(Consumer):
             self.transaction.acquirers.remove(self)
             self.transaction = None
 
-    def give_back(self) -> None:
+    def abandon_unsettled(self) -> None:
         """Apply the default outcome to all unsettled deliveries and forget them."""
         session = self.link.session
         deliveries = self._unsettled() if self._unsettled_at_detach is None else self._unsettled_at_detach
@@ -593,6 +593,6 @@ def _refuse_unknown(connection: LinkHost, deliveries: list[Delivery], settled: b
     error: Any = AmqpError(UNKNOWN_ID, "the disposition names a transaction that this connection does not have")
     for consumer in links:
         if consumer.ended:
-            consumer.give_back()
+            consumer.abandon_unsettled()
         else:
             consumer.detach(error)

@@ -108,4 +108,4 @@ def _close(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
 def _is_gone(link: Link) -> bool:
     """Return whether the link has no live handler. A detach later in the same batch does not count."""
     handler = link.context
-    return handler is None or handler.over or not hasattr(handler, "refuse_oversize")
+    return handler is None or handler.ended or not hasattr(handler, "refuse_oversize")

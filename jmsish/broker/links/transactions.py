@@ -178,7 +178,7 @@ class Transaction:
             for seconds, idle in ((config.transaction_timeout, False), (config.transaction_idle_timeout, True)):
                 if seconds:
                     timer = _Timeout(self, seconds, idle=idle)
-                    broker.remind(self.began + seconds, timer)
+                    broker.call_at(self.began + seconds, timer)
                     self.timers.append(timer)
         if self.timers:
             self.last_activity = broker.now()
@@ -312,7 +312,7 @@ class _Timeout:
         if connection.transactions.get(transaction.id) is not transaction:
             return
         if self._idle and transaction.last_activity + self._seconds > now:
-            connection.broker.remind(transaction.last_activity + self._seconds, self)
+            connection.broker.call_at(transaction.last_activity + self._seconds, self)
             return
         state = "idle" if self._idle else "open"
         transaction.time_out(connection.broker.settlement, f"it was {state} longer than {self._seconds:g} s")

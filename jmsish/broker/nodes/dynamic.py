@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, Rejection
 from jmsish.broker.config.bindings import TOPIC, TYPES
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, near_miss
 from jmsish.broker.exchanges.exchange import Exchange
@@ -89,13 +89,13 @@ class NodeOptions:
         if type is not None:
             if type not in TYPES:
                 hint = near_miss(str(type), TYPES)
-                raise Refusal(INVALID_FIELD, f"{_TYPE}: {type!r} is not an exchange type ({hint})", _FIELD)
+                raise Rejection(INVALID_FIELD, f"{_TYPE}: {type!r} is not an exchange type ({hint})", _FIELD)
             granted[Symbol(_TYPE)] = type
         if alternate is not None:
             if not isinstance(alternate, str):
-                raise Refusal(INVALID_FIELD, f"{_ALTERNATE}: expected an exchange name, not {alternate!r}", _FIELD)
+                raise Rejection(INVALID_FIELD, f"{_ALTERNATE}: expected an exchange name, not {alternate!r}", _FIELD)
             if exchanges.get(alternate) is None:
-                raise Refusal(NOT_FOUND, f"{_ALTERNATE}: there is no exchange {alternate!r}", _FIELD)
+                raise Rejection(NOT_FOUND, f"{_ALTERNATE}: there is no exchange {alternate!r}", _FIELD)
             granted[Symbol(_ALTERNATE)] = alternate
         return replace(self, type=str(type or TOPIC), alternate=None if alternate is None else str(alternate))
 
@@ -105,7 +105,7 @@ def _read_flag(requested: Mapping[Any, Any], name: str, granted: dict[Any, Any])
     if value is None:
         return None
     if not isinstance(value, bool):
-        raise Refusal(INVALID_FIELD, f"{name}: expected true or false, not {value!r}", _FIELD)
+        raise Rejection(INVALID_FIELD, f"{name}: expected true or false, not {value!r}", _FIELD)
     granted[Symbol(name)] = value
     return value
 
@@ -117,7 +117,7 @@ def _read_lifetime(requested: Mapping[Any, Any], durable: bool, granted: dict[An
         known = isinstance(policy, Described) and isinstance(policy.descriptor, (int, str))
         code = _POLICIES.get(policy.descriptor) if known else None
         if code is None:
-            raise Refusal(INVALID_FIELD, f"{_POLICY}: {policy!r} is not a lifetime policy", _FIELD)
+            raise Rejection(INVALID_FIELD, f"{_POLICY}: {policy!r} is not a lifetime policy", _FIELD)
         if auto_delete is False:
             del granted[Symbol("auto-delete")]  # the policy overrides it
         granted[_POLICY] = policy
@@ -136,7 +136,7 @@ def _grant_modes(requested: Mapping[Any, Any], topic: bool, granted: dict[Any, A
         return
     for mode in modes if isinstance(modes, (list, Array)) else (modes,):
         if not isinstance(mode, Symbol):
-            raise Refusal(INVALID_FIELD, f"{_MODES}: {mode!r} is not a symbol", _FIELD)
+            raise Rejection(INVALID_FIELD, f"{_MODES}: {mode!r} is not a symbol", _FIELD)
     granted[_MODES] = Symbol("copy") if topic else Array([Symbol("move"), Symbol("copy")], 0xA3)
 
 
@@ -149,7 +149,7 @@ class _TimerService(Protocol):
     def now(self) -> float:
         """Return seconds since the epoch."""
 
-    def remind(self, due: float, target: TimerTarget) -> None:
+    def call_at(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
 
     def cancel_timers(self, target: TimerTarget) -> None:
@@ -178,7 +178,7 @@ class Lifetime:
         """Recheck the policy at the next tick."""
         if not self._check_scheduled and self.policy != PERMANENT:
             self._check_scheduled = True
-            self._lifetimes.timers.remind(self._lifetimes.timers.now(), self)
+            self._lifetimes.timers.call_at(self._lifetimes.timers.now(), self)
 
     def on_timer(self, now: float) -> None:
         self._check_scheduled = False

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, Rejection
 from jmsish.broker.common.header_match import X_MATCH, Criteria
 from jmsish.broker.common.selectors import parse_selector, selector_size
 from jmsish.broker.common.topic_trie import ANY, matcher, normalised
@@ -192,7 +192,7 @@ def _parse_binding_filter(name: Any, value: Any) -> BindingFilter | None:
     if kind == HEADERS:
         return BindingFilter(name, value, kind, _arguments(name, value.value))
     if not isinstance(value.value, str):
-        raise Refusal(INVALID_FIELD, f"the filter {name!s}: the key must be a string, not {value.value!r}", _FILTER)
+        raise Rejection(INVALID_FIELD, f"the filter {name!s}: the key must be a string, not {value.value!r}", _FILTER)
     return BindingFilter(name, value, kind, str(value.value) if kind == DIRECT else _pattern(name, value.value))
 
 
@@ -200,23 +200,23 @@ def _pattern(name: Any, text: str) -> str:
     try:
         normalised(text)
     except ValueError as error:
-        raise Refusal(INVALID_FIELD, f"the filter {name!s}: {error}", _FILTER) from None
+        raise Rejection(INVALID_FIELD, f"the filter {name!s}: {error}", _FILTER) from None
     return str(text)
 
 
 def _arguments(name: Any, value: Any) -> Mapping[str, Any]:
     """Return the binding arguments of a headers filter, rejecting invalid or nested values."""
     if not isinstance(value, Mapping):
-        raise Refusal(INVALID_FIELD, f"the filter {name!s}: expected a map, not {value!r}", _FILTER)
+        raise Rejection(INVALID_FIELD, f"the filter {name!s}: expected a map, not {value!r}", _FILTER)
     for item in value:
         if not isinstance(item, str):
-            raise Refusal(INVALID_FIELD, f"the filter {name!s}: keys must be strings, not {item!r}", _FILTER)
+            raise Rejection(INVALID_FIELD, f"the filter {name!s}: keys must be strings, not {item!r}", _FILTER)
     # Selectors have their own filter. Here the argument is ignored, like all others that begin with "x-".
     arguments = {str(key): expected for key, expected in value.items() if key != SELECTOR_ARGUMENT}
     try:
         Criteria.parse(arguments)
     except ValueError as error:
-        raise Refusal(INVALID_FIELD, f"the filter {name!s}: {error}", _FILTER) from None
+        raise Rejection(INVALID_FIELD, f"the filter {name!s}: {error}", _FILTER) from None
     return arguments
 
 
@@ -232,7 +232,7 @@ def _key_of_address(type: str, key: str) -> str:
     try:
         return normalised(key) if type == TOPIC else key
     except ValueError as error:
-        raise Refusal(INVALID_FIELD, f"the topic {key[:80]!r}: {error}", _SOURCE) from None
+        raise Rejection(INVALID_FIELD, f"the topic {key[:80]!r}: {error}", _SOURCE) from None
 
 
 def _by_subject(binding_filter: BindingFilter) -> Predicate:
@@ -258,7 +258,7 @@ def _both(first: Predicate, second: Predicate | None) -> Predicate:
 
 def _selector_text(value: object) -> str:
     if not isinstance(value, str):
-        raise Refusal(INVALID_FIELD, f"a selector must be a string, not {value!r}", _FILTER)
+        raise Rejection(INVALID_FIELD, f"a selector must be a string, not {value!r}", _FILTER)
     return value
 
 
@@ -266,4 +266,4 @@ def _parse_selector(text: str | None) -> Selector | None:
     try:
         return parse_selector(text)
     except InvalidSelectorError as error:
-        raise Refusal(INVALID_FIELD, str(error), _FILTER) from None
+        raise Rejection(INVALID_FIELD, str(error), _FILTER) from None

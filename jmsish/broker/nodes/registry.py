@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from secrets import token_hex
 from typing import Any, Final
 
-from jmsish.broker.common.errors import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Refusal
+from jmsish.broker.common.errors import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Rejection
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY, check_queue_name
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import TOPIC
@@ -80,17 +80,19 @@ class NodeRegistry:
         if topic is not None:
             return replace(topic, published=kind == TOPIC)
         if address.startswith(TEMPORARY):
-            raise Refusal(NOT_FOUND, f"the temporary {kind or 'queue'} {address!r} no longer exists")
+            raise Rejection(NOT_FOUND, f"the temporary {kind or 'queue'} {address!r} no longer exists")
         if address.startswith(SUBSCRIPTION):
-            raise Refusal(NOT_FOUND, f"the subscription queue {address!r} no longer exists")
+            raise Rejection(NOT_FOUND, f"the subscription queue {address!r} no longer exists")
         if kind == TOPIC:
             if self.config.auto_create:
                 return Topic(self.exchanges.topic, address)
-            raise Refusal(NOT_FOUND, f"there is no topic {address!r}: it needs an exchange of that name")
+            raise Rejection(NOT_FOUND, f"there is no topic {address!r}: it needs an exchange of that name")
         if not self.config.auto_create:
-            raise Refusal(NOT_FOUND, f"there is no queue {address!r}")
+            raise Rejection(NOT_FOUND, f"there is no queue {address!r}")
         if not grant.may_create:
-            raise Refusal(UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and it may not be created (may_create)")
+            raise Rejection(
+                UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and it may not be created (may_create)"
+            )
         self.check_queue_limit()
         return self._create(address, self._default_settings(address))
 
@@ -98,7 +100,7 @@ class NodeRegistry:
         """Reject a new queue if ``max_queues`` is reached. Dead-letter queues are created without this check."""
         limit = self.config.max_queues
         if limit and len(self.queues) >= limit:
-            raise Refusal(RESOURCE_LIMIT_EXCEEDED, f"there are {len(self.queues)} queues, and max_queues is {limit}")
+            raise Rejection(RESOURCE_LIMIT_EXCEEDED, f"there are {len(self.queues)} queues, and max_queues is {limit}")
 
     def exchange_of(self, address: str, capability: str) -> tuple[Exchange, str | None] | None:
         """Return the exchange and key of an address, or None for a queue. Never create anything."""
@@ -127,8 +129,8 @@ class NodeRegistry:
         if queue is None:
             try:
                 self.check_queue_limit()
-            except Refusal as refusal:
-                raise ResourceAllocationError(f"cannot create the queue {name!r}: {refusal}") from None
+            except Rejection as rejection:
+                raise ResourceAllocationError(f"cannot create the queue {name!r}: {rejection}") from None
             return self._create(name, checked)
         queue.change(checked)
         return queue

@@ -15,7 +15,13 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote
 
-from jmsish.broker.common.errors import NOT_ALLOWED, PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS, Refusal
+from jmsish.broker.common.errors import (
+    NOT_ALLOWED,
+    PRECONDITION_FAILED,
+    RESOURCE_LOCKED,
+    UNAUTHORIZED_ACCESS,
+    Rejection,
+)
 from jmsish.broker.common.names import SUBSCRIPTION
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.config.exchanges import AMQ_TOPIC
@@ -42,7 +48,7 @@ CONNECTION_CLOSE: Final = "connection-close"
 class NodeHost(QueueHost, Protocol):
     """What nodes need from the broker."""
 
-    def remind(self, due: float, target: TimerTarget) -> None:
+    def call_at(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
 
     def cancel_timers(self, target: TimerTarget) -> None:
@@ -97,13 +103,13 @@ class Subscription:
     )  # fmt: skip
 
     def __init__(
-        self, registry: Subscriptions, name: str, client_id: str | None, content: SubscriptionSpec, queue: Queue
+        self, registry: Subscriptions, name: str, client_id: str | None, spec: SubscriptionSpec, queue: Queue
     ) -> None:
         self.registry = registry
         self.name = name
         self.client_id = client_id
         """None for a global subscription."""
-        self.spec = content
+        self.spec = spec
         self.queue = queue
         self.durable = self.shared = False
         self.selects: MessageFilter | None = None
@@ -179,7 +185,7 @@ class Subscriptions:
         connection: Subscriber,
         link: Link,
         source: Source,
-        content: SubscriptionSpec,
+        spec: SubscriptionSpec,
         selects: MessageFilter | None,
         check_replace: Callable[[str, SubscriptionSpec], None],
     ) -> Subscription:
@@ -201,17 +207,17 @@ class Subscriptions:
             queue_name = f"{queue_name}/{self._host.next_number()}"
             subscription = None
         superseded = subscription
-        if subscription is not None and not self._can_join(subscription, content, shared):
+        if subscription is not None and not self._can_join(subscription, spec, shared):
             subscription = None
         if subscription is None:
             if superseded is not None:
                 check_replace(name, superseded.spec)
             self._check_can_create(connection, name, durable, superseded)
-            if content.exchange.gate.closed:
-                raise GateClosed(content.exchange.gate, content.exchange)
+            if spec.exchange.gate.closed:
+                raise GateClosed(spec.exchange.gate, spec.exchange)
             if superseded is not None:
                 self.delete(superseded)
-            subscription = self._create(queue_name, name, client_id, content, selects)
+            subscription = self._create(queue_name, name, client_id, spec, selects)
             subscription.durable, subscription.shared = durable, shared
         subscription.source = source
         subscription.queue.definition_changed()
@@ -237,7 +243,7 @@ class Subscriptions:
         grant = connection.grant
         if durable and not (grant.may_create and grant.may_bind):
             missing = "may_bind" if grant.may_create else "may_create"
-            raise Refusal(
+            raise Rejection(
                 UNAUTHORIZED_ACCESS, f"creating the durable subscription {name!r} is not permitted ({missing})"
             )
         if superseded is None:
@@ -260,20 +266,20 @@ class Subscriptions:
         if subscription.holder is not None:
             self._held.setdefault(subscription.holder, {})[subscription] = None
 
-    def _can_join(self, existing: Subscription, content: SubscriptionSpec, shared: bool) -> bool:
+    def _can_join(self, existing: Subscription, spec: SubscriptionSpec, shared: bool) -> bool:
         """Return True if a link can join the subscription and False if it must be replaced. Raise if neither works."""
         if existing.shared != shared:
             # JMS forbids a shared and an unshared subscription with the same name and client id, even if idle.
             kind = "shared" if existing.shared else "not shared"
-            raise Refusal(PRECONDITION_FAILED, f"the subscription {existing.name!r} already exists and is {kind}")
+            raise Rejection(PRECONDITION_FAILED, f"the subscription {existing.name!r} already exists and is {kind}")
         if existing.is_active and not shared:
-            raise Refusal(RESOURCE_LOCKED, f"the subscription {existing.name!r} has a consumer, and is not shared")
-        if existing.spec == content:
+            raise Rejection(RESOURCE_LOCKED, f"the subscription {existing.name!r} has a consumer, and is not shared")
+        if existing.spec == spec:
             return True
         if existing.is_active:
             # JMS forbids changing a subscription that has a consumer.
-            description = f"the subscription {existing.name!r} is in use for {existing.spec}, not for {content}"
-            raise Refusal(PRECONDITION_FAILED, description)
+            description = f"the subscription {existing.name!r} is in use for {existing.spec}, not for {spec}"
+            raise Rejection(PRECONDITION_FAILED, description)
         return False
 
     def _create(
@@ -281,15 +287,15 @@ class Subscriptions:
         queue_name: str,
         name: str,
         client_id: str | None,
-        content: SubscriptionSpec,
+        spec: SubscriptionSpec,
         selects: MessageFilter | None,
     ) -> Subscription:
         queue = self._registry.create_reserved(queue_name)
-        subscription = self._by_queue[queue_name] = Subscription(self, name, client_id, content, queue)
+        subscription = self._by_queue[queue_name] = Subscription(self, name, client_id, spec, queue)
         subscription.selects = selects
-        accepts = None if selects is None and not content.no_local else subscription.accepts
-        changes = content.exchange.changes()
-        for binding in content.bindings:
+        accepts = None if selects is None and not spec.no_local else subscription.accepts
+        changes = spec.exchange.changes()
+        for binding in spec.bindings:
             changes.bind(queue, binding.key, accepts, binding.arguments)
         changes.commit()
         return subscription
@@ -313,9 +319,9 @@ class Subscriptions:
     def unsubscribe(self, subscription: Subscription) -> None:
         """Delete a subscription. As JMS requires, refuse while it has a consumer or unacknowledged messages."""
         if subscription.is_active:
-            raise Refusal(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer: close it first")
+            raise Rejection(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer: close it first")
         if subscription.queue.acquired:
-            raise Refusal(
+            raise Rejection(
                 RESOURCE_LOCKED,
                 f"{subscription.queue.acquired} messages of the subscription {subscription.name!r} "
                 "are not acknowledged, or belong to a transaction that is open",
@@ -344,7 +350,7 @@ class Subscriptions:
         """Delete a subscription, after the source's timeout if it has one (AMQP 3.5.3)."""
         if subscription.timeout:
             subscription.due = self._host.now() + subscription.timeout
-            self._host.remind(subscription.due, subscription)
+            self._host.call_at(subscription.due, subscription)
         else:
             self.delete(subscription)
 
@@ -371,35 +377,35 @@ class Subscriptions:
 class LookupLink:
     """A link that only looks up a subscription by name. Closing it unsubscribes."""
 
-    __slots__ = ("_link", "_subscription", "created_node", "over")
+    __slots__ = ("_link", "_subscription", "created_node", "ended")
 
     def __init__(self, link: Link, subscription: Subscription) -> None:
         self._link = link
         self._subscription = subscription
         self.created_node = None
-        self.over = False
+        self.ended = False
 
     def flowed(self) -> None:
         """Close the link if it grants credit, since it cannot receive."""
         if self._link.credit > 0:
-            self.over = True
+            self.ended = True
             self._link.detach(closed=True, error=AmqpError(NOT_ALLOWED, "to receive, attach with a source"))
 
     def detached(self, closed: bool) -> None:
         """Handle the peer's detach."""
-        self.over = True
+        self.ended = True
         error = None
         # A stolen link was not closed by the peer, which may be about to consume from this subscription.
         if closed and self._link.error is None and not self._subscription.queue.deleted:
             try:
                 self._subscription.registry.unsubscribe(self._subscription)
-            except Refusal as refusal:
-                error = refusal.error
+            except Rejection as rejection:
+                error = rejection.error
         self._link.detach(closed=closed, error=error)
 
     def lost(self) -> None:
         """Handle the end of the session or connection."""
-        self.over = True
+        self.ended = True
 
 
 def _queue_name(name: str, client_id: str | None, *, durable: bool, shared: bool) -> str:

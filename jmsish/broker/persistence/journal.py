@@ -21,7 +21,7 @@ from typing import Any, Final
 from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.store import Changes, DefinitionKey
 
-INDEX_BYTES: Final = 430
+INDEX_BYTES: Final = 450
 """Memory that a stored message occupies without its body."""
 MAX_READ_BYTES: Final = 8 << 20
 """Bodies read per batch. A single larger body is read alone."""

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
-from jmsish.broker.queues.choosing import SCAN_BUDGET, Search
 from jmsish.broker.queues.entries import (
     ACQUIRED,
     ARCHIVED,
@@ -30,6 +29,7 @@ from jmsish.broker.queues.entries import (
 from jmsish.broker.queues.groups import Groups, group_reader
 from jmsish.broker.queues.parser import read
 from jmsish.broker.queues.schedule import DeliverySchedule
+from jmsish.broker.queues.selection import SCAN_BUDGET, Search
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Job

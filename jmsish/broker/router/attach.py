@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, Rejection
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.links.authorization import LinkDenied, check_link_limits
 from jmsish.broker.router.authorization import check_length
@@ -28,7 +28,7 @@ OUTCOMES = ("amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "a
 def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | ControlReceiver | RelayIn:
     """Create the local endpoint for a link that the peer attached, or raise if the link is rejected."""
     if connection.is_broker:
-        raise Refusal(NOT_IMPLEMENTED, "the broker of a link route cannot attach links to the router")
+        raise Rejection(NOT_IMPLEMENTED, "the broker of a link route cannot attach links to the router")
     if not connection.is_neighbour:
         check_link_limits(connection, link)
     relay = _relay(connection, link)
@@ -67,16 +67,16 @@ def _relay_lookup(connection: RouterConnection, link: Link) -> Egress | RelayIn 
 def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
     source = link.remote_source
     if not isinstance(source, Source):
-        raise Refusal(INVALID_FIELD, "a receiving link requires a source", {"field": "source"})
+        raise Rejection(INVALID_FIELD, "a receiving link requires a source", {"field": "source"})
     if connection.is_neighbour:
-        raise Refusal(NOT_IMPLEMENTED, "a neighbouring router cannot attach a receiving link to a mobile address")
+        raise Rejection(NOT_IMPLEMENTED, "a neighbouring router cannot attach a receiving link to a mobile address")
     if _is_management(connection, source, connection.grant.sources):
         return attach_response_link(connection, link)
     name = _resolve_address(connection, source, "receive from", connection.grant.may_receive_from)
     if source.distribution_mode == "copy":
         # Treating it as "move" would take messages away from the real consumers.
         text = f"cannot browse or durably subscribe to {name!r}: a router keeps no messages; use a link route"
-        raise Refusal(NOT_IMPLEMENTED, text)
+        raise Rejection(NOT_IMPLEMENTED, text)
     granted = replace(source, address=name, filter=None, outcomes=OUTCOMES, distribution_mode="move")
     link.snd_settle_mode = link.remote_snd_settle_mode
     address = connection.node.address(name, is_multicast=TOPIC in source.capabilities)
@@ -89,12 +89,12 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
 def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | ControlReceiver:
     target = link.remote_target
     if isinstance(target, Coordinator):
-        raise Refusal(NOT_IMPLEMENTED, "transactions require a link route to a broker, and none is configured")
+        raise Rejection(NOT_IMPLEMENTED, "transactions require a link route to a broker, and none is configured")
     if not isinstance(target, Target):
-        raise Refusal(INVALID_FIELD, "a sending link requires a target", {"field": "target"})
+        raise Rejection(INVALID_FIELD, "a sending link requires a target", {"field": "target"})
     if connection.is_neighbour and target.address == CONTROL:
         if connection.control_receiver is not None:
-            raise Refusal(NOT_IMPLEMENTED, "a neighbour may attach only one control link")
+            raise Rejection(NOT_IMPLEMENTED, "a neighbour may attach only one control link")
         connection.control_receiver = ControlReceiver(connection, link, connection.apply_update)
         return connection.control_receiver
     link.snd_settle_mode = link.remote_snd_settle_mode
@@ -103,7 +103,7 @@ def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Contr
     link.stream_threshold = STREAM_FROM
     if target.address is None and not target.dynamic:
         if connection.is_neighbour:
-            raise Refusal(INVALID_FIELD, "a link from a neighbour requires a target address", {"field": "target"})
+            raise Rejection(INVALID_FIELD, "a link from a neighbour requires a target address", {"field": "target"})
         if not connection.grant.allow_anonymous_sender:
             raise LinkDenied("not permitted to send without a target (allow_anonymous_sender)")
         address = None
@@ -140,10 +140,10 @@ def _resolve_address(
         return created.name
     name = terminus.address
     if not name:
-        raise Refusal(INVALID_FIELD, "the address is empty")
+        raise Rejection(INVALID_FIELD, "the address is empty")
     check_length(name)
     if name.startswith("$"):
-        raise Refusal(NOT_FOUND, f"address {name!r} not found: names starting with '$' are reserved")
+        raise Rejection(NOT_FOUND, f"address {name!r} not found: names starting with '$' are reserved")
     if connection.is_neighbour:
         return name  # Already authorized by the router that the client is connected to.
     known = connection.node.known_address(name)

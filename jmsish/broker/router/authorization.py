@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS, Rejection
 from jmsish.broker.config.router import ADDRESS_LIMIT
 from jmsish.codec.message import USER_ID
 from jmsish.codec.message.sections import SectionValidator, bare_offset, check_order, property_at
@@ -33,7 +33,7 @@ def check_user(connection: LinkHost, delivery: Delivery) -> None:
     """Reject a message with another user's id, or with misordered sections that could hide one."""
     user = read_field(delivery, USER_ID, "user-id")
     if user is not None and user != connection.grant.user.encode():
-        raise Refusal(UNAUTHORIZED_ACCESS, "the message's user-id does not match the authenticated user")
+        raise Rejection(UNAUTHORIZED_ACCESS, "the message's user-id does not match the authenticated user")
     if delivery.complete:
         with _reject_malformed("user-id"):
             check_order(delivery.payload, bare_offset(delivery.payload))
@@ -54,7 +54,7 @@ def _reject_malformed(field_name: str) -> Iterator[None]:
     try:
         yield
     except (IndexError, ValueError) as error:
-        raise Refusal(DECODE_ERROR, f"cannot read the message's {field_name!r} field: {error}") from None
+        raise Rejection(DECODE_ERROR, f"cannot read the message's {field_name!r} field: {error}") from None
 
 
 def create_section_validator(connection: LinkHost) -> SectionValidator | None:
@@ -65,7 +65,7 @@ def create_section_validator(connection: LinkHost) -> SectionValidator | None:
 def check_length(address: str) -> None:
     """Reject an address that would not fit twice, as source and target, into an attach frame between routers."""
     if len(address) > ADDRESS_LIMIT or len(address.encode("utf-8", "replace")) > ADDRESS_LIMIT:
-        raise Refusal(INVALID_FIELD, f"address too long: routers allow at most {ADDRESS_LIMIT} bytes")
+        raise Rejection(INVALID_FIELD, f"address too long: routers allow at most {ADDRESS_LIMIT} bytes")
 
 
 def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
@@ -75,14 +75,14 @@ def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
     """
     check_length(to)
     if to.startswith("$"):
-        raise Refusal(NOT_FOUND, f"address {to!r} not found", {"delivery-tag": tag})
+        raise Rejection(NOT_FOUND, f"address {to!r} not found", {"delivery-tag": tag})
     if connection.is_neighbour:
         return
     if not may_send(connection, to):
-        raise Refusal(UNAUTHORIZED_ACCESS, f"not permitted to send to {to!r}", {"delivery-tag": tag})
+        raise Rejection(UNAUTHORIZED_ACCESS, f"not permitted to send to {to!r}", {"delivery-tag": tag})
     if connection.node.is_link_routed(to):
         text = f"cannot send to {to!r} on an anonymous link: it belongs to a link route; create a producer for it"
-        raise Refusal(NOT_IMPLEMENTED, text, {"delivery-tag": tag})
+        raise Rejection(NOT_IMPLEMENTED, text, {"delivery-tag": tag})
 
 
 def may_send(connection: LinkHost, address: str) -> bool:

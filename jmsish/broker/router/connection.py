@@ -11,7 +11,7 @@ from dataclasses import replace
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.common.errors import Refusal
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.limits import MAX_UINT
 from jmsish.broker.links.authorization import LinkDenied, record_link_denied
 from jmsish.broker.router.attach import accept_link
@@ -364,10 +364,10 @@ class RouterConnection(BaseConnection):
             return
         try:
             link.context = accept_link(self, link)
-        except Refusal as refusal:
-            if isinstance(refusal, LinkDenied):
-                record_link_denied(self, link, refusal)
-            link.refuse(refusal.error)
+        except Rejection as rejection:
+            if isinstance(rejection, LinkDenied):
+                record_link_denied(self, link, rejection)
+            link.refuse(rejection.error)
             return
         link.session.context.append(link.context)
 
@@ -388,20 +388,20 @@ class RouterConnection(BaseConnection):
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
         endpoint: Ingress | ControlReceiver | RelayIn | None = link.context
-        if endpoint is not None and not endpoint.over:
+        if endpoint is not None and not endpoint.ended:
             if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
                 return
             endpoint.delivered(delivery)
         else:
-            self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
+            self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _fail_unsettled_limit(self, session: EngineSession) -> None:
         count, limit = len(session.incoming), self.max_unsettled
         text = f"the session has {count} unsettled incoming messages; max_unsettled is {limit}"
         session.fail(AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
 
-    def missed(self, session: EngineSession, where: str, state: Any) -> None:
+    def record_dropped(self, session: EngineSession, where: str, state: Any) -> None:
         """Handle a transfer or outcome that was dropped because its link or session had ended.
 
         If it belonged to a transaction, force a rollback: the broker never sees it and would commit the rest.
@@ -425,13 +425,13 @@ class RouterConnection(BaseConnection):
     def _partial(self, link: Link, delivery: Delivery) -> None:
         endpoint = link.context
         # A delivery that has completed in the meantime also gets a DELIVERED event.
-        if isinstance(endpoint, (Ingress, RelayIn)) and not endpoint.over:
+        if isinstance(endpoint, (Ingress, RelayIn)) and not endpoint.ended:
             if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
             elif not delivery.complete:
                 endpoint.stream_started(delivery)
         else:
-            self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
+            self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _arrived(self, link: Link, delivery: Delivery) -> None:
         if isinstance(link.context, (Ingress, RelayIn)):
@@ -444,7 +444,7 @@ class RouterConnection(BaseConnection):
     def _aborted(self, link: Link, delivery: Delivery) -> None:
         if delivery.oversize:
             self._oversize.ended(self, link, delivery)
-        elif isinstance(link.context, (Ingress, RelayIn)) and not link.context.over:
+        elif isinstance(link.context, (Ingress, RelayIn)) and not link.context.ended:
             link.context.aborted(delivery)
 
     def _disposed(
@@ -466,8 +466,8 @@ class RouterConnection(BaseConnection):
 
     def _too_large(self, link: Link, delivery: Delivery) -> None:
         endpoint = link.context
-        if endpoint is None or endpoint.over:
-            self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
+        if endpoint is None or endpoint.ended:
+            self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
         elif isinstance(endpoint, ControlReceiver):
             endpoint.too_large()
         elif isinstance(endpoint, (Ingress, RelayIn)) and isinstance(delivery.context, ForwardedMessage):
@@ -500,7 +500,7 @@ class RouterConnection(BaseConnection):
         graces = [egress for _, egress in self._graces if egress.link.session is session]
         self._graces = [(due, egress) for due, egress in self._graces if egress.link.session is not session]
         for egress in graces:
-            egress.give_back()
+            egress.abandon_unsettled()
         forget_copies(session)
         self._cleanup.ended(session)
 
@@ -534,7 +534,7 @@ _EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.DELIVERED: RouterConnection._delivered,
     events.ABORTED: RouterConnection._aborted,
     events.DISPOSED: RouterConnection._disposed,
-    events.MISSED: RouterConnection.missed,
+    events.MISSED: RouterConnection.record_dropped,
     events.FAILED: RouterConnection._failed,
     events.AUTHENTICATED: RouterConnection._authenticated,
     events.OVERSIZE: RouterConnection._too_large,
@@ -545,4 +545,4 @@ _EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.SASL_DEFERRED: lambda connection, question: connection.login.defer_check(question),
     events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
 }
-RouterConnection.acts = _EVENT_HANDLERS
+RouterConnection.handlers = _EVENT_HANDLERS

@@ -131,7 +131,7 @@ class Connector:
         if reason != previous:
             self.node.log_down(self, reason)
         self._delay = min(max(self._delay * 2, min_delay), MAX_DELAY)
-        self.node.remind(self.node.now() + self._delay * self._jitter.uniform(0.7, 1), self)
+        self.node.call_at(self.node.now() + self._delay * self._jitter.uniform(0.7, 1), self)
 
     def close(self) -> None:
         """Close the connection and stop reconnecting."""

@@ -139,13 +139,13 @@ class ControlSender:
 class ControlReceiver:
     """Receives route updates from one neighbour."""
 
-    __slots__ = ("_number", "_on_update", "connection", "link", "over")
+    __slots__ = ("_number", "_on_update", "connection", "link", "ended")
 
     def __init__(self, connection: LinkHost, link: Link, on_update: Callable[[Update], None]) -> None:
         self._on_update = on_update
         self.connection = connection
         self.link = link
-        self.over = False
+        self.ended = False
         self._number = 0
         link.attach(max_message_size=UPDATE_LIMIT)  # Independent of the size limit for clients.
         link.flow(CREDIT)
@@ -174,4 +174,4 @@ class ControlReceiver:
         self.connection.reject("the control link was detached")
 
     def lost(self) -> None:
-        self.over = True
+        self.ended = True

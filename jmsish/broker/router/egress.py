@@ -188,13 +188,13 @@ class Egress:
         if branch is None:
             self.stop()
             self.link.detach(closed=closed)
-            self.connection.grant_grace(self)
+            self.connection.start_grace_period(self)
             return
         # A null target means that the neighbour rejected the link, so it has seen no message.
         rejection = error if self.link.remote_target is None else None
         self.stop(RELEASED if rejection is None else Rejected(rejection))
         self.link.detach(closed=closed)
-        self.give_back()
+        self.abandon_unsettled()
         self.connection.remove_egress(self.link)
         if self.link.delivery_count != self.link.initial_delivery_count:
             branch.onward_detached(self)  # Retrying terminates, because each link carried at least one message.
@@ -205,7 +205,7 @@ class Egress:
         """Detach with an error, leaving the receiver a grace period to settle its deliveries."""
         self.stop()
         self.link.detach(error=error)
-        self.connection.grant_grace(self)
+        self.connection.start_grace_period(self)
         self.connection.touched()
 
     def stop(self, unsent_state: DeliveryState = RELEASED) -> None:
@@ -251,11 +251,11 @@ class Egress:
     def lost(self) -> None:
         """Clean up after the session ended."""
         self.stop()
-        self.give_back()
+        self.abandon_unsettled()
         if self.branch is not None and not self.connection.ended:
             self.branch.onward_rejected(self, None)  # the neighbour has ended the session
 
-    def give_back(self) -> None:
+    def abandon_unsettled(self) -> None:
         """Report every unsettled delivery of this link to its sender as lost."""
         unsettled = self.link.session.outgoing
         for number, delivery in list(unsettled.items()):
@@ -269,5 +269,5 @@ class Egress:
         """Close a link that this router opened."""
         self.stop()
         self.link.detach()
-        self.give_back()
+        self.abandon_unsettled()
         self.connection.remove_egress(self.link)

@@ -15,7 +15,7 @@ from jmsish.broker.common.errors import (
     PRECONDITION_FAILED,
     RESOURCE_LIMIT_EXCEEDED,
     UNAUTHORIZED_ACCESS,
-    Refusal,
+    Rejection,
 )
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.links.coordinator import allows_rejected
@@ -157,7 +157,7 @@ class Branch:
             return
         state = self._refused[neighbour] = RELEASED if error is None else Rejected(error)
         node.log_rejected_link(neighbour, self.address.name, error)
-        node.remind(node.now() + RETRY_DELAY, self)
+        node.call_at(node.now() + RETRY_DELAY, self)
         self._reevaluate(state, connection_lost=error is None)
 
     def on_timer(self, now: float) -> None:
@@ -201,7 +201,7 @@ class Branch:
     def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
         ingress = self.ingress
-        if not ingress.over:
+        if not ingress.ended:
             delivery.link.session.disposition(delivery, state, settled)
             ingress.connection.touched()
 
@@ -225,7 +225,7 @@ class Branch:
         self.in_flight -= 1
         ingress = self.ingress
         ingress.finished()
-        if ingress.over and not self.in_flight:
+        if ingress.ended and not self.in_flight:
             self.close()
 
     def sender_lost(self) -> None:
@@ -261,7 +261,7 @@ class Ingress:
         "connection",
         "in_flight",
         "link",
-        "over",
+        "ended",
         "partial",
     )
 
@@ -269,7 +269,7 @@ class Ingress:
         self.connection = connection
         self.link = link
         self.in_flight = 0
-        self.over = False
+        self.ended = False
         self.partial: ForwardedMessage | None = None
         """The streamed message that is arriving."""
         self._credit = NO_CREDIT
@@ -290,7 +290,7 @@ class Ingress:
 
     def closed(self, branch: Branch) -> None:
         """Drop the references to a closed branch once the link has ended."""
-        if self.over:
+        if self.ended:
             self._branches.pop(branch.address.name, None)
             self._fixed_branch = self._unchecked_branch = None
 
@@ -298,7 +298,7 @@ class Ingress:
 
     def routes_changed(self, *, connection_lost: bool = False) -> None:
         """Grant credit while there is a route, and withdraw it otherwise (after `LINGER` if a connection was lost)."""
-        if self.over:
+        if self.ended:
             return
         if self.is_anonymous or any(branch.is_reachable for branch in self._branches.values()):
             if self._credit != OPEN:
@@ -307,13 +307,13 @@ class Ingress:
         elif connection_lost and self._credit == OPEN:
             self._credit = LINGERING
             node = self.connection.node
-            node.remind(node.now() + LINGER, self)
+            node.call_at(node.now() + LINGER, self)
         elif self._credit == OPEN:
             self._withdraw()
 
     def on_timer(self, now: float) -> None:
         """Withdraw lingering credit."""
-        if self._credit == LINGERING and not self.over:
+        if self._credit == LINGERING and not self.ended:
             self._withdraw()
 
     def _withdraw(self) -> None:
@@ -326,7 +326,7 @@ class Ingress:
         self.in_flight -= 1
         link = self.link
         window = self._window
-        if self._credit == OPEN and not self.over and window - self.in_flight - link.credit >= window // 2:
+        if self._credit == OPEN and not self.ended and window - self.in_flight - link.credit >= window // 2:
             self._grant()
 
     def _grant(self) -> None:
@@ -338,7 +338,7 @@ class Ingress:
     def delivered(self, delivery: Delivery) -> None:
         """Route a complete message."""
         branch = self._unchecked_branch
-        if branch is not None and delivery.remote_state is None and not self.over:
+        if branch is not None and delivery.remote_state is None and not self.ended:
             branch.arrived(delivery)
         else:
             self._route(delivery)
@@ -350,16 +350,16 @@ class Ingress:
         self.partial = context if isinstance(context, ForwardedMessage) and not context.finished else None
 
     def _route(self, delivery: Delivery) -> None:
-        if self.over:
+        if self.ended:
             return
         try:
             if delivery.remote_state is not None:
-                raise Refusal(NOT_IMPLEMENTED, "transactions require a link route, and this address has none")
+                raise Rejection(NOT_IMPLEMENTED, "transactions require a link route, and this address has none")
             if self._checks_user_id:
                 check_user(self.connection, delivery)
             branch = self._fixed_branch or self._branch_of(delivery)
-        except Refusal as refusal:
-            self._refuse(delivery, refusal.error)
+        except Rejection as rejection:
+            self._refuse(delivery, rejection.error)
             return
         if branch is not None:
             branch.arrived(delivery)
@@ -368,7 +368,7 @@ class Ingress:
         """Return the branch for the message's ``to`` address. A management request is executed and yields None."""
         to = read_field(delivery, TO, "to")
         if not isinstance(to, str) or not to:
-            raise Refusal(PRECONDITION_FAILED, "a message on an anonymous link requires an address in `to`")
+            raise Rejection(PRECONDITION_FAILED, "a message on an anonymous link requires an address in `to`")
         connection = self.connection
         if to == MANAGEMENT and not connection.is_neighbour:
             self._handle_request(delivery)
@@ -381,10 +381,10 @@ class Ingress:
         """Authorize and execute a management request sent on an anonymous link."""
         grant = self.connection.grant
         if not grant.may_use_management(grant.targets):
-            raise Refusal(UNAUTHORIZED_ACCESS, f"not permitted to send to {MANAGEMENT!r}")
+            raise Rejection(UNAUTHORIZED_ACCESS, f"not permitted to send to {MANAGEMENT!r}")
         if not delivery.complete:
             text = f"a request larger than {STREAM_FROM} bytes requires a link to {MANAGEMENT!r}"
-            raise Refusal(NOT_IMPLEMENTED, text)
+            raise Rejection(NOT_IMPLEMENTED, text)
         self.connection.handle_request(self, delivery)
 
     def branch_to(self, to: str) -> Branch:
@@ -464,9 +464,9 @@ class Ingress:
 
     def lost(self) -> None:
         """Clean up after the link or its session ended."""
-        if self.over:
+        if self.ended:
             return
-        self.over = True
+        self.ended = True
         self.connection.node.cancel_timers(self)
         partial, self.partial = self.partial, None
         if partial is not None and not partial.finished:

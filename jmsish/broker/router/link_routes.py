@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, Refusal
+from jmsish.broker.common.errors import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, Rejection
 from jmsish.broker.router.relay import ROUTE, RelayEnd, RelayLink, RelayPath, RelaySession
 from jmsish.broker.router.roles import EDGE, NORMAL
 from jmsish.broker.router.routing_table import CONNECTOR, PREFIX, SEPARATOR
@@ -162,7 +162,7 @@ class LinkRoutes:
                 return None
         relays = self._relays.setdefault(link.session, {})
         if self._coordinators.get(link.session, broker_id) != broker_id:
-            raise Refusal(
+            raise Rejection(
                 NOT_IMPLEMENTED,
                 f"a session cannot use transactions at two brokers: its coordinator is at "
                 f"{self._coordinators[link.session]!r}, but this address is routed to {broker_id!r}",
@@ -194,7 +194,7 @@ class LinkRoutes:
             if len(broker_ids) == 1:
                 return next(iter(broker_ids))
             if broker_ids and strict:
-                raise Refusal(
+                raise Rejection(
                     NOT_IMPLEMENTED,
                     f"a transaction requires a single broker, but link routes lead to {len(broker_ids)}: "
                     f"{', '.join(sorted(broker_ids))}; attach a link to an address of one of them first",
@@ -205,11 +205,11 @@ class LinkRoutes:
         """Reject a neighbour's link if no link route covers it, or if an edge claims another router's client."""
         hello = connection.neighbour
         if hello is not None and hello.mode == EDGE and origin.partition("/")[0] != hello.router:
-            raise Refusal(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {hello.router!r}")
+            raise Rejection(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {hello.router!r}")
         if address and not any(
             address.startswith(prefix) for prefix, target, _ in self.routes() if target == broker_id
         ):
-            raise Refusal(NOT_FOUND, f"no link route leads from {address!r} to {broker_id!r}")
+            raise Rejection(NOT_FOUND, f"no link route leads from {address!r} to {broker_id!r}")
 
     def _path(self, connection: RouterConnection, origin: str, broker_id: str, container: str) -> RelayPath:
         path = self._paths.get((connection, origin, broker_id))
@@ -221,12 +221,12 @@ class LinkRoutes:
         if router == node.router:
             connector = node.connectors.get(name)
             if connector is None or connector.role != NORMAL or not connector.is_up:
-                raise Refusal(NOT_FOUND, f"the broker of the link route to {name!r} is not connected")
+                raise Rejection(NOT_FOUND, f"the broker of the link route to {name!r} is not connected")
             node.dial(RelayConnector(connector, path))
         else:
             routes = sorted(node.routing_table.routes(CONNECTOR + broker_id), key=lambda each: each[0])
             if not routes:
-                raise Refusal(NOT_FOUND, f"the link route to {broker_id!r} cannot be reached from {node.router!r}")
+                raise Rejection(NOT_FOUND, f"the link route to {broker_id!r} cannot be reached from {node.router!r}")
             path.connection = routes[0][1]
         self._paths[connection, origin, broker_id] = path
         return path
@@ -250,6 +250,6 @@ def _parse_route(requested: object) -> tuple[str, str, str, str]:
     if isinstance(requested, list) and len(requested) == 4 and all(isinstance(each, str) for each in requested):
         broker_id, origin, name, container = (str(each) for each in requested)
         return broker_id, origin, name, container
-    raise Refusal(
+    raise Rejection(
         INVALID_FIELD, "invalid jmsish-route property: expected broker id, origin, link name and container id"
     )

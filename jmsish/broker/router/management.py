@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.common.errors import NOT_IMPLEMENTED, Refusal
+from jmsish.broker.common.errors import NOT_IMPLEMENTED, Rejection
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.management.operations import process_request
 from jmsish.broker.router.authorization import check_user, may_send
@@ -50,15 +50,15 @@ class RequestLink(Ingress):
 
     def delivered(self, delivery: Delivery) -> None:
         """Execute a request."""
-        if self.over:
+        if self.ended:
             return
         try:
             if delivery.remote_state is not None:
-                raise Refusal(NOT_IMPLEMENTED, "management requests to a router cannot be transactional")
+                raise Rejection(NOT_IMPLEMENTED, "management requests to a router cannot be transactional")
             if self._checks_user_id:
                 check_user(self.connection, delivery)
-        except Refusal as refusal:
-            self._refuse(delivery, refusal.error)
+        except Rejection as rejection:
+            self._refuse(delivery, rejection.error)
         else:
             self.connection.handle_request(self, delivery)
 

@@ -139,7 +139,7 @@ class RouterNode:
         self.denials.connections_processed += 1
         if len(self._connections) >= self.config.max_connections:
             self.denials.connection_denied(None)
-            connection.turn_away()
+            connection.reject_over_limit()
             return connection
         return self._add(connection)
 
@@ -419,7 +419,7 @@ class RouterNode:
     def touch(self, connection: RouterConnection) -> None:
         self._touched[connection] = None
 
-    def remind(self, due: float, timed: TimerTarget) -> None:
+    def call_at(self, due: float, timed: TimerTarget) -> None:
         self._timers.add(due, timed)
 
     def cancel_timers(self, timed: TimerTarget) -> None:

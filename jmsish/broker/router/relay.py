@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.common.errors import Refusal
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.size_limit import DESCRIPTION, LINK
 from jmsish.broker.router.authorization import check_user, checks_user_id, create_section_validator
@@ -44,7 +44,7 @@ class RelayIn:
         "_out",
         "connection",
         "link",
-        "over",
+        "ended",
         "drain_pending",
         "echo_pending",
         "partial",
@@ -57,7 +57,7 @@ class RelayIn:
         self.link = link
         self.relay = relay
         self._out: RelayOut | None = None
-        self.over = False
+        self.ended = False
         self.echo_pending = False
         self.drain_pending = False
         self.partial: ForwardedMessage | None = None
@@ -87,7 +87,7 @@ class RelayIn:
     def flowed(self) -> None:
         """Relay the sender's flow frame, which may answer an echo or complete a drain."""
         out = self.out
-        if out is None or self.over or not out.link.attached:
+        if out is None or self.ended or not out.link.attached:
             return
         if out.link.drain and self.link.credit <= 0:
             self.drain_pending = True
@@ -114,7 +114,7 @@ class RelayIn:
     def relay_credit(self, out: RelayOut) -> None:
         """Relay the receiver's credit to the sender."""
         link, outgoing = self.link, out.link
-        if self.over or not link.attached:
+        if self.ended or not link.attached:
             return
         if outgoing.echo_requested:
             outgoing.echo_requested = False
@@ -131,13 +131,13 @@ class RelayIn:
 
     def delivered(self, delivery: Delivery) -> None:
         """Forward or queue a complete message, or the start of a streamed one."""
-        if self.over:
+        if self.ended:
             return
         if self._checks_user_id:
             try:
                 check_user(self.connection, delivery)
-            except Refusal as refusal:
-                self._refuse(delivery, refusal.error)
+            except Rejection as rejection:
+                self._refuse(delivery, rejection.error)
                 return
         out = self._out or self.out
         if (
@@ -301,7 +301,7 @@ class RelayIn:
 
         A partial delivery does not count if the sender detaches, because that withdraws it.
         """
-        if not self.is_near or self.over:
+        if not self.is_near or self.ended:
             return []
         unfinished = self.link.current
         dropped = [message.delivery for message in self.waiting if message.delivery is not unfinished]
@@ -312,11 +312,11 @@ class RelayIn:
     def report_dropped(self, deliveries: list[Delivery]) -> None:
         """Prevent the transactions of dropped deliveries from committing."""
         for delivery in deliveries:
-            self.connection.missed(self.link.session, f"the link {self.link.name!r}", delivery.remote_state)
+            self.connection.record_dropped(self.link.session, f"the link {self.link.name!r}", delivery.remote_state)
 
     def stop_relaying(self) -> None:
         """Stop relaying and discard the waiting messages."""
-        self.over = True
+        self.ended = True
         self._abort_partial()
         waiting, self.waiting = self.waiting, deque()
         for message in waiting:

@@ -78,7 +78,7 @@ class Login:
             if suffix is not None:
                 _log.warning("a login from %s is refused: %s%s", connection.peer, verdict.reason, suffix)
         if due > now:
-            broker.remind(due, _DelayedVerdict(self, verdict))
+            broker.call_at(due, _DelayedVerdict(self, verdict))
         else:
             self._send(verdict)
 

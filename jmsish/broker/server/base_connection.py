@@ -38,7 +38,7 @@ _log = logging.getLogger("jmsish.broker")
 class BaseConnection:
     """A server-side connection without I/O: it consumes bytes and produces bytes and deadlines."""
 
-    acts: ClassVar[Mapping[int, Callable[..., None]]]
+    handlers: ClassVar[Mapping[int, Callable[..., None]]]
     """The handler for each type of engine event."""
     broker: Any
     """The broker or router. Subclasses declare the type."""
@@ -120,7 +120,7 @@ class BaseConnection:
         """Handle all pending engine events."""
         self.broker.touch(self)
         events = self._batch = self.engine.take_events()
-        handlers = self.acts
+        handlers = self.handlers
         while events:
             for event in events:
                 if len(event) == 3:  # fast path for incoming messages
@@ -185,7 +185,7 @@ class BaseConnection:
         self.engine.fail(CONNECTION_FORCED, reason)
         return None
 
-    def grant_grace(self, link: Any) -> None:
+    def start_grace_period(self, link: Any) -> None:
         """Give the receiver of a closed link a short time to settle its remaining deliveries."""
         self._graces.append((None, link))
 
@@ -194,7 +194,7 @@ class BaseConnection:
         self._graces = [(due, link) for due, link in graces if due > now]
         for due, link in graces:
             if due <= now:
-                link.give_back()
+                link.abandon_unsettled()
         return min((due for due, _ in self._graces if due is not None), default=None)
 
     # --- closing
@@ -203,7 +203,7 @@ class BaseConnection:
         """Release everything the connection holds, after a close or a loss."""
         raise NotImplementedError
 
-    def turn_away(self) -> None:
+    def reject_over_limit(self) -> None:
         """Close the connection before the handshake, because the connection limit is reached."""
         self.ended = True
         self.engine.close()

@@ -19,7 +19,7 @@ from sys import maxsize
 from typing import Any
 
 from jmsish._version import VERSION
-from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Refusal
+from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Rejection
 from jmsish.broker.common.log_limiter import WINDOW_SECONDS, LogRateLimiter
 from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.scheduler import Job, JobScheduler, Timers, TimerTarget
@@ -34,11 +34,11 @@ from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.persistence.catalog import Catalog
 from jmsish.broker.persistence.operations import OperationWriter
 from jmsish.broker.persistence.recovery import Recovery
-from jmsish.broker.queues.choosing import SCAN_BUDGET
 from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.redirects import Redirects
+from jmsish.broker.queues.selection import SCAN_BUDGET
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
@@ -170,7 +170,7 @@ class Broker:
         denials.connections_processed += 1
         if len(self._connections) >= self.config.max_connections:
             denials.connection_denied(None)
-            connection.turn_away()
+            connection.reject_over_limit()
             return connection
         denials.connections_current += 1
         self._connections[connection] = None
@@ -370,7 +370,7 @@ class Broker:
             if not 0 <= self.now() - self._memory_logged_at < WINDOW_SECONDS:
                 self._memory_logged_at = self.now()
                 _log.warning("rejecting sends because %s", reason)
-            raise Refusal(RESOURCE_LIMIT_EXCEEDED, reason)
+            raise Rejection(RESOURCE_LIMIT_EXCEEDED, reason)
 
     def wake(self, queue: Queue) -> None:
         self._dirty.append(queue)
@@ -387,7 +387,7 @@ class Broker:
     def expired(self, queue: Queue, entry: Entry) -> None:
         self.nodes.forward_expired(queue, entry)
 
-    def remind(self, due: float, target: TimerTarget) -> None:
+    def call_at(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
         self._timers.add(due, target)
 

@@ -249,7 +249,7 @@ class ServerConnection(BaseConnection):
         if self.needs_credit:
             links, self.needs_credit = self.needs_credit, []
             for link in links:
-                if not link.over:
+                if not link.ended:
                     link.top_up()
         if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
@@ -375,31 +375,31 @@ class ServerConnection(BaseConnection):
         if isinstance(handler, OutgoingLink):
             if not handler.ended:
                 handler.flowed(properties)
-        elif isinstance(handler, LookupLink) and not handler.over:
+        elif isinstance(handler, LookupLink) and not handler.ended:
             handler.flowed()
         elif isinstance(handler, PendingAttach):
             handler.flowed(properties)
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
         handler: IncomingLink | ControlLink | None = link.context
-        if handler is not None and not handler.over:
+        if handler is not None and not handler.ended:
             handler.posted(delivery)
         else:
             link.session.forget(delivery)
-            self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
+            self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _aborted(self, link: Link, delivery: Delivery) -> None:
         """Restore the credit of an aborted delivery. It has no outcome and is in no transaction (AMQP 2.7.5)."""
         if delivery.oversize:
             self._oversize.ended(self, link, delivery)
-        elif isinstance(link.context, IncomingLink) and not link.context.over:
+        elif isinstance(link.context, IncomingLink) and not link.context.ended:
             link.context.top_up()
 
     def request_node(self, address: str | None) -> ManagementNode | None:
         """Return the built-in request node at this address, if there is one."""
         return self.broker.management if address == MANAGEMENT else None
 
-    def missed(self, session: EngineSession, where: str, state: Any) -> None:
+    def record_dropped(self, session: EngineSession, where: str, state: Any) -> None:
         """Fail the transaction, if any, of a transfer or outcome that was dropped with a locally ended link or
         session.
 
@@ -435,8 +435,8 @@ class ServerConnection(BaseConnection):
         self.end()
 
     def _too_large(self, link: Link, delivery: Delivery) -> None:
-        if link.context is None or link.context.over:
-            self.missed(link.session, f"the link {link.name!r}", delivery.remote_state)
+        if link.context is None or link.context.ended:
+            self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
         self._oversize.begun(self, link, delivery)
 
     def count_endpoints(self) -> tuple[int, int, int]:
@@ -451,9 +451,9 @@ class ServerConnection(BaseConnection):
         for session in self._sessions:
             for handler in session.context:
                 if isinstance(handler, PendingAttach):
-                    count += not handler.over and handler.receives == receivers
+                    count += not handler.ended and handler.receives == receivers
                 elif isinstance(handler, classes):
-                    count += not (handler.ended if isinstance(handler, OutgoingLink) else handler.over)
+                    count += not handler.ended
         return count
 
     def is_posting(self, txn_id: bytes) -> bool:
@@ -564,7 +564,7 @@ HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.DELIVERED: ServerConnection._delivered,
     events.ABORTED: ServerConnection._aborted,
     events.DISPOSED: ServerConnection._disposed,
-    events.MISSED: ServerConnection.missed,
+    events.MISSED: ServerConnection.record_dropped,
     events.FAILED: ServerConnection._failed,
     events.AUTHENTICATED: ServerConnection._authenticated,
     events.SASL_DEFERRED: lambda connection, question: connection.login.defer_check(question),
@@ -572,4 +572,4 @@ HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.OVERSIZE: ServerConnection._too_large,
     events.OVERSIZE_ENDED: ServerConnection._too_large_ended,
 }
-ServerConnection.acts = HANDLERS
+ServerConnection.handlers = HANDLERS

@@ -234,8 +234,6 @@ class Sender(End):
         self.world.run()
         return states
 
-    send_octets = send_payload
-
     def transfer(self, payload: bytes, *, state: Any = None, settled: bool = False) -> list[Any]:
         states: list[Any] = []
         self.link.send(payload, state=state, settled=settled, context=states)

@@ -60,7 +60,7 @@ async def test_limit_is_none_if_broker_has_none(api: Api) -> None:
     api.start_broker(config={"limits": {"max_memory": sys.maxsize}})
     env = await create_env(api, "auto")
     producer = await env.session.create_producer(env.destination)
-    assert producer.max_message_size is None
+    assert producer.max_message_size > 10_000_000  # only the memory budget applies
     await producer.send("x" * 300_000)
     await env.queue.assert_depth(1)
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.queues.choosing import SCAN_BUDGET
+from jmsish.broker.queues.selection import SCAN_BUDGET
 from jmsish.broker.server.broker import SCANS_PER_STEP
 from jmsish.codec import NULL, encode_described, encode_int, encode_map, encode_string, encode_uint
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED

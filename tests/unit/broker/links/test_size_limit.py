@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.queues.choosing import SCAN_BUDGET
+from jmsish.broker.queues.selection import SCAN_BUDGET
 from jmsish.broker.server.base_connection import CLOSE_TIMEOUT
 from jmsish.codec import NULL, encode_described, encode_string
 from jmsish.codec.transactions import (

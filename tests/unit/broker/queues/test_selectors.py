@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from jmsish.broker.queues.choosing import SCAN_BUDGET
 from jmsish.broker.queues.queue import Arrival, History
+from jmsish.broker.queues.selection import SCAN_BUDGET
 from tests.support.broker.queue_rig import FakeConsumer, QueueRig
 
 

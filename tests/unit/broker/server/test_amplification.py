@@ -18,7 +18,7 @@ from jmsish.broker.common.selectors import MAX_SELECTOR_SIZE, MAX_SIZE_PER_CONNE
 from jmsish.broker.exchanges import tables
 from jmsish.broker.management import node as management_links
 from jmsish.broker.management.operations import MAX_COLUMNS, MAX_REQUEST_SIZE
-from jmsish.broker.queues import choosing
+from jmsish.broker.queues import selection
 from jmsish.broker.queues.dead_letters import ERROR, MAX_ERROR_CHARS
 from jmsish.broker.queues.dispatch import Rotation
 from jmsish.broker.queues.parser import MAX_PREFIX_BYTES
@@ -213,13 +213,13 @@ def test_total_selector_size_per_connection_is_limited(monkeypatch: pytest.Monke
 def record_scans(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Record the result of every selector evaluation from now on."""
     scanned: list[bool] = []
-    original = choosing.matches
+    original = selection.matches
 
     def matches(*arguments: Any) -> bool:
         scanned.append(original(*arguments))
         return scanned[-1]
 
-    monkeypatch.setattr(choosing, "matches", matches)
+    monkeypatch.setattr(selection, "matches", matches)
     return scanned
 
 
@@ -239,7 +239,7 @@ def scanned_in_first_step(
 
 
 def test_step_scans_up_to_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert scanned_in_first_step(World(), "a=1", message("m"), monkeypatch) == choosing.SCAN_BUDGET
+    assert scanned_in_first_step(World(), "a=1", message("m"), monkeypatch) == selection.SCAN_BUDGET
 
 
 def test_long_selector_reduces_messages_scanned(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -258,16 +258,16 @@ def test_queues_share_scan_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     queues = 3 * SCANS_PER_STEP
     receivers = []
     for number in range(queues):
-        fill(world, choosing.SCAN_BUDGET, message("m"), f"q{number}")
+        fill(world, selection.SCAN_BUDGET, message("m"), f"q{number}")
         receivers.append(peer.receiver(f"q{number}", filter=selector("a=1")))
     scanned = record_scans(monkeypatch)
     for receiver in receivers:
         receiver.flow(1, run=False)
     peer.flush()
     world.broker.step()
-    assert len(scanned) == SCANS_PER_STEP * choosing.SCAN_BUDGET
+    assert len(scanned) == SCANS_PER_STEP * selection.SCAN_BUDGET
     world.run()
-    assert len(scanned) == queues * choosing.SCAN_BUDGET
+    assert len(scanned) == queues * selection.SCAN_BUDGET
 
 
 def properties_of(size: int) -> bytes:
