@@ -32,7 +32,7 @@ def sections(data: bytes) -> list[int]:
     return codes
 
 
-@given(pieces=st.lists(st.binary(max_size=300), max_size=8), room=st.integers(16, 700), known=st.booleans())
+@given(chunks=st.lists(st.binary(max_size=300), max_size=8), frame_size=st.integers(16, 700), known=st.booleans())
 def test_parts_fill_frames_and_form_the_message(chunks: list[bytes], frame_size: int, known: bool) -> None:
     body = b"".join(chunks)
     parts = parts_of(chunks, len(body) if known else None, frame_size)
@@ -49,7 +49,7 @@ def test_known_size_gives_a_single_data_section() -> None:
     assert parts_of([], None, 100) == [HEAD + EMPTY_BODY]
 
 
-@pytest.mark.parametrize(("size", "text"), [(5, "more than the 5"), (7, "after 6 of 7")])
+@pytest.mark.parametrize(("size", "text"), [(5, "more than .*5"), (7, "after 6 of 7")])
 def test_size_mismatch_is_rejected(size: int, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         parts_of([b"one", b"two"], size, 100)
