@@ -11,6 +11,8 @@ from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, Str
 
 _M = TypeVar("_M", bound=Message)
 
+_SYNONYMS = {"ttl": "time_to_live", "persistent": "delivery_mode", "on_message": "listener"}
+
 
 class StrictAttributes:
     """Rejects assignment to unknown public attributes, which would otherwise be ignored silently.
@@ -27,7 +29,7 @@ class StrictAttributes:
 
 
 def _unknown_attribute(cls: type, name: str) -> str:
-    matches = get_close_matches(name, [known for known in dir(cls) if known[0] != "_"], n=1)
+    matches = get_close_matches(_SYNONYMS.get(name, name), [known for known in dir(cls) if known[0] != "_"], n=1)
     return f"{cls.__name__} has no attribute {name!r}" + (f": did you mean {matches[0]!r}?" if matches else "")
 
 

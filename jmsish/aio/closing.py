@@ -3,11 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from jmsish._api.base import StrictAttributes
 
 C = TypeVar("C", bound="Closeable")
+
+
+class _AsyncOnly:
+    """Explains the error in a plain ``with`` statement."""
+
+    if not TYPE_CHECKING:
+
+        def __enter__(self):
+            raise TypeError("objects from jmsish.aio require 'async with', not 'with'")
+
+        def __exit__(self, *exc_info):
+            pass
 
 
 class Closeable(StrictAttributes):
@@ -23,7 +35,7 @@ class Closeable(StrictAttributes):
         await self.close()
 
 
-class Opening(Generic[C]):
+class Opening(_AsyncOnly, Generic[C]):
     """The result of ``connect``. Await it, or use it in ``async with`` to close it afterwards."""
 
     def __init__(self, opening: Callable[[], Coroutine[Any, Any, C]]) -> None:

@@ -17,7 +17,8 @@ class ManagementError(CommandError):
     """The management node rejected a request."""
 
     def __init__(self, status: int, description: str | None) -> None:
-        super().__init__(f"{description} (status {status})")
+        hint = "; `jmsish list` shows what exists" if status == 404 else ""
+        super().__init__(f"{description} (status {status}){hint}")
         self.status = status
 
 

@@ -481,7 +481,7 @@ class ClientConnection:
         """Set the client ID. This is allowed once, before any other use of the connection (JMS 3.1, 6.1.2)."""
         self.check()
         if self.open_requested:
-            raise IllegalStateError("client_id can be set only before the connection is used")
+            raise IllegalStateError("client_id can be set only before the connection is used: pass it to connect()")
         if self.client_id is not None:
             reason = "the connection factory set it to" if self.client_id_preset else "it is already"
             raise IllegalStateError(f"client_id cannot be changed: {reason} {self.client_id!r}")

@@ -66,7 +66,7 @@ def select_prefixes(options: ConnectionOptions, remote: Open, profile: Profile) 
 def timeout_error(peer: str, timeout: float | None, stage: str, cause: Exception) -> ConnectionLostError:
     """Return the error for a broker that did not finish a handshake stage within `timeout` seconds."""
     text = f"{peer} accepted the connection and did not answer within {timeout:g} s (stage: {stage})"
-    error = ConnectionLostError(text, scope="connection")
+    error = ConnectionLostError(f"{text}; check that this is an AMQP 1.0 port", scope="connection")
     error.__cause__ = cause
     return error
 

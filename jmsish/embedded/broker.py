@@ -50,7 +50,7 @@ from jmsish.embedded.router import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
 from jmsish.embedded.views import ExchangeView, QueueView
 from jmsish.engine.selection import resolve_engine
-from jmsish.errors import IllegalStateError, UnsupportedFeatureError
+from jmsish.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsish.freezing import Freeze, Name, change, current_owner, name_of
 
 if TYPE_CHECKING:
@@ -292,6 +292,13 @@ class EmbeddedBroker:
     ) -> None:
         self.stop()
 
+    async def __aenter__(self) -> Self:
+        """Start the broker. Like ``with``, this blocks while the broker starts and stops."""
+        return self.__enter__()
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        self.stop()
+
     def listen(
         self,
         host: str = "127.0.0.1",
@@ -469,7 +476,10 @@ class EmbeddedBroker:
             InvalidDestinationError: The queue does not exist.
         """
         node_name = name_of(name)
-        return self._queue_view(self._call(lambda: self._broker.queue(node_name)))
+        try:
+            return self._queue_view(self._call(lambda: self._broker.queue(node_name)))
+        except InvalidDestinationError as error:
+            raise InvalidDestinationError(f"{error}: check the name, or call declare_queue() first") from None
 
     def queues(self) -> list[QueueView]:
         """Return live views of all queues, including temporary and subscription queues."""

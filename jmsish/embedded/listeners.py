@@ -76,7 +76,10 @@ def create_tls(
         return ssl_context
     if certificate is None:
         if has_file_options:
-            raise ValueError("key, key_password, client_ca and require_client_certificate require certificate")
+            raise ValueError(
+                "key, key_password, client_ca and require_client_certificate require certificate: "
+                "pass the server's certificate file too"
+            )
         return None
     return ServerCertificates(
         certificate,

@@ -239,6 +239,8 @@ class Message:
                 value = None if self._source is None else read(self._source, self._default_destination, self._prefixes)
             else:
                 hint = f": did you mean 'jms_{name}'?" if hasattr(Message, f"jms_{name}") else ""
+                if name in ("reject", "nack"):
+                    hint = ": to redeliver a message, call session.rollback() or session.recover()"
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
             setattr(self, name, value)
             return value

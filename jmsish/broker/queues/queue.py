@@ -275,10 +275,10 @@ class Queue:
             return None
         if settings.max_messages and self.depth + messages > settings.max_messages:
             detail = (
-                f"it has {self.depth} messages, and {messages} more would exceed the limit of {settings.max_messages}"
+                f"it has {self.depth} messages, and {messages} more would exceed max_messages={settings.max_messages}"
             )
         elif settings.max_octets and self.size + size > settings.max_octets:
-            detail = f"it has {self.size} bytes, and {size} more would exceed the limit of {settings.max_octets}"
+            detail = f"it has {self.size} bytes, and {size} more would exceed max_bytes={settings.max_octets}"
         else:
             return None
         return f"the queue {self.name!r} is full: {detail}"

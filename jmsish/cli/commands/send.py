@@ -132,7 +132,10 @@ def open_messages(arguments: argparse.Namespace, stack: ExitStack) -> Iterator[O
     if arguments.message is not None:
         return parse_lines([arguments.message] * arguments.count, arguments, "--message")
     path = arguments.lines if arguments.file is None else arguments.file
-    stream = stack.enter_context(open_input(path))
+    try:
+        stream = stack.enter_context(open_input(path))
+    except FileNotFoundError as error:
+        raise CommandError(f"{path}: {error.strerror}; to send literal text, use -m TEXT") from error
     if arguments.count > 1 and not stream.seekable():
         spool = stack.enter_context(tempfile.TemporaryFile())
         shutil.copyfileobj(stream, spool)

@@ -498,7 +498,8 @@ def _bind(host: str, port: int) -> socket.socket:
         except OSError as error:
             listening.close()
             failure = error
-    raise ResourceAllocationError(f"cannot listen on {endpoint}: {getattr(failure, 'strerror', failure)}") from failure
+    reason = getattr(failure, "strerror", failure)
+    raise ResourceAllocationError(f"cannot listen on {endpoint}: {reason}; choose another address or port") from failure
 
 
 def _noop() -> None:

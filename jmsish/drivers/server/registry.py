@@ -43,7 +43,9 @@ def find(name: str) -> BrokerDriver:
     if driver is None:
         others = running()
         hint = "running here: " + ", ".join(map(repr, others)) if others else "none is running"
-        raise ConnectionLostError(f"cannot connect to vm://{name}: no broker of that name in this process ({hint})")
+        raise ConnectionLostError(
+            f"cannot connect to vm://{name}: no broker of that name in this process ({hint}); start it first"
+        )
     return driver
 
 

@@ -149,7 +149,8 @@ def describe_connect_error(error: BaseException, timeout: float | None = None, s
         return "invalid host name (stage: resolve)"
     # asyncio replaces strerror with its own text. On Windows, os.strerror does not know socket error numbers.
     if os.name == "posix" and isinstance(error, OSError) and error.errno and not isinstance(error, TimeoutError):
-        return f"{os.strerror(error.errno)}{stage}"
+        hint = "; is the broker running on that port?" if isinstance(error, ConnectionRefusedError) else ""
+        return f"{os.strerror(error.errno)}{stage}{hint}"
     return f"{_describe_error(error, timeout)}{stage}"
 
 

@@ -235,7 +235,7 @@ class TlsCodec:
 def describe_tls_error(error: ssl.SSLError, first: bytes) -> str:
     """Explain a TLS error. The peer's ``first`` bytes reveal other protocols, which OpenSSL calls a wrong version."""
     if first.startswith(b"AMQP"):
-        return "the peer speaks AMQP without TLS"
+        return "the peer speaks AMQP without TLS; check the URL's scheme and port"
     if first.startswith((b"HTTP/", b"GET ", b"POST ", b"PUT ", b"HEAD ", b"OPTIONS ", b"CONNECT ")):
         return "the peer speaks HTTP without TLS"
     if first and first[0] not in (0x14, 0x15, 0x16, 0x17):  # the content types of TLS records (RFC 8446, 5.1)

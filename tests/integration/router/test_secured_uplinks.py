@@ -92,4 +92,4 @@ def test_a_door_without_tls_is_told_by_name(warnings: Warnings) -> None:
         door = interior.listen(role="edge")
         edge.connector(f"amqps://127.0.0.1:{door.port}", role="edge")
         said = warnings.said.get(timeout=PATIENCE)
-        assert said.endswith(f"127.0.0.1:{door.port}: TLS: the peer speaks AMQP without TLS")
+        assert f"127.0.0.1:{door.port}: TLS: the peer speaks AMQP without TLS" in said

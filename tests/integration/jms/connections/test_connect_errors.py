@@ -225,5 +225,5 @@ async def test_token_callback_times_out(api: Api) -> None:
         await asyncio.Event().wait()
         return ""
 
-    error = await connect_timeout_error(api, api.url, "gave none within {} s", token=never)
+    error = await connect_timeout_error(api, api.url, "did not return within {} s", token=never)
     assert isinstance(error, jmsish.JMSSecurityError)

@@ -122,8 +122,8 @@ async def test_invalid_destination_or_closed_session(api: Api) -> None:
     session: Any = env.session
     for destination in (session.create_topic("t"), None, object()):
         assert isinstance(await result_or_error(session.create_browser(destination)), jmsish.InvalidDestinationError)
-    with pytest.raises(TypeError):
-        await session.create_browser("orders")
+    with pytest.raises(jmsish.InvalidDestinationError):
+        await session.create_browser("topic://orders")
     await session.close()
     assert isinstance(await result_or_error(session.create_browser(env.destination)), jmsish.IllegalStateError)
 
