@@ -235,7 +235,7 @@ async def test_destination_must_be_given_exactly_once(api: Api) -> None:
     named = await env.session.create_producer(env.destination)
     anonymous = await env.session.create_producer()
     assert (named.destination, anonymous.destination) == (env.destination, None)
-    with pytest.raises(jmsish.IllegalStateError, match="anonymous"):
+    with pytest.raises(jmsish.IllegalStateError, match="queue://orders"):
         await named.send("m1", destination=env.destination)
     with pytest.raises(jmsish.IllegalStateError, match="destination"):
         await anonymous.send("m1")
