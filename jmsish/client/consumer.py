@@ -235,7 +235,7 @@ class ClientConsumer:
             fail(self.attached, UnsupportedFeatureError(problem, scope="link"))
             return
         complete(self.attached)
-        if not self.browsing:
+        if not self.browsing and self.session.connection.profile.allows_early_settlement:
             link.stream_threshold = self.session.connection.options.stream_threshold or 0
         self.replenish()
 

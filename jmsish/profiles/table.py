@@ -38,6 +38,7 @@ _ALL = (
         outcomes_in_transaction=("accepted",),
         redeliveries="10, then to the dead-letter queue",
         answers_drains_late=True,
+        allows_early_settlement=False,  # Artemis stops in the middle of a large message, and the link stalls.
     ),
     Profile(
         name="activemq",

@@ -22,6 +22,11 @@ def on_brokers(*names):
     return pytest.mark.parametrize("server", names, indirect=True)
 
 
+def slow(*names):
+    """Mark brokers in `on_brokers` on which the test runs only with JMSISH_INTEROP=all."""
+    return [pytest.param(name, marks=pytest.mark.slow) for name in names]
+
+
 def failover_url(*servers):
     return f"failover:({','.join(server.url for server in servers)})?failover.maxReconnectDelay=500"
 

@@ -15,6 +15,7 @@ from tests.interop.support import (
     drain_queue,
     fill,
     on_brokers,
+    slow,
     wait_until,
 )
 
@@ -219,6 +220,21 @@ class TestReceiving:
                 consumer = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT).create_consumer(queue)
                 with consumer.receive(timeout=TIMEOUT).open() as stream:
                     assert (stream.read(size) if size < len(body) else stream.read()) == body[:size]
+
+    @on_brokers("artemis", *slow("classic", "broker-j"))
+    @pytest.mark.parametrize("transacted", [False, True])
+    def test_consumer_continues_after_settling_a_partly_read_stream(self, server, queue, transacted):
+        """The body is larger than the socket buffers, so the broker would still be sending it."""
+        size = 25_000_000
+        fill(server.url, queue, [bytes(size)])
+        with jmsish.connect(server.url, stream_threshold=50_000) as connection:
+            session = connection.create_session(transacted, AcknowledgeMode.CLIENT)
+            consumer = session.create_consumer(queue)
+            assert consumer.receive(timeout=TIMEOUT).open().read(100) == bytes(100)
+            session.rollback() if transacted else session.recover()
+            message = consumer.receive(timeout=TIMEOUT)
+            assert len(message.open().read()) == size
+            session.commit() if transacted else message.acknowledge()
 
     @real_brokers
     def test_message_above_the_consumer_limit_stays_queued(self, server, queue):

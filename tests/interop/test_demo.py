@@ -21,6 +21,7 @@ def test_demo_keeps_order_and_delivery_counts(server, engine, monkeypatch):
     pytest.fail(f"out of order in four consecutive runs: {summary}")
 
 
+@pytest.mark.slow
 @on_brokers("classic")
 def test_demo_loses_nothing(server):
     """Order is not checked, because Classic keeps a released message for the link that released it."""

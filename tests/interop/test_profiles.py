@@ -25,6 +25,8 @@ NOT_EMULATED = {
         "outcome-modified", "redelivery-001", "redelivery-008", "redelivery-010", "redelivery-011", "rollback-034",
         "rollback-049",
     ],
+    # RabbitMQ clears first-acquirer after a release, so the client reports the message as redelivered.
+    "rabbitmq": ["outcome-released"],
 }  # fmt: skip
 """Scenarios that fail on the real broker but pass on its emulation."""
 

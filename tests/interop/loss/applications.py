@@ -7,7 +7,9 @@ To cover another API, add an entry to one of the two tables:
 - A sender sends bodies to a queue and yields those that it was told had been sent.
 """
 
+import faulthandler
 import logging
+import sys
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
@@ -136,13 +138,18 @@ WORKERS = {
 @contextmanager
 def running_workers(server, url):
     """Run every worker on its own pipeline. Yield the pipelines, and audit them when the block ends."""
-    pipelines = {name: Pipeline(server, url=url) for name in WORKERS}
+    pipelines = {name: Pipeline(server, url=url, name=name) for name in WORKERS}
     with ExitStack() as stack:
         transacted = {name: stack.enter_context(WORKERS[name](pipelines[name])) for name in WORKERS}
-        yield list(pipelines.values())
+        try:
+            yield list(pipelines.values())
+        except AssertionError:
+            print(*pipelines.values(), server.log_tail(), sep="\n")
+            faulthandler.dump_traceback(sys.__stderr__)  # Shows where a stalled worker is waiting.
+            raise
     for name, pipeline in pipelines.items():
         audit = pipeline.audit()
-        print(f"{name}: {len(audit.processed)} processed, {len(audit.duplicates)} duplicates; {pipeline}")
+        print(f"{len(audit.processed)} processed, {len(audit.duplicates)} duplicates; {pipeline}")
         assert not (transacted[name] and audit.duplicates), name
 
 

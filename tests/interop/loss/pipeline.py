@@ -37,7 +37,8 @@ class Audit:
 class Pipeline:
     """The job of a worker: receive from `source`, call `handle`, send the result to `target`, and `report` errors."""
 
-    def __init__(self, server, *, target="plain", url=None):
+    def __init__(self, server, *, target="plain", url=None, name="worker"):
+        self.name = name
         self.server = server
         self.url = url or server.url
         self.source = server.create_queue()
@@ -53,7 +54,7 @@ class Pipeline:
         self._resumed = threading.Event()
 
     def __str__(self):
-        return f"{len(self.handled)} of {len(self.inputs)} handled, last errors: {self.errors[-3:]}"
+        return f"{self.name}: {len(self.handled)} of {len(self.inputs)} handled, last errors: {self.errors[-3:]}"
 
     def feed(self, count):
         """Put messages on the source queue and return their bodies, which are unique across pipelines."""
