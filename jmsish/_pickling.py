@@ -7,9 +7,12 @@ module registers stand-ins for them. Stored pickles refer to ``jmsish._pickling.
 from __future__ import annotations
 
 import sys
+from dataclasses import fields
 from importlib import import_module
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
+
+_T = TypeVar("_T")
 
 _MESSAGES = ("Message", "TextMessage", "BytesMessage", "MapMessage", "StreamMessage", "ObjectMessage")
 _OPTIONS = ("ConnectionOptions", "ConnectionTarget", "FailoverOptions", "Proxy")
@@ -88,6 +91,17 @@ def reduce(instance: object, state: dict[str, Any]) -> tuple[Any, ...]:
     cls = type(instance)
     is_listed = cls.__name__ in _LOCATIONS and _find_class(cls.__name__) is cls
     return create, (cls.__name__ if is_listed else cls,), state
+
+
+def allow_added_fields(cls: type[_T]) -> type[_T]:
+    """Let a frozen, slotted dataclass load older pickles. Its state is positional, so new fields must come last."""
+
+    def set_state(self: Any, state: list[Any]) -> None:
+        for index, field in enumerate(fields(self)):
+            object.__setattr__(self, field.name, state[index] if index < len(state) else field.default)
+
+    cls.__setstate__ = set_state  # type: ignore[attr-defined]
+    return cls
 
 
 class _RemovedModule(ModuleType):

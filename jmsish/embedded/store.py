@@ -110,10 +110,13 @@ class StoreDriver(BrokerDriver):
 
     def _run_store(self) -> None:
         try:
+            super().call(lambda: None)  # starts the timers of recovered messages
             while True:
                 self._has_work.clear()
                 closing = self._closing.is_set()
-                batch = super().call(self._journal.take_batch)
+                with self._lock:  # call() would add a dispatch round to the latency of every send
+                    batch = self._journal.take_batch()
+                self.pump()  # for threads that found the lock taken
                 if batch is None:
                     if closing:
                         return

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from jmsish._pickling import allow_added_fields
 from jmsish.broker.config.reader import ConfigTable
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.engine.limits import Limits
@@ -13,6 +14,7 @@ MAX_UINT: Final = (1 << 32) - 1
 MAX_CHANNEL: Final = (1 << 16) - 1
 
 
+@allow_added_fields
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitsConfig:
     """Connection limits and timeouts. 0 disables a limit, except for the last three."""
@@ -43,14 +45,14 @@ class LimitsConfig:
     """Bytes of partially received messages per connection, not counting the largest."""
     max_transactions: int = 1_000
     """Open transactions per connection."""
-    max_memory: int | None = None
-    """Bytes that messages may occupy in the whole broker. None means a third of what the process may use."""
     max_frame_size: int = 1 << 17
     """Largest incoming frame, in bytes. Other connections wait while a frame is processed."""
     max_sessions: int = 4096
     """Sessions per connection, advertised through channel-max."""
     max_name_length: int = 8192
     """Longest link name, in bytes. Container ids are already bounded by the 512-byte open frame."""
+    max_memory: int | None = None
+    """Bytes that messages may occupy in the whole broker. None means a third of what the process may use."""
 
     def engine_limits(self) -> Limits:
         """Return the limits for the engine, which also counts rejected links until they are detached."""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from jmsish._pickling import allow_added_fields
 from jmsish.broker.config.authentication import AuthenticationConfig, read_authentication
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User
@@ -34,6 +35,7 @@ SECTIONS: Final = (
 )  # fmt: skip
 
 
+@allow_added_fields
 @dataclass(frozen=True, slots=True)
 class BrokerConfig:
     """A validated broker configuration. Create one with :meth:`from_mapping`.

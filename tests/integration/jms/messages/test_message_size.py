@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import sys
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -57,10 +56,10 @@ async def test_oversized_send_fails_and_producer_stays_usable(api: Api, mode: st
 
 async def test_limit_is_none_if_broker_has_none(api: Api) -> None:
     # By default the broker advertises its memory budget as the limit.
-    api.start_broker(config={"limits": {"max_memory": sys.maxsize}})
+    api.start_broker(config={"limits": {"max_memory": 0}})
     env = await create_env(api, "auto")
     producer = await env.session.create_producer(env.destination)
-    assert producer.max_message_size > 10_000_000  # only the memory budget applies
+    assert producer.max_message_size is None
     await producer.send("x" * 300_000)
     await env.queue.assert_depth(1)
 
