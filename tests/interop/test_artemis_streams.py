@@ -83,7 +83,7 @@ async def test_mixed_send_modes_keep_their_order(api: Api) -> None:
         await producer.send(f"m{number + 3}")
     await anonymous.send("m40", destination=setup.destination)
     await expect(await setup.consumer(), " ".join(f"m{number}" for number in range(41)) + " none")
-    assert await log.reach(10) == [f"m{number} None" for number in range(1, 40, 4)]
+    assert await log.wait_for_count(10) == [f"m{number} None" for number in range(1, 40, 4)]
 
 
 async def test_delivery_delay(api: Api) -> None:
