@@ -1,152 +1,145 @@
-"""Starts what is measured and what it is measured against: clients, our broker, Artemis; each in its own process."""
-
-from __future__ import annotations
+"""Runs clients and brokers in their own processes. CPU and memory figures need Linux."""
 
 import json
 import os
+import re
 import select
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
+from tests.bench.clients.protocol import SMALL
 from tests.interop import brokers, fetch
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = "tests.bench.clients"
-DEADLINE = 120.0
-"""Seconds for one answer of a program, before it counts as stuck."""
+RESPONSE_TIMEOUT = 120.0
 
 
-class Failed(Exception):
-    """A program ended, or does not answer; the text says what it said last."""
+class ProcessError(Exception):
+    """A process exited or stopped responding. The text is the last line of its error output."""
 
 
-def environment() -> dict[str, str]:
+def environment():
     return {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
 
 
-class Process:
-    """A process that is told things by lines and answers by lines."""
+def cpu_seconds(pid):
+    """Return the CPU time that a process has used, or NaN without /proc."""
+    if sys.platform != "linux":
+        return float("nan")
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
-    def __init__(self, command: list[str]) -> None:
-        self.errors = tempfile.TemporaryFile("w+")
-        self.process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.errors, text=True, env=environment()
-        )
 
-    def tell(self, line: str) -> None:
-        assert self.process.stdin is not None
+def resident_bytes(pid, peak=False):
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(re.search(rf"{'VmHWM' if peak else 'VmRSS'}:\s+(\d+)", status)[1]) * 1024
+
+
+class Process(subprocess.Popen):
+    """A child process that reads and writes lines."""
+
+    def __init__(self, command, cwd=None):
+        self._error_file = tempfile.TemporaryFile("w+")
+        streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self._error_file}
+        super().__init__(command, text=True, env=environment(), cwd=cwd, **streams)
+
+    def write_line(self, line):
         try:
-            self.process.stdin.write(line + "\n")
-            self.process.stdin.flush()
+            print(line, file=self.stdin, flush=True)
         except BrokenPipeError:
-            raise Failed(self.last_words()) from None
+            raise ProcessError(self._last_error()) from None
 
-    def answer(self) -> str:
-        output = self.process.stdout
-        assert output is not None
-        ready, _, _ = select.select([output], [], [], DEADLINE)
-        line = output.readline() if ready else ""
+    def read_line(self):
+        ready, _, _ = select.select([self.stdout], [], [], RESPONSE_TIMEOUT)
+        line = self.stdout.readline() if ready else ""
         if not line:
-            self.process.kill()
-            raise Failed(self.last_words() if ready else f"no answer in {DEADLINE:.0f} seconds; {self.last_words()}")
+            self.kill()
+            raise ProcessError(self._last_error() if ready else f"timed out; {self._last_error()}")
         return line.rstrip("\n")
 
-    def rest(self) -> str:
-        """A further line of an answer; it comes with the first."""
-        assert self.process.stdout is not None
-        return self.process.stdout.readline().rstrip("\n")
+    def _last_error(self):
+        self._error_file.seek(0)
+        return self._error_file.read().strip().rpartition("\n")[2] or "no error output"
 
-    def last_words(self) -> str:
-        self.errors.seek(0)
-        lines = [line.strip() for line in self.errors if line.strip()]
-        return lines[-1] if lines else "it said nothing"
-
-    def finish(self) -> str:
-        """End it gently; what it still had to say."""
-        assert self.process.stdin is not None
-        try:
-            rest, _ = self.process.communicate(timeout=20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            rest, _ = self.process.communicate()
-        self.errors.close()
-        return rest
+    def finish(self):
+        """Close the input, wait for the process to exit, and return its remaining output."""
+        with self._error_file:
+            try:
+                return self.communicate(timeout=20)[0]
+            except subprocess.TimeoutExpired:
+                self.kill()
+                return self.communicate()[0]
 
 
 class Client:
-    """A program that speaks `clients/protocol.py`, started again when it failed."""
+    """A process that implements `clients/protocol.py`. It starts on first use, and again after `close`."""
 
-    def __init__(self, name: str, command: list[str]) -> None:
-        self.name = name
-        self.command = command
-        self.process: Process | None = None
+    def __init__(self, name, command, cwd=None):
+        self.name, self._command, self._cwd = name, command, cwd
+        self._process = None
 
-    def begin(self, work: str, count: int, queue: str) -> None:
-        if self.process is None:
-            self.process = Process(self.command)
-        try:
-            self.process.tell(f"{work} {count} {queue}")
-        except Failed:
-            self.close()
-            raise
+    def start(self, method, count, queue, size=SMALL):
+        self._process = self._process or Process(self._command, self._cwd)
+        self._process.write_line(f"{method} {count} {queue} {size}")
 
-    def end(self) -> dict[str, Any]:
-        assert self.process is not None
-        try:
-            answer: dict[str, Any] = json.loads(self.process.answer())
-        except Failed:
-            self.close()
-            raise
-        return answer
+    def result(self):
+        return json.loads(self._process.read_line())
 
-    def do(self, work: str, count: int, queue: str) -> dict[str, Any]:
-        self.begin(work, count, queue)
-        return self.end()
+    def run(self, *request):
+        self.start(*request)
+        return self.result()
 
-    def close(self) -> None:
-        process, self.process = self.process, None
+    def close(self):
+        process, self._process = self._process, None
         if process is not None:
             process.finish()
 
 
-def python_client(name: str, module: str, url: str, *, profiling: bool = False) -> Client:
-    options = ["--profile"] if profiling else []
-    return Client(name, [sys.executable, "-m", f"{CLIENTS}.{module}", url, *options])
+def python_client(name, module, url, *, profiler=None, cwd=None):
+    return Client(name, [sys.executable, "-m", f"{CLIENTS}.{module}", url, *([profiler] if profiler else [])], cwd)
 
 
-def java_client(url: str) -> Client:
-    """Qpid JMS. Raises `fetch.Missing` where it cannot be had."""
-    path = fetch.qpid_jms(Path(__file__).parent / "clients/JmsBench.java")
-    return Client("qpid-jms", [fetch.program("java", "Qpid JMS"), "-cp", path, "JmsBench", url])
+def java_client(url):
+    """Return the Qpid JMS client. Raises `fetch.Missing` if it is unavailable."""
+    class_path = fetch.qpid_jms(Path(__file__).parent / "clients/JmsBench.java")
+    return Client("qpid-jms", [fetch.program("java", "Qpid JMS"), "-cp", class_path, "JmsBench", url])
 
 
 @contextmanager
-def our_broker(
-    *, profiling: bool = False, started: Callable[[Process], object] = lambda process: None
-) -> Iterator[str]:
-    """The bundled broker as a process, given to ``started``; its profile, if wanted, is printed at the end."""
+def package_from(checkout):
+    """Yield a working directory in which `python -m` imports jmsish from another checkout, and tests from this one."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "jmsish").symlink_to(Path(checkout, "jmsish").resolve(strict=True))
+        yield folder
+
+
+def listener_url(line):
+    return re.search(r"amqp://\S+", line)[0]
+
+
+@contextmanager
+def bundled_broker(*, profiling=False, cwd=None):
+    """Run the bundled broker, and yield its URL and process ID. With `profiling`, print its profile at the end."""
     module = [f"{CLIENTS}.profiled_broker"] if profiling else ["jmsish", "broker", "--port", "0"]
-    process = Process([sys.executable, "-m", *module])
-    started(process)
+    process = Process([sys.executable, "-m", *module], cwd)
     try:
-        yield process.answer().removeprefix("listening on ")
+        yield listener_url(process.read_line()), process.pid
     finally:
-        if not profiling:
-            process.process.terminate()
-        rest = process.finish()
         if profiling:
-            print(f"\n### The broker\n{rest}")
+            print(f"\n### Profile: broker\n{process.finish()}")
+        else:
+            process.terminate()
+            process.finish()
 
 
 @contextmanager
-def artemis() -> Iterator[str]:
-    """Apache Artemis without persistence. Raises `fetch.Missing` where it cannot be had."""
+def artemis():
+    """Run Artemis without persistence, and yield its URL and process ID. Raises `fetch.Missing` if unavailable."""
     fetch.artemis()
     with tempfile.TemporaryDirectory() as folder:
         with brokers.Artemis(Path(folder), "--disable-persistence", jvm_options=()) as server:
-            yield server.url
+            yield server.url, server._process.pid

@@ -1,290 +1,250 @@
-"""Rates and CPU of clients that do the same work: `python -m tests.bench rates [--artemis] [--profile]`."""
+"""Rate, CPU time and latency of several clients on the same workloads.
 
-from __future__ import annotations
+Each client is warmed up on a workload until it stops getting faster. The clients then take turns, so that other load
+affects them equally, and ratios are computed per round.
+"""
 
-import argparse
-import importlib.util
-from collections.abc import Iterator
-from contextlib import ExitStack
+import uuid
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from importlib.util import find_spec
 from statistics import median
-from typing import Any
 
-from tests.bench import report
-from tests.bench.programs import Client, Failed, artemis, java_client, our_broker, python_client
+from tests.bench import programs, report
+from tests.bench.clients.profilers import PROFILERS
+from tests.bench.clients.protocol import BATCH, SMALL
 from tests.interop import fetch
+
+# A client is steady after this many runs that neither beat its best rate by TOLERANCE nor spend that share in the JIT.
+STEADY_RUNS = 3
+TOLERANCE = 0.05
+MAX_QUEUED_MESSAGES = 100_000
+MAX_QUEUED_BYTES = 150_000_000
 
 
 @dataclass(frozen=True)
-class Work:
-    """One unit of it is a message, a transaction of ten in and ten out, or a question and its answer."""
-
-    name: str
+class Workload:
     title: str
-    needed: float | None = None
-    """How many times proton's rate it must be, over TCP."""
-    takes: int = 0
-    """Messages that must be in the queue for a unit."""
-    leaves: tuple[str, int] | None = None
-    """Messages that a unit leaves, and in which queue: the end of its name."""
-    most: int = 100_000
-
-
-WORKS = (
-    Work("async_send", "asynchronous send", needed=5, leaves=("", 1)),
-    Work("completion_send", "send with completion", leaves=("", 1)),
-    Work("receive", "streaming receive", needed=8, takes=1),
-    Work("sync_send", "sync persistent send", needed=3, leaves=("", 1)),
-    Work("transacted", "10 in + 10 out + commit", needed=6, takes=10, leaves=(".out", 10), most=5_000),
-    Work("transacted_examples", "the same by proton's examples", needed=6, takes=10, leaves=(".out", 10), most=5_000),
-    Work("request_reply", "request and reply"),
-)
-SMALLEST = 100
-WARM_UP = 10_000
-LONG_ENOUGH = 0.15
-"""Seconds after which a run says enough of the rate to size the next one by it."""
-
-
-@dataclass
-class Row:
-    """What one client did of one work."""
-
-    client: str
-    work: Work
-    rates: list[float] = field(default_factory=list)
-    cpus: list[float] = field(default_factory=list)
-    failure: str | None = None
-    profile: str | None = None
+    method: str
+    consumes: int = 0
+    produces: int = 0
+    size: int = SMALL
+    targets: dict = field(default_factory=dict)
+    """The rate to reach, as a multiple of each peer's."""
 
     @property
-    def rate(self) -> float:
-        return median(self.rates) if self.rates else 0.0
-
-    @property
-    def cpu(self) -> float:
-        return median(self.cpus) if self.cpus else 0.0
-
-    def note(self, count: int, answer: dict[str, Any]) -> None:
-        self.rates.append(count / answer["seconds"])
-        self.cpus.append(answer["cpu"] / count * 1e6)
-        self.profile = answer.get("profile", self.profile)
-
-    def as_json(self) -> dict[str, Any]:
-        return {
-            "client": self.client, "work": self.work.name, "rate": self.rate, "cpu_us": self.cpu, "rates": self.rates,
-            "failure": self.failure,
-        }  # fmt: skip
+    def max_count(self):
+        return min(MAX_QUEUED_MESSAGES, MAX_QUEUED_BYTES // self.size) // max(self.consumes, 1)
 
 
-class Arena:
-    """Clients at one broker. What they need there is done by the stocker, whose time does not count."""
+WORKLOADS = {
+    "async_send": Workload("asynchronous send", "async_send", produces=1, targets={"qpid-jms": 3, "proton": 5}),
+    "completion_send": Workload("send with completion", "completion_send", produces=1, targets={"qpid-jms": 2}),
+    "receive": Workload("streaming receive", "receive", consumes=1, targets={"qpid-jms": 2, "proton": 8}),
+    "sync_send": Workload("synchronous send", "sync_send", produces=1, targets={"qpid-jms": 1.2, "proton": 3}),
+    "transacted_single": Workload("1 in + 1 out + commit", "transacted_single", 1, 1, targets={"qpid-jms": 1.2}),
+    "transacted": Workload("10 in + 10 out + commit", "transacted", BATCH, BATCH, targets={"qpid-jms": 2, "proton": 6}),
+    "request_reply": Workload("request and reply", "request_reply", targets={"qpid-jms": 1.2}),
+    "send_10k": Workload("synchronous send, 10 kB", "sync_send", produces=1, size=10_000),
+    "receive_10k": Workload("streaming receive, 10 kB", "receive", consumes=1, size=10_000),
+    "send_1m": Workload("synchronous send, 1 MB", "sync_send", produces=1, size=1_000_000),
+    "receive_1m": Workload("streaming receive, 1 MB", "receive", consumes=1, size=1_000_000),
+}
 
-    def __init__(self, clients: list[Client], stocker: Client, options: argparse.Namespace) -> None:
-        self.clients = clients
-        self.stocker = stocker
-        self.options = options
-        self.counts: dict[tuple[str, str], int] = {}
-        self.queues: dict[str, int] = {}
-
-    def warm_up(self) -> None:
-        """A broker in Java compiles while it works; the first client must not pay for that."""
-        for work in ("async_send", "receive", "sync_send", "receive", "async_send", "receive"):
-            self.stocker.do(work, self.options.n or WARM_UP, "bench.warm")
-
-    def run(self) -> list[Row]:
-        works = [work for work in WORKS if not self.options.only or work.name in self.options.only]
-        rows = []
-        for work in works:
-            ours = [Row(client.name, work) for client in self.clients if can(client, work)]
-            for _ in range(self.options.repeat):
-                for row in ours:  # a b a b: what else the machine does hits all alike
-                    self.repetition(row)
-            rows += ours
-        return rows
-
-    def repetition(self, row: Row) -> None:
-        if row.failure is not None:
-            return
-        client = next(client for client in self.clients if client.name == row.client)
-        try:
-            count = self.options.n or self.size(client, row.work)
-            row.note(count, self.once(client, row.work, count))
-        except Failed as failure:
-            row.failure = str(failure)
-            self.queues[row.work.name] = self.queues.get(row.work.name, 0) + 1  # what is left there disturbs nobody
-
-    def size(self, client: Client, work: Work) -> int:
-        """So many units that they take about `--seconds`: found by a first run, which warms the client up too."""
-        key = (client.name, work.name)
-        if key not in self.counts:
-            count, seconds = SMALLEST // (work.takes or 1), 0.0
-            # The Java machine compiles while it runs: it gets many times what it will be asked for.
-            enough = 4 * self.options.seconds if client.name == "qpid-jms" else LONG_ENOUGH
-            done = 0.0
-            while done < enough:
-                seconds = self.once(client, work, count)["seconds"]
-                done += seconds
-                if seconds < LONG_ENOUGH:
-                    count *= 4
-            self.counts[key] = max(min(int(count / seconds * self.options.seconds), work.most), 10)
-        return self.counts[key]
-
-    def once(self, client: Client, work: Work, count: int) -> dict[str, Any]:
-        queue = f"bench.{work.name}.{self.queues.get(work.name, 0)}"
-        stocker = client if client.name == "vm" else self.stocker
-        if work.takes:
-            stocker.do("fill", count * work.takes, queue)
-        if work.name == "request_reply" and client.name != "vm":
-            stocker.begin("respond", count, queue)
-            try:
-                answer = client.do(work.name, count, queue)
-            except Failed:
-                stocker.close()  # it waits for what does not come
-                raise
-            stocker.end()
-        else:
-            answer = client.do(work.name, count, queue)
-            if work.leaves is not None:
-                end, some = work.leaves
-                stocker.do("empty", count * some, queue + end)
-        return answer
-
-    def close(self) -> None:
-        for client in [*self.clients, self.stocker]:
-            client.close()
-
-
-def can(client: Client, work: Work) -> bool:
-    return client.name != "stomp.py" or work.name == "sync_send"
-
-
-# -- who takes part ----------------------------------------------------------------------------------------------------
-
-
-def peers(url: str, options: argparse.Namespace) -> Iterator[Client]:
-    """Our two faces, and proton where it is installed."""
-    yield python_client("jmsish", "jmsish_sync", url, profiling=options.profile)
-    yield python_client("jmsish.aio", "jmsish_aio", url, profiling=options.profile)
-    if importlib.util.find_spec("proton") is not None:
-        yield python_client("proton", "proton_python", url)
-
-
-def others(url: str) -> Iterator[Client]:
-    """What only another broker can be asked by, or what needs Java."""
-    try:
-        yield java_client(url)
-    except fetch.Missing as missing:
-        print(f"without qpid-jms: {missing}")
-    if importlib.util.find_spec("stomp") is not None:
-        yield python_client("stomp.py", "stomp_python", url)
-    else:
-        print("without stomp.py: it is not installed (pip install stomp.py)")
-
-
-def compete(
-    stack: ExitStack, clients: list[Client], url: str, options: argparse.Namespace, *, cold: bool = False
-) -> list[Row]:
-    if options.clients:
-        clients = [client for client in clients if client.name in options.clients]
-    arena = Arena(clients, python_client("stocker", "jmsish_sync", url), options)
-    stack.callback(arena.close)
-    if cold:
-        arena.warm_up()
-    return arena.run()
-
-
-def measure(options: argparse.Namespace) -> dict[str, list[Row]]:
-    found: dict[str, list[Row]] = {}
-    with ExitStack() as stack:
-        if "tcp" in options.at:
-            url = stack.enter_context(our_broker(profiling=options.profile_broker))
-            found["tcp"] = compete(stack, list(peers(url, options)), url, options)
-    with ExitStack() as stack:
-        if "vm" in options.at:
-            client = python_client("vm", "jmsish_sync", "vm", profiling=options.profile)
-            found["vm"] = compete(stack, [client], "vm", options)
-    with ExitStack() as stack:
-        if options.artemis:
-            try:
-                url = stack.enter_context(artemis())
-            except fetch.Missing as missing:
-                print(f"without Artemis: {missing}")
-            else:
-                found["artemis"] = compete(stack, [*peers(url, options), *others(url)], url, options, cold=True)
-    return found
-
-
-# -- how it is shown ---------------------------------------------------------------------------------------------------
-
+# Each client's module in `clients`, and the package that it needs.
+PYTHON_CLIENTS = {
+    "jmsish": ("jmsish_sync", "jmsish"),
+    "asyncio": ("jmsish_aio", "jmsish"),
+    "uvloop": ("jmsish_uvloop", "uvloop"),
+    "proton": ("proton_python", "proton"),
+    "proton-examples": ("proton_examples", "proton"),
+    "stomp.py": ("stomp_python", "stomp"),
+    "echo": ("socket_echo", "socket"),
+}
+SINGLE_WORKLOAD = {"proton-examples": "transacted", "stomp.py": "sync_send", "echo": "sync_send"}
 TITLES = {
-    "tcp": "Over TCP, at the bundled broker in its own process",
-    "vm": "Over vm://, client and broker in one process (CPU is that of both)",
-    "artemis": "Over TCP, at Apache Artemis without persistence",
+    "tcp": "Bundled broker over TCP",
+    "vm": "Embedded broker over vm:// (CPU time includes the broker)",
+    "artemis": "Artemis without persistence, over TCP",
 }
 
 
-def show(place: str, rows: list[Row]) -> None:
-    clients = list(dict.fromkeys(row.client for row in rows))
-    works = list(dict.fromkeys(row.work for row in rows))
-    cells = {(row.client, row.work): row for row in rows}
-    rival = next((name for name in (["qpid-jms"] if place == "artemis" else []) + ["proton"] if name in clients), None)
-    heads = ["rate a second · CPU µs", *clients] + ([f"jmsish / {rival}", "CPU"] if rival else [])
-    if place == "tcp" and rival:
-        heads.append("needed")
-    lines = []
-    for work in works:
-        line = [work.title, *(cell(cells.get((client, work))) for client in clients)]
-        ours, theirs = cells.get(("jmsish", work)), cells.get((rival or "", work))
-        if rival:
-            ratio = 0.0
-            if ours and theirs and ours.rates and theirs.rates:
-                ratio = ours.rate / theirs.rate
-                line += [report.times(ratio), report.times(theirs.cpu / ours.cpu)]
-            else:
-                line += ["", ""]
-            if place == "tcp":
-                line.append("" if work.needed is None else f"{work.needed:g}× {'✓' if ratio >= work.needed else '✗'}")
-        lines.append(line)
-    print(f"\n### {TITLES[place]}\n")
-    print(report.table(heads, lines))
-    for row in rows:
-        if row.failure:
-            print(f"{row.client}, {row.work.title}: {row.failure}")
+@dataclass
+class Contender:
+    """A measured client. Its helper fills and empties queues and responds to requests, and is not timed."""
+
+    client: programs.Client
+    helper: programs.Client
+    broker_pid: int | None
 
 
-def cell(row: Row | None) -> str:
-    if row is None:
-        return ""
-    return f"{report.figure(row.rate)} · {report.figure(row.cpu)}" if row.rates else "failed"
+class Series:
+    """The runs of one client on one workload."""
+
+    def __init__(self, contender, workload, count):
+        self.contender, self.workload, self.count = contender, workload, count
+        self.queue = f"bench.{uuid.uuid4().hex[:8]}"
+        self.warm_up_runs, self.runs, self.latencies = [], [], []
+        self.is_steady = True
+
+    def run(self):
+        """Run once, and return the rate and the costs in microseconds per operation."""
+        client, helper, pid = self.contender.client, self.contender.helper, self.contender.broker_pid
+        workload, count, queue = self.workload, self.count, self.queue
+        if workload.consumes:
+            helper.run("async_send", count * workload.consumes, queue, workload.size)
+        needs_responder = workload.method == "request_reply" and helper is not client
+        if needs_responder:
+            helper.start("respond", count, queue)
+        before = programs.cpu_seconds(pid) if pid else 0
+        result = client.run(workload.method, count, queue, workload.size)
+        broker_cpu = programs.cpu_seconds(pid) - before if pid else 0
+        if needs_responder:
+            helper.result()
+        if workload.produces and client.name != "echo":
+            output = f"{queue}.out" if workload.consumes else queue
+            helper.run("receive", count * workload.produces, output, workload.size)
+        if result.get("profile"):
+            print(f"\n### Profile: {client.name}, {workload.title}\n{result['profile']}")
+        self.latencies += result["latencies"]
+        return {
+            "seconds": result["seconds"],
+            "rate": count / result["seconds"],
+            "cpu_us": result["cpu"] / count * 1e6,
+            "broker_cpu_us": broker_cpu / count * 1e6,
+            "jit_share": result.get("jit", 0) / result["seconds"],
+        }
+
+    def warm_up(self, run_seconds, max_seconds):
+        """Run until the rate is steady, adjusting `count` so that a run takes about `run_seconds`."""
+        best = elapsed = steady_runs = 0
+        while steady_runs < STEADY_RUNS and elapsed < max_seconds:
+            run = self.run()
+            self.warm_up_runs.append(run)
+            is_improving = run["rate"] > best * (1 + TOLERANCE) or run["jit_share"] > TOLERANCE
+            steady_runs = 0 if is_improving else steady_runs + 1
+            best, elapsed = max(best, run["rate"]), elapsed + run["seconds"]
+            self.count = max(min(int(run["rate"] * run_seconds), self.workload.max_count), 10)
+        self.is_steady = steady_runs == STEADY_RUNS
+        self.latencies.clear()
+
+    def values(self, key):
+        return [run[key] for run in self.runs]
+
+    def ratios(self, other, key):
+        pairs = zip(self.values(key), other.values(key), strict=True)
+        return [ours / theirs if theirs else float("inf") for ours, theirs in pairs]
+
+    def percentiles(self):
+        return [report.percentile(self.latencies, share) * 1e6 for share in (0.5, 0.99, 0.999) if self.latencies]
+
+    def as_json(self):
+        return {"warm_up": self.warm_up_runs, "runs": self.runs, "latency_us": self.percentiles()}
 
 
-def show_profiles(found: dict[str, list[Row]]) -> None:
-    for place, rows in found.items():
-        for row in rows:
-            if row.profile:
-                print(f"\n### Profile: {row.client} at {place}, {row.work.title}\n{row.profile}")
+def start_contenders(stack, broker, options):
+    """Start the broker and yield the contenders. The baseline uses its own version of the bundled broker."""
+
+    def start_broker(cwd=None):
+        if broker == "vm":
+            return "vm", None
+        if broker == "artemis":
+            return stack.enter_context(programs.artemis())
+        return stack.enter_context(programs.bundled_broker(profiling=options.profile_broker, cwd=cwd))
+
+    def contender(client, helper, pid):
+        for process in (client, helper):
+            stack.enter_context(closing(process))
+        return Contender(client, client if broker == "vm" else helper, pid)
+
+    url, pid = start_broker()
+    helper = programs.python_client("helper", "jmsish_sync", url)
+    for name in ["jmsish"] if broker == "vm" else options.clients:
+        if name in ("qpid-jms", "stomp.py") and broker != "artemis":
+            continue
+        if name == "qpid-jms":
+            yield contender(programs.java_client(url), helper, pid)
+            continue
+        module, package = PYTHON_CLIENTS[name]
+        if find_spec(package):
+            yield contender(programs.python_client(name, module, url, profiler=options.profile), helper, pid)
+        else:
+            print(f"skipping {name}: it is not installed")
+    if options.baseline:
+        cwd = stack.enter_context(programs.package_from(options.baseline))
+        if broker == "tcp":
+            url, pid = start_broker(cwd)
+            helper = programs.python_client("helper", "jmsish_sync", url, cwd=cwd)
+        client = programs.python_client("baseline", "jmsish_sync", url, profiler=options.profile, cwd=cwd)
+        yield contender(client, helper, pid)
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-n", type=int, help="units of each work (default: what takes about --seconds)")
-    parser.add_argument("--seconds", type=float, default=1.0, help="how long one repetition takes (default: 1)")
-    parser.add_argument("--repeat", type=int, default=3, help="repetitions, of which the median counts (default: 3)")
-    parser.add_argument("--only", nargs="+", metavar="WORK", choices=[work.name for work in WORKS], help="these works")
-    parser.add_argument("--clients", nargs="+", metavar="CLIENT", help="these clients")
-    parser.add_argument("--at", nargs="*", default=["tcp", "vm"], choices=["tcp", "vm"], help="ways to our broker")
-    parser.add_argument("--artemis", action="store_true", help="at Apache Artemis too, with qpid-jms and stomp.py")
-    parser.add_argument("--profile", action="store_true", help="profile our clients (their rates then mean nothing)")
-    parser.add_argument("--profile-broker", action="store_true", help="profile our broker over TCP")
-    parser.add_argument("--json", metavar="FILE", help="write the figures to FILE too")
+def measure(contenders, name, options):
+    """Return each client's series for one workload."""
+    workload = WORKLOADS[name]
+    count = min(options.n or 50, workload.max_count)
+    results = {
+        contender.client.name: Series(contender, workload, count)
+        for contender in contenders
+        if SINGLE_WORKLOAD.get(contender.client.name, name) == name
+    }
+    if not options.n:
+        for series in results.values():
+            series.warm_up(options.seconds, options.warm_up)
+    for _ in range(options.repeat):
+        for series in results.values():
+            series.runs.append(series.run())
+    return results
 
 
-def run(options: argparse.Namespace) -> dict[str, list[Row]]:
-    machine = report.machine()
-    print(f"{machine}; medians of {options.repeat}, 100-octet text")
-    found = measure(options)
-    for place, rows in found.items():
-        show(place, rows)
-    show_profiles(found)
-    figures = {place: [row.as_json() for row in rows] for place, rows in found.items()}
-    report.write_json(options.json, {"machine": machine, **figures})
-    return found
+def format_results(workload, results):
+    rows = []
+    for name, series in results.items():
+        ours = results.get("jmsish", series)
+        rows.append(
+            [
+                name if series.is_steady else f"{name} (not steady)",
+                report.spread(series.values("rate")),
+                report.figure(median(series.values("cpu_us"))),
+                report.figure(median(series.values("broker_cpu_us"))),
+                " / ".join(map(report.figure, series.percentiles())),
+                *("" if series is ours else report.spread(ours.ratios(series, key)) for key in ("rate", "cpu_us")),
+                str(workload.targets.get(name, "")),
+            ]
+        )
+    headings = ["per second", "CPU µs", "broker µs", "p50 / p99 / p99.9 µs", "jmsish rate ×", "jmsish CPU ×", "target"]
+    return report.table([workload.title, *headings], rows)
+
+
+def add_arguments(parser):
+    clients = [*PYTHON_CLIENTS, "qpid-jms"]
+    parser.add_argument("-n", type=int, help="operations per run; this skips the warm-up")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of a run")
+    parser.add_argument("--warm-up", type=float, default=60.0, help="longest warm-up of a client, in seconds")
+    parser.add_argument("--repeat", type=int, default=5, help="measured runs")
+    parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="workloads")
+    parser.add_argument("--clients", nargs="+", choices=clients, default=clients, help="clients")
+    parser.add_argument("--at", nargs="*", choices=TITLES, default=["tcp", "vm"], help="brokers")
+    parser.add_argument("--artemis", action="store_true", help="add Artemis to the brokers")
+    parser.add_argument("--baseline", metavar="DIR", help="also measure the jmsish in another checkout")
+    parser.add_argument("--profile", nargs="?", const="time", choices=PROFILERS, help="profile each run; use with -n")
+    parser.add_argument("--profile-broker", action="store_true", help="profile the bundled broker over TCP")
+    parser.add_argument("--json", metavar="FILE", help="also write the results to FILE")
+
+
+def run(options):
+    figures = {"machine": report.machine()}
+    print(f"{figures['machine']}; median (minimum–maximum) of {options.repeat} runs")
+    for broker in dict.fromkeys(options.at + ["artemis"] * options.artemis):
+        print(f"\n### {TITLES[broker]}\n")
+        with ExitStack() as stack:
+            try:
+                contenders = list(start_contenders(stack, broker, options))
+            except fetch.Missing as missing:
+                print(f"skipped: {missing}")
+                continue
+            for name in options.only:
+                results = measure(contenders, name, options)
+                print(format_results(WORKLOADS[name], results), end="\n\n", flush=True)
+                figures.setdefault(broker, {})[name] = {client: series.as_json() for client, series in results.items()}
+                report.write_json(options.json, figures)

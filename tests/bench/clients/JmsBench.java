@@ -1,4 +1,4 @@
-// Qpid JMS as a program of the benchmarks: JmsBench URL; lines as clients/protocol.py says.
+// The Qpid JMS benchmark client; see protocol.py. It also reports `jit`, the seconds spent compiling during a run.
 
 import com.sun.management.OperatingSystemMXBean;
 import jakarta.jms.CompletionListener;
@@ -14,21 +14,27 @@ import jakarta.jms.TextMessage;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.lang.management.ManagementFactory;
+import java.util.Arrays;
 import java.util.Locale;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import org.apache.qpid.jms.JmsConnectionFactory;
 
 public final class JmsBench {
-    private static final String TEXT = "x".repeat(100);
+    private static final int SMALL = 100;
     private static final int BATCH = 10;
-    private static final long PATIENCE = 30_000;
+    private static final long TIMEOUT = 30_000;
     private static final OperatingSystemMXBean SYSTEM =
         (OperatingSystemMXBean) ManagementFactory.getOperatingSystemMXBean();
 
     private final String url;
     private long wall;
     private long cpu;
+    private long jit;
+    private long lapStart;
+    private double[] latencies;
+    private int laps;
+    private String text;
 
     private JmsBench(String url) {
         this.url = url;
@@ -39,36 +45,51 @@ public final class JmsBench {
         BufferedReader lines = new BufferedReader(new InputStreamReader(System.in));
         for (String line = lines.readLine(); line != null; line = lines.readLine()) {
             String[] words = line.split(" ");
+            bench.text = "x".repeat(Integer.parseInt(words[3]));
             try (Connection connection = new JmsConnectionFactory(bench.url).createConnection()) {
                 connection.start();
                 bench.run(words[0], connection, Integer.parseInt(words[1]), words[2]);
             }
-            System.out.printf(Locale.ROOT, "{\"seconds\": %.6f, \"cpu\": %.6f}%n", bench.wall / 1e9, bench.cpu / 1e9);
+            System.out.printf(
+                Locale.ROOT, "{\"seconds\": %.6f, \"cpu\": %.6f, \"jit\": %.3f, \"latencies\": %s}%n",
+                bench.wall / 1e9, bench.cpu / 1e9, bench.jit / 1e3,
+                Arrays.toString(Arrays.copyOf(bench.latencies, bench.laps)));
             System.out.flush();
         }
     }
 
-    private void run(String work, Connection connection, int count, String queue) throws Exception {
-        switch (work) {
+    private void run(String method, Connection connection, int count, String queue) throws Exception {
+        latencies = new double[count];
+        laps = 0;
+        switch (method) {
             case "async_send": asyncSend(connection, count, queue); break;
             case "completion_send": completionSend(connection, count, queue); break;
             case "receive": receive(connection, count, queue); break;
             case "sync_send": syncSend(connection, count, queue); break;
-            case "transacted_examples":
-            case "transacted": transacted(connection, count, queue); break;
+            case "transacted_single": transacted(connection, count, queue, 1); break;
+            case "transacted": transacted(connection, count, queue, BATCH); break;
             case "request_reply": requestReply(connection, count, queue); break;
-            default: throw new IllegalArgumentException(work);
+            default: throw new IllegalArgumentException(method);
         }
     }
 
     private void start() {
         cpu = -SYSTEM.getProcessCpuTime();
-        wall = -System.nanoTime();
+        jit = -ManagementFactory.getCompilationMXBean().getTotalCompilationTime();
+        lapStart = System.nanoTime();
+        wall = -lapStart;
+    }
+
+    private void lap() {
+        long now = System.nanoTime();
+        latencies[laps++] = (now - lapStart) / 1e9;
+        lapStart = now;
     }
 
     private void stop() {
         wall += System.nanoTime();
         cpu += SYSTEM.getProcessCpuTime();
+        jit += ManagementFactory.getCompilationMXBean().getTotalCompilationTime();
     }
 
     // Non-persistent sends do not wait; the last one does, and its outcome follows all others.
@@ -78,10 +99,10 @@ public final class JmsBench {
         producer.setDeliveryMode(DeliveryMode.NON_PERSISTENT);
         start();
         for (int i = 1; i < count; i++) {
-            producer.send(session.createTextMessage(TEXT));
+            producer.send(createMessage(session));
         }
         producer.setDeliveryMode(DeliveryMode.PERSISTENT);
-        producer.send(session.createTextMessage(TEXT));
+        producer.send(createMessage(session));
         stop();
     }
 
@@ -100,9 +121,9 @@ public final class JmsBench {
         };
         start();
         for (int i = 0; i < count; i++) {
-            producer.send(session.createTextMessage(TEXT), completed);
+            producer.send(createMessage(session), completed);
         }
-        if (!done.await(PATIENCE, TimeUnit.MILLISECONDS)) {
+        if (!done.await(TIMEOUT, TimeUnit.MILLISECONDS)) {
             throw new IllegalStateException(done.getCount() + " outcomes missing");
         }
         stop();
@@ -113,7 +134,7 @@ public final class JmsBench {
         start();
         MessageConsumer consumer = session.createConsumer(session.createQueue(queue));
         for (int i = 0; i < count; i++) {
-            take(consumer);
+            receiveAndCheck(consumer);
         }
         consumer.close();
         stop();
@@ -124,22 +145,24 @@ public final class JmsBench {
         MessageProducer producer = session.createProducer(session.createQueue(queue));
         start();
         for (int i = 0; i < count; i++) {
-            producer.send(session.createTextMessage(TEXT));
+            producer.send(createMessage(session));
+            lap();
         }
         stop();
     }
 
-    private void transacted(Connection connection, int count, String queue) throws JMSException {
+    private void transacted(Connection connection, int count, String queue, int batch) throws JMSException {
         Session session = connection.createSession(true, Session.SESSION_TRANSACTED);
-        MessageConsumer consumer = session.createConsumer(session.createQueue(queue));
         MessageProducer producer = session.createProducer(session.createQueue(queue + ".out"));
+        MessageConsumer consumer = session.createConsumer(session.createQueue(queue));
         start();
         for (int i = 0; i < count; i++) {
-            for (int j = 0; j < BATCH; j++) {
-                take(consumer);
-                producer.send(session.createTextMessage(TEXT));
+            for (int j = 0; j < batch; j++) {
+                receiveAndCheck(consumer);
+                producer.send(createMessage(session));
             }
             session.commit();
+            lap();
         }
         stop();
     }
@@ -147,21 +170,35 @@ public final class JmsBench {
     private void requestReply(Connection connection, int count, String queue) throws JMSException {
         Session session = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
         MessageProducer producer = session.createProducer(session.createQueue(queue));
-        TemporaryQueue answers = session.createTemporaryQueue();
-        MessageConsumer consumer = session.createConsumer(answers);
+        TemporaryQueue replies = session.createTemporaryQueue();
+        MessageConsumer consumer = session.createConsumer(replies);
         start();
         for (int i = 0; i < count; i++) {
-            TextMessage request = session.createTextMessage(TEXT);
-            request.setJMSReplyTo(answers);
+            TextMessage request = createMessage(session);
+            request.setJMSReplyTo(replies);
             producer.send(request);
-            take(consumer);
+            receiveAndCheck(consumer);
+            lap();
         }
         stop();
     }
 
-    private static void take(MessageConsumer consumer) throws JMSException {
-        TextMessage message = (TextMessage) consumer.receive(PATIENCE);
-        if (message == null || !TEXT.equals(message.getText())) {
+    private TextMessage createMessage(Session session) throws JMSException {
+        TextMessage message = session.createTextMessage(text);
+        if (text.length() > SMALL) {
+            message.setStringProperty("region", "north");
+            message.setStringProperty("colour", "red");
+            message.setIntProperty("count", 5);
+            message.setDoubleProperty("weight", 11.5);
+            message.setBooleanProperty("fragile", true);
+        }
+        return message;
+    }
+
+    private void receiveAndCheck(MessageConsumer consumer) throws JMSException {
+        TextMessage message = (TextMessage) consumer.receive(TIMEOUT);
+        if (message == null || !text.equals(message.getText())
+                || (text.length() > SMALL && message.getLongProperty("count") != 5)) {
             throw new IllegalStateException("received " + message);
         }
     }

@@ -1,1 +1,1 @@
-"""The programs that are measured: each is one client, in a process of its own, told by lines what to do."""
+"""The measured programs. Each runs in its own process; `protocol.py` describes how the harness controls them."""

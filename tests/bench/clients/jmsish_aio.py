@@ -1,91 +1,80 @@
-"""The asyncio face."""
-
-from __future__ import annotations
+"""The asyncio API."""
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any
 
 import jmsish
 import jmsish.aio
-from tests.bench.clients.protocol import BATCH, PATIENCE, TEXT, Watch, arguments, check, serve
+from tests.bench.clients.protocol import BATCH, TIMEOUT, BaseProgram
 
 
-class Program:
-    def __init__(self, url: str, profiling: bool) -> None:
-        self.url, self.profiling = url, profiling
-        self.watch = Watch()
+class Program(BaseProgram):
+    runtime = asyncio
 
-    def __getattr__(self, work: str) -> Any:
-        return lambda count, queue: asyncio.run(self.run(getattr(self, work + "_work"), count, queue))
+    def run(self, method, count, queue):
+        async def main():
+            async with jmsish.aio.connect(self.url) as connection:
+                session = await connection.create_session(method.__name__.startswith("transacted"))
+                await method(session, jmsish.Queue(queue), count)
 
-    async def run(self, work: Any, count: int, queue: str) -> None:
-        async with jmsish.aio.connect(self.url) as connection:
-            session = await connection.create_session(work.__name__.startswith("transacted"))
-            steps: Coroutine[Any, Any, None] = work(session, session.create_queue(queue), count)
-            await steps
+        self.runtime.run(main())
 
-    async def async_send_work(self, session: Any, queue: jmsish.Queue, count: int) -> None:
+    async def async_send(self, session, queue, count):
         producer = await session.create_producer(queue)
         producer.delivery_mode = jmsish.DeliveryMode.NON_PERSISTENT
         with self.watch:
             for _ in range(count):
-                await producer.send(TEXT)
-            await producer.close()
+                await producer.send(self.text, properties=self.properties)
+            await producer.close()  # waits for all outcomes
 
-    async def completion_send_work(self, session: Any, queue: jmsish.Queue, count: int) -> None:
+    async def completion_send(self, session, queue, count):
         producer = await session.create_producer(queue)
-        outcomes: list[object] = []
-        done = asyncio.Event()
+        errors, done = [], asyncio.Event()
 
-        def completed(message: jmsish.Message, error: jmsish.JMSError | None) -> None:
-            outcomes.append(error)
-            if len(outcomes) == count:
+        def on_completion(message, error):
+            errors.append(error)
+            if len(errors) == count:
                 done.set()
 
         with self.watch:
             for _ in range(count):
-                await producer.send(TEXT, on_completion=completed)
-            await asyncio.wait_for(done.wait(), PATIENCE)
-        if any(outcomes):
-            raise SystemExit(f"refused: {next(filter(None, outcomes))}")
+                await producer.send(self.text, on_completion=on_completion)
+            await asyncio.wait_for(done.wait(), TIMEOUT)
+        assert errors == [None] * count
 
-    async def receive_work(self, session: Any, queue: jmsish.Queue, count: int) -> None:
+    async def receive(self, session, queue, count):
         with self.watch:
             consumer = await session.create_consumer(queue)
             for _ in range(count):
-                check((await consumer.receive(timeout=PATIENCE)).body)
+                self.check(await consumer.receive(TIMEOUT))
             await consumer.close()
 
-    async def sync_send_work(self, session: Any, queue: jmsish.Queue, count: int) -> None:
+    async def sync_send(self, session, queue, count):
         producer = await session.create_producer(queue)
-        with self.watch:
-            for _ in range(count):
-                await producer.send(TEXT)
+        for _ in self.watch.laps(count):
+            await producer.send(self.text, properties=self.properties)
 
-    async def transacted_work(self, session: Any, queue: jmsish.Queue, count: int) -> None:
+    async def transacted(self, session, queue, count, batch=BATCH):
+        producer = await session.create_producer(jmsish.Queue(queue.name + ".out"))
         consumer = await session.create_consumer(queue)
-        producer = await session.create_producer(session.create_queue(queue.name + ".out"))
-        with self.watch:
-            for _ in range(count):
-                for _ in range(BATCH):
-                    check((await consumer.receive(timeout=PATIENCE)).body)
-                    await producer.send(TEXT)
-                await session.commit()
+        for _ in self.watch.laps(count):
+            for _ in range(batch):
+                self.check(await consumer.receive(TIMEOUT))
+                await producer.send(self.text)
+            await session.commit()
 
-    transacted_examples_work = transacted_work
+    async def transacted_single(self, session, queue, count):
+        await self.transacted(session, queue, count, batch=1)
 
-    async def request_reply_work(self, session: Any, queue: jmsish.Queue, count: int) -> None:
+    async def request_reply(self, session, queue, count):
         producer = await session.create_producer(queue)
-        answers = await session.create_temporary_queue()
-        consumer = await session.create_consumer(answers)
-        with self.watch:
-            for _ in range(count):
-                request = session.create_text_message(TEXT)
-                request.jms_reply_to = answers
-                await producer.send(request)
-                check((await consumer.receive(timeout=PATIENCE)).body)
+        replies = await session.create_temporary_queue()
+        consumer = await session.create_consumer(replies)
+        for _ in self.watch.laps(count):
+            request = session.create_text_message(self.text)
+            request.jms_reply_to = replies
+            await producer.send(request)
+            self.check(await consumer.receive(TIMEOUT))
 
 
 if __name__ == "__main__":
-    serve(Program(*arguments()))
+    Program.serve()

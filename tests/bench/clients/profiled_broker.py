@@ -1,4 +1,4 @@
-"""The bundled broker on a TCP port with a profile of each of its threads, printed when standard input ends."""
+"""Runs the bundled broker under cProfile, and prints each thread's profile when standard input ends."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import jmsish
 
 
 def summary(profile: cProfile.Profile, lines: int = 35) -> str:
-    """The functions that took most, without what they called."""
+    """List the functions with the most time of their own."""
     text = io.StringIO()
     pstats.Stats(profile, stream=text).sort_stats("tottime").print_stats(lines)
     return text.getvalue()
@@ -22,13 +22,13 @@ def summary(profile: cProfile.Profile, lines: int = 35) -> str:
 def main() -> None:
     profiles: list[tuple[str, cProfile.Profile]] = []
 
-    def begin(*event: Any) -> None:
-        """Called in each new thread at its first step: from then on its profile takes over."""
+    def start_profiler(*event: Any) -> None:
+        """Start a profiler at the first event in each new thread."""
         profile = cProfile.Profile()
         profiles.append((threading.current_thread().name, profile))
         profile.enable()
 
-    threading.setprofile(begin)
+    threading.setprofile(start_profiler)
     with jmsish.EmbeddedBroker() as broker:
         print(f"listening on {broker.listen().url}", flush=True)
         sys.stdin.read()

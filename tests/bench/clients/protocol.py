@@ -1,73 +1,82 @@
-"""What the programs have in common: lines in, lines of JSON out.
+"""The line protocol between the harness and a client process.
 
-A program is started with the URL of a broker. A line `WORK N QUEUE` on standard input asks it to do N units of a work;
-it answers `{"seconds": …, "cpu": …}`, wall time and CPU of this process for the part that counts. Making connections
-and links does not count, except where a work says so. The end of standard input ends the program.
+A client's arguments are a broker URL and, optionally, a profiler name. For each input line `METHOD COUNT QUEUE SIZE`,
+it performs COUNT operations with text bodies of SIZE bytes and prints one JSON object: `seconds`, `cpu` and, for round
+trips, `latencies`, all in seconds. Connecting is not timed. The client exits at the end of its input.
 """
-
-from __future__ import annotations
 
 import json
 import sys
 import time
-from collections.abc import Callable
-from typing import Any
+from itertools import pairwise
 
-from tests.bench.clients.sampling import Sampler
+from tests.bench.clients.profilers import PROFILERS
 
-TEXT = "x" * 100
+SMALL = 100
+TEXT = "x" * SMALL
+PROPERTIES = {"region": "north", "colour": "red", "count": 5, "weight": 11.5, "fragile": True}
 PREFETCH = 1000
 BATCH = 10
-PATIENCE = 30.0
-"""Seconds that a program waits for a message or an answer before it fails."""
-
-Work = Callable[[int, str], Any]
+TIMEOUT = 30.0
 
 
-class Watch:
-    """Times what happens between `start` and `stop`; with `profiling` it also says where the time went."""
+class Stopwatch:
+    """Measures elapsed time and the CPU time of the whole process."""
 
-    def __init__(self, profiling: bool = False) -> None:
-        self.profile = Sampler() if profiling else None
+    def __init__(self, profiler=None):
+        self.profiler = profiler and PROFILERS[profiler]()
         self.seconds = self.cpu = 0.0
+        self._laps = []
 
-    def start(self) -> None:
-        if self.profile is not None:
-            self.profile.enable()
-        self._cpu, self._wall = time.process_time(), time.perf_counter()
+    def start(self):
+        if self.profiler:
+            self.profiler.enable()
+        self._cpu, self._started = time.process_time(), time.perf_counter()
 
-    def stop(self) -> None:
-        self.seconds, self.cpu = time.perf_counter() - self._wall, time.process_time() - self._cpu
-        if self.profile is not None:
-            self.profile.disable()
+    def stop(self, *exc_info):
+        self.seconds, self.cpu = time.perf_counter() - self._started, time.process_time() - self._cpu
+        if self.profiler:
+            self.profiler.disable()
 
-    def __enter__(self) -> None:
-        self.start()
+    __enter__, __exit__ = start, stop
 
-    def __exit__(self, *failure: object) -> None:
-        self.stop()
+    def laps(self, count):
+        """Time a loop of `count` iterations, and record the latency of each."""
+        with self:
+            self._laps.append(self._started)
+            for _ in range(count):
+                yield
+                self._laps.append(time.perf_counter())
 
-    def result(self, count: int) -> dict[str, Any]:
-        answer: dict[str, Any] = {"seconds": self.seconds, "cpu": self.cpu}
-        if self.profile is not None:
-            answer["profile"] = self.profile.summary(self.cpu / max(count, 1) * 1e6)
-        return answer
-
-
-def serve(program: Any) -> None:
-    """Do what the lines say. The methods of `program` are its works."""
-    for line in sys.stdin:
-        work, count, queue = line.split()
-        program.watch = Watch(program.profiling)
-        getattr(program, work)(int(count), queue)
-        print(json.dumps(program.watch.result(int(count))), flush=True)
+    def result(self, count):
+        return {
+            "seconds": self.seconds,
+            "cpu": self.cpu,
+            "latencies": [end - start for start, end in pairwise(self._laps)],
+            "profile": self.profiler and self.profiler.summary(self.cpu, count),
+        }
 
 
-def arguments() -> tuple[str, bool]:
-    """The URL, and whether to profile."""
-    return sys.argv[1], "--profile" in sys.argv[2:]
+class BaseProgram:
+    """A client with one method per workload. Bodies larger than `TEXT` are sent with properties."""
 
+    def __init__(self, url, profiler=None):
+        self.url, self.profiler = url, profiler
 
-def check(text: object) -> None:
-    if text != TEXT:
-        raise SystemExit(f"received {text!r}")
+    def run(self, method, count, queue):
+        method(count, queue)
+
+    def check(self, message):
+        if message is None or message.body != self.text or (self.properties and message.properties["count"] != 5):
+            raise SystemExit(f"expected a text of {len(self.text)} bytes, received {message!r:.200}")
+
+    @classmethod
+    def serve(cls):
+        program = cls(*sys.argv[1:])
+        for line in sys.stdin:
+            method, count, queue, size = line.split()
+            program.text = "x" * int(size)
+            program.properties = PROPERTIES if int(size) > SMALL else None
+            program.watch = Stopwatch(program.profiler)
+            program.run(getattr(program, method), int(count), queue)
+            print(json.dumps(program.watch.result(int(count))), flush=True)

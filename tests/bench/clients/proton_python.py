@@ -1,7 +1,6 @@
-"""Proton's own Python API, each work by the part of it that is made for it.
+"""Proton's Python API: `MessagingHandler` for streaming and transactions, and `BlockingConnection` for round trips.
 
-`MessagingHandler` streams, `BlockingConnection` sends and asks, `reactor.Transaction` transacts. Messages are bare,
-without what JMS adds to a message.
+Its messages lack the JMS headers and annotations, so they are smaller than those of the other clients.
 """
 
 from __future__ import annotations
@@ -14,23 +13,24 @@ from proton.handlers import MessagingHandler, TransactionHandler
 from proton.reactor import Container, LinkOption
 from proton.utils import BlockingConnection
 
-from tests.bench.clients.protocol import BATCH, PATIENCE, PREFETCH, TEXT, Watch, arguments, check, serve
+from tests.bench.clients.protocol import BATCH, PREFETCH, TEXT, TIMEOUT, BaseProgram
 
 
 class QueueNode(LinkOption):
-    """Says `queue` at both ends, for brokers which know topics of the same name."""
+    """Requests a queue, because Artemis would otherwise create a topic."""
 
     def apply(self, link: Any) -> None:
         node = link.target if link.is_sender else link.source
         node.capabilities.put_object(Array(UNDESCRIBED, Data.SYMBOL, symbol("queue")))  # type: ignore[arg-type]
 
 
-class Streaming(MessagingHandler):
-    """One connection, one work, and the end of both."""
+class BaseHandler(MessagingHandler):
+    """Runs one workload on its own connection."""
 
-    def __init__(self, url: str, queue: str, count: int, watch: Watch, **options: Any) -> None:
+    def __init__(self, program: BaseProgram, queue: str, count: int, **options: Any) -> None:
         super().__init__(peer_close_is_error=True, **options)
-        self.url, self.queue, self.count, self.watch = url, queue, count, watch
+        self.url, self.watch, self.check = program.url, program.watch, program.check
+        self.queue, self.count = queue, count
         self.done = 0
         self.error: str | None = None
 
@@ -63,7 +63,7 @@ class Streaming(MessagingHandler):
             raise SystemExit(f"proton: {self.done} of {self.count}: {self.error}")
 
 
-class Sending(Streaming):
+class Sender(BaseHandler):
     sent = 0
 
     def on_connection_opened(self, event: Any) -> None:
@@ -84,14 +84,14 @@ class Sending(Streaming):
             self.connection.close()
 
 
-class Receiving(Streaming):
+class Receiver(BaseHandler):
     def on_connection_opened(self, event: Any) -> None:
         self.watch.start()
         self.container.create_receiver(self.connection, self.queue, options=QueueNode())
 
     def on_message(self, event: Any) -> None:
         if self.done < self.count:
-            check(event.message.body)
+            self.check(event.message)
             self.done += 1
             if self.done == self.count:
                 event.receiver.close()
@@ -101,13 +101,12 @@ class Receiving(Streaming):
         self.connection.close()
 
 
-class Transacting(Streaming, TransactionHandler):
-    """A transaction takes ten messages, sends ten, commits: tuned for speed (prefetch, acceptances settled at once), or
-    as proton's examples have it (a flow for each batch, settlement by proton's default)."""
+class TransactedWorker(BaseHandler, TransactionHandler):
+    """Receives and sends `batch` messages per commit. If `tuned`, it prefetches and settles before the discharge."""
 
-    def __init__(self, *given: Any, tuned: bool) -> None:
-        super().__init__(*given, prefetch=PREFETCH if tuned else 0, auto_accept=False)
-        self.tuned = tuned
+    def __init__(self, *arguments: Any, batch: int, tuned: bool) -> None:
+        super().__init__(*arguments, prefetch=PREFETCH if tuned else 0, auto_accept=False)
+        self.batch, self.tuned = batch, tuned
         self.receiver: Any = None
         self.inbox: deque[tuple[Message, Any]] = deque()
         self.transaction: Any = None
@@ -128,10 +127,10 @@ class Transacting(Streaming, TransactionHandler):
             self.started = True
             self.watch.start()
         self.transaction = event.transaction
-        # A view on memory that proton uses again.
+        # The ID is a view of memory that Proton reuses.
         self.transaction.id = bytes(self.transaction.id)
         if not self.tuned:
-            self.receiver.flow(BATCH)
+            self.receiver.flow(self.batch)
         self.step()
 
     def on_message(self, event: Any) -> None:
@@ -143,11 +142,11 @@ class Transacting(Streaming, TransactionHandler):
 
     def step(self) -> None:
         transaction = self.transaction
-        if transaction is None or len(self.inbox) < BATCH or self.sender.credit < BATCH:
+        if transaction is None or len(self.inbox) < self.batch or self.sender.credit < self.batch:
             return
-        for _ in range(BATCH):
+        for _ in range(self.batch):
             message, delivery = self.inbox.popleft()
-            check(message.body)
+            self.check(message)
             transaction.accept(delivery)
             transaction.send(self.sender, Message(TEXT))
         self.transaction = None
@@ -171,34 +170,31 @@ class Transacting(Streaming, TransactionHandler):
         self.fail("aborted")
 
 
-class Program:
-    def __init__(self, url: str, profiling: bool) -> None:
-        self.url, self.profiling = url, profiling
-        self.watch = Watch()
+class Program(BaseProgram):
+    tuned = True
 
     def async_send(self, count: int, queue: str) -> None:
-        Sending(self.url, queue, count, self.watch).run()
+        Sender(self, queue, count).run()
 
     completion_send = async_send
 
     def receive(self, count: int, queue: str) -> None:
-        Receiving(self.url, queue, count, self.watch, prefetch=PREFETCH).run()
+        Receiver(self, queue, count, prefetch=PREFETCH).run()
 
     def transacted(self, count: int, queue: str) -> None:
-        Transacting(self.url, queue, count, self.watch, tuned=True).run()
+        TransactedWorker(self, queue, count, batch=BATCH, tuned=self.tuned).run()
 
-    def transacted_examples(self, count: int, queue: str) -> None:
-        Transacting(self.url, queue, count, self.watch, tuned=False).run()
+    def transacted_single(self, count: int, queue: str) -> None:
+        TransactedWorker(self, queue, count, batch=1, tuned=self.tuned).run()
 
     def blocking(self) -> Any:
-        return BlockingConnection(self.url, timeout=PATIENCE, allowed_mechs="ANONYMOUS")
+        return BlockingConnection(self.url, timeout=TIMEOUT, allowed_mechs="ANONYMOUS")
 
     def sync_send(self, count: int, queue: str) -> None:
         connection = self.blocking()
         sender = connection.create_sender(queue, options=QueueNode())
-        with self.watch:
-            for _ in range(count):
-                sender.send(Message(TEXT, durable=True))
+        for _ in self.watch.laps(count):
+            sender.send(Message(self.text, durable=True, properties=self.properties))
         connection.close()
 
     def request_reply(self, count: int, queue: str) -> None:
@@ -206,13 +202,12 @@ class Program:
         sender = connection.create_sender(queue, options=QueueNode())
         receiver = connection.create_receiver(None, dynamic=True, credit=10)
         reply_to = receiver.link.remote_source.address
-        with self.watch:
-            for _ in range(count):
-                sender.send(Message(TEXT, durable=True, reply_to=reply_to))
-                check(receiver.receive(timeout=PATIENCE).body)
-                receiver.accept()
+        for _ in self.watch.laps(count):
+            sender.send(Message(TEXT, durable=True, reply_to=reply_to))
+            self.check(receiver.receive(timeout=TIMEOUT))
+            receiver.accept()
         connection.close()
 
 
 if __name__ == "__main__":
-    serve(Program(*arguments()))
+    Program.serve()

@@ -8,40 +8,35 @@ from urllib.parse import urlsplit
 
 import stomp  # type: ignore[import-untyped]
 
-from tests.bench.clients.protocol import PATIENCE, TEXT, Watch, arguments, serve
+from tests.bench.clients.protocol import TIMEOUT, BaseProgram
 
 
 class Receipts(stomp.ConnectionListener):  # type: ignore[misc]
     def __init__(self) -> None:
-        self.came = threading.Semaphore(0)
+        self.received = threading.Semaphore(0)
 
     def on_receipt(self, frame: Any) -> None:
-        self.came.release()
+        self.received.release()
 
     def on_error(self, frame: Any) -> None:
         raise SystemExit(f"stomp: {frame.body}")
 
 
-class Program:
-    def __init__(self, url: str, profiling: bool) -> None:
-        self.profiling = profiling
-        self.watch = Watch()
-        parts = urlsplit(url)
-        self.place = (parts.hostname, parts.port)
-
+class Program(BaseProgram):
     def sync_send(self, count: int, queue: str) -> None:
-        connection = stomp.Connection12([self.place], auto_content_length=False)  # else Artemis takes it for octets
+        url = urlsplit(self.url)
+        # With a content length, Artemis would treat the body as binary.
+        connection = stomp.Connection12([(url.hostname, url.port)], auto_content_length=False)
         receipts = Receipts()
         connection.set_listener("", receipts)
         connection.connect(wait=True)
         headers = {"destination-type": "ANYCAST", "persistent": "true"}
-        with self.watch:
-            for number in range(count):
-                connection.send(queue, TEXT, headers=headers, receipt=str(number))
-                if not receipts.came.acquire(timeout=PATIENCE):
-                    raise SystemExit("stomp: no receipt")
+        for number, _ in enumerate(self.watch.laps(count)):
+            connection.send(queue, self.text, headers=headers, receipt=str(number))
+            if not receipts.received.acquire(timeout=TIMEOUT):
+                raise SystemExit("stomp: no receipt")
         connection.disconnect()
 
 
 if __name__ == "__main__":
-    serve(Program(*arguments()))
+    Program.serve()
