@@ -1,1 +1,1 @@
-"""Benchmarks: programs, run by hand and compared with each other in one run. No test asserts a time."""
+"""Benchmarks. They are run by hand and compare peers within one run; no test asserts a timing."""

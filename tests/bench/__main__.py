@@ -1,10 +1,7 @@
-"""`python -m tests.bench [NAME] [options]`, NAME as in the table below; without a name, all of them."""
-
-from __future__ import annotations
+"""Run one benchmark or, without arguments, all of them. `tests.bench.store` and `tests.bench.worker` run separately."""
 
 import argparse
 import sys
-from types import ModuleType
 
 from tests.bench import (
     broker,
@@ -21,7 +18,7 @@ from tests.bench import (
     transactions,
 )
 
-BENCHES: dict[str, ModuleType] = {
+BENCHMARKS = {
     "rates": rates,
     "broker": broker,
     "engine": engine,
@@ -32,26 +29,23 @@ BENCHES: dict[str, ModuleType] = {
     "exchanges": exchanges,
     "soak": soak,
     "routers": routers,
-    "load": load,
     "startup": startup,
+    "load": load,  # last, because it lowers the priority of this process
 }
 
 
-def main(arguments: list[str]) -> int:
+def main(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description=__doc__)
-    commands = parser.add_subparsers(dest="bench", metavar="|".join(BENCHES))
-    for name, module in BENCHES.items():
-        module.add_arguments(commands.add_parser(name, help=module.__doc__, description=module.__doc__))
-    names = [arguments[0]] if arguments and arguments[0] in BENCHES else []
-    if not names:
-        parser.parse_args([] if not arguments else arguments)  # `--help`, or what is no bench
-        names = list(BENCHES)
-    for name in names:
-        options = parser.parse_args([name, *arguments[1:]] if arguments else [name])
-        print(f"\n## {name}\n")
-        BENCHES[name].run(options)
-    return 0
+    commands = parser.add_subparsers(dest="name", required=True)
+    for name, module in BENCHMARKS.items():
+        command = commands.add_parser(name, help=module.__doc__.splitlines()[0], description=module.__doc__)
+        command.formatter_class = argparse.ArgumentDefaultsHelpFormatter
+        module.add_arguments(command)
+    for command_line in [arguments] if arguments else [[name] for name in BENCHMARKS]:
+        options = parser.parse_args(command_line)
+        print(f"\n## {options.name}\n")
+        BENCHMARKS[options.name].run(options)
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main(sys.argv[1:])

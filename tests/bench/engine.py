@@ -1,14 +1,13 @@
-"""The engine alone: a message's whole cycle (sent, received, accepted, settled) in memory.
+"""The protocol engine alone: send, receive, accept and settle in memory.
 
-Our engine against proton's C functions called through cffi in the cheapest way, and against proton's Python classes;
-alone, and beside one thread that computes in Python, to which every cffi call may lose the interpreter lock.
+The native engine is compared with Proton's C functions and its Python classes. Each also runs next to a CPU-bound
+thread, which can take the GIL at every cffi call.
 """
 
 from __future__ import annotations
 
 import argparse
 import importlib.util
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -31,16 +30,16 @@ class Cycle(Protocol):
     name: str
 
     def batch(self) -> None:
-        """Take `BATCH` messages through their cycle."""
+        """Send, receive, accept and settle `BATCH` messages."""
 
 
-class OurCycle:
-    """Two engines of ours."""
+class NativeCycle:
+    """A pair of native engines."""
 
     name = "jmsish.engine"
 
     def __init__(self) -> None:
-        self.octets = payload()
+        self.data = payload()
         self.client = Engine(server=False, container_id="client")
         self.server = Engine(server=True, container_id="server")
         self.receiver: Link
@@ -48,10 +47,10 @@ class OurCycle:
         session = self.client.begin()
         self.sender = session.sender("link", source=Source(), target=Target(address="q"))
         for _ in range(4):
-            self.move()
+            self.pump()
         assert self.sender.credit == CREDIT
 
-    def move(self) -> None:
+    def pump(self) -> None:
         self.server.receive(self.client.take_output())
         for event in self.server.take_events():
             if event[0] == events.OPENED:
@@ -66,9 +65,9 @@ class OurCycle:
         self.client.take_events()
 
     def batch(self) -> None:
-        client, server, send, octets = self.client, self.server, self.sender.send, self.octets
+        client, server, send, data = self.client, self.server, self.sender.send, self.data
         for _ in range(BATCH):
-            send(octets)
+            send(data)
         server.receive(client.take_output())
         disposition = self.receiver.session.disposition
         for event in server.take_events():
@@ -79,14 +78,14 @@ class OurCycle:
 
 
 class ProtonClasses:
-    """Proton's Python classes over its C functions, without its reactor and without encoding."""
+    """Proton's Python classes, without the reactor or message encoding."""
 
-    name = "proton, its Python classes"
+    name = "Proton, Python classes"
 
     def __init__(self) -> None:
         from proton import Collector, Connection, Delivery, Event, Transport
 
-        self.accepted, self.kinds = Delivery.ACCEPTED, Event
+        self.accepted, self.event_types = Delivery.ACCEPTED, Event
         self.ends = []
         for server in (False, True):
             connection, collector = Connection(), Collector()
@@ -94,7 +93,7 @@ class ProtonClasses:
             connection.collect(collector)
             transport.bind(connection)
             self.ends.append((connection, transport, collector))
-        self.octets = payload()
+        self.data = payload()
         self.number = 0
         connection = self.ends[0][0]
         connection.open()
@@ -103,27 +102,27 @@ class ProtonClasses:
         self.sender = session.sender("link")
         self.sender.open()
         for _ in range(6):
-            self.move()
+            self.pump()
         assert self.sender.credit == CREDIT
 
-    def move(self) -> None:
+    def pump(self) -> None:
         client, server = self.ends
-        self.carry(client[1], server[1])
-        self.work(server[2])
-        self.carry(server[1], client[1])
-        self.work(client[2])
+        self.transfer(client[1], server[1])
+        self.handle_events(server[2])
+        self.transfer(server[1], client[1])
+        self.handle_events(client[2])
 
     @staticmethod
-    def carry(source: Any, target: Any) -> None:
+    def transfer(source: Any, target: Any) -> None:
         while (size := source.pending()) > 0:
-            some = min(size, target.capacity())
-            target.push(source.peek(some))
-            source.pop(some)
+            chunk_size = min(size, target.capacity())
+            target.push(source.peek(chunk_size))
+            source.pop(chunk_size)
 
-    def work(self, collector: Any) -> None:
-        kinds = self.kinds
+    def handle_events(self, collector: Any) -> None:
+        event_types = self.event_types
         while (event := collector.peek()) is not None:
-            if event.type == kinds.DELIVERY:
+            if event.type == event_types.DELIVERY:
                 delivery = event.delivery
                 if delivery.link.is_receiver:
                     delivery.link.recv(delivery.pending)
@@ -132,9 +131,13 @@ class ProtonClasses:
                     delivery.settle()
                 elif delivery.updated:
                     delivery.settle()
-            elif event.type in (kinds.CONNECTION_REMOTE_OPEN, kinds.SESSION_REMOTE_OPEN, kinds.LINK_REMOTE_OPEN):
+            elif event.type in (
+                event_types.CONNECTION_REMOTE_OPEN,
+                event_types.SESSION_REMOTE_OPEN,
+                event_types.LINK_REMOTE_OPEN,
+            ):
                 event.context.open()
-                if event.type == kinds.LINK_REMOTE_OPEN and event.context.is_receiver:
+                if event.type == event_types.LINK_REMOTE_OPEN and event.context.is_receiver:
                     self.receiver = event.context
                     self.receiver.flow(CREDIT)
             collector.pop()
@@ -144,17 +147,14 @@ class ProtonClasses:
         for _ in range(BATCH):
             self.number += 1
             sender.delivery(str(self.number))
-            sender.stream(self.octets)
+            sender.stream(self.data)
             sender.advance()
         self.receiver.flow(BATCH)
-        self.move()
+        self.pump()
 
 
-# -- measuring ---------------------------------------------------------------------------------------------------------
-
-
-def alone(cycle: Cycle, count: int) -> tuple[float, float]:
-    """CPU microseconds a message, and messages a second."""
+def measure(cycle: Cycle, count: int) -> tuple[float, float]:
+    """Return CPU microseconds per message, and messages per second."""
     batches = max(1, count // BATCH)
     cpu, wall = time.process_time(), time.perf_counter()
     for _ in range(batches):
@@ -163,8 +163,8 @@ def alone(cycle: Cycle, count: int) -> tuple[float, float]:
     return cpu / batches / BATCH * 1e6, batches * BATCH / wall
 
 
-def beside(cycle: Cycle, seconds: float) -> float:
-    """Messages a second beside one thread that computes."""
+def measure_contended(cycle: Cycle, seconds: float) -> float:
+    """Return messages per second while another thread competes for the GIL."""
     stop = False
 
     def compute() -> None:
@@ -176,56 +176,50 @@ def beside(cycle: Cycle, seconds: float) -> float:
     thread.start()
     try:
         done = 0
-        begun = time.perf_counter()
-        while (passed := time.perf_counter() - begun) < seconds:
+        started = time.perf_counter()
+        while (elapsed := time.perf_counter() - started) < seconds:
             cycle.batch()
             done += BATCH
-        return done / passed
+        return done / elapsed
     finally:
         stop = True
         thread.join()
 
 
 def cycles() -> list[Callable[[], Cycle]]:
-    found: list[Callable[[], Cycle]] = [OurCycle]
+    results: list[Callable[[], Cycle]] = [NativeCycle]
     if importlib.util.find_spec("cproton_ffi") is not None:
-        from tests.bench.engine_cffi import ForeignCycle
+        from tests.bench.engine_cffi import ProtonCffi
 
-        found += [ForeignCycle, ProtonClasses]
+        results += [ProtonCffi, ProtonClasses]
     else:
-        print("without proton: it is not installed (pip install 'jmsish[peers]')")
-    return found
+        print("skipping proton: it is not installed (pip install 'jmsish[peers]')")
+    return results
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-n", type=int, default=50_000, help="messages of one repetition (default: 50,000)")
-    parser.add_argument("--repeat", type=int, default=5, help="repetitions, of which the median counts (default: 5)")
-    parser.add_argument("--seconds", type=float, default=1.0, help="how long beside the computing thread (default: 1)")
-    parser.add_argument("--json", metavar="FILE", help="write the figures to FILE too")
+    parser.add_argument("-n", type=int, default=50_000, help="messages per run")
+    parser.add_argument("--repeat", type=int, default=5, help="runs; the median is reported")
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of the run with a busy thread")
+    parser.add_argument("--json", metavar="FILE", help="also write the results to FILE")
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    print(f"{report.machine()}; {len(payload())}-octet messages in batches of {BATCH}\n")
-    running = [make() for make in cycles()]
-    found: dict[str, list[tuple[float, float]]] = {cycle.name: [] for cycle in running}
+    print(f"{report.machine()}; {len(payload())}-byte messages in batches of {BATCH}\n")
+    running = [factory() for factory in cycles()]
+    results: dict[str, list[tuple[float, float]]] = {cycle.name: [] for cycle in running}
     for _ in range(options.repeat):
         for cycle in running:
-            found[cycle.name].append(alone(cycle, options.n))
+            results[cycle.name].append(measure(cycle, options.n))
     figures = {
         cycle.name: {
-            "cpu_us": median(cpu for cpu, _ in found[cycle.name]),
-            "rate": median(rate for _, rate in found[cycle.name]),
-            "rate_beside": beside(cycle, options.seconds),
+            "cpu_us": median(cpu for cpu, _ in results[cycle.name]),
+            "rate": median(rate for _, rate in results[cycle.name]),
+            "rate_contended": measure_contended(cycle, options.seconds),
         }
         for cycle in running
     }
-    heads = ["engine", "CPU µs a message", "messages a second", "beside a computing thread"]
-    print(report.table(heads, [[name, *map(report.figure, each.values())] for name, each in figures.items()]))
+    headings = ["engine", "CPU µs per message", "messages per second", "with a busy thread"]
+    print(report.table(headings, [[name, *map(report.figure, result.values())] for name, result in figures.items()]))
     report.write_json(options.json, figures)
     return figures
-
-
-if __name__ == "__main__":
-    options = argparse.ArgumentParser(prog="python -m tests.bench.engine", description=__doc__)
-    add_arguments(options)
-    run(options.parse_args(sys.argv[1:]))

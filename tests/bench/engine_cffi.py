@@ -1,6 +1,6 @@
-"""Proton's C functions called through cffi, the cheapest way there is: events popped unseen, tags prepared, no copies.
+"""A lower bound for Proton: its C functions through cffi, with prebuilt tags and no event handling.
 
-This skips what a real engine on it could not (errors, several links, multi-frame deliveries), so it is a lower bound.
+It ignores errors, multiple links and multi-frame deliveries, which a real engine must handle.
 """
 
 from __future__ import annotations
@@ -8,29 +8,29 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cproton_ffi import ffi, lib  # type: ignore[import-not-found]
+from cproton_ffi import ffi, lib  # type: ignore[import-not-results]
 
 from tests.bench.inmemory import payload
 
 BATCH = 100
 CREDIT = 1000
 CHUNK = 8192
-"""The most that one push takes."""
+"""The most bytes that `pn_transport_push` accepts at once."""
 ACCEPTED = 0x24
 TAGS = 4 * CREDIT
 
 
-class ForeignCycle:
-    name = "proton, C functions by cffi"
+class ProtonCffi:
+    name = "Proton, C functions through cffi"
 
     def __init__(self) -> None:
-        self.octets = payload()
+        self.data = payload()
         self.buffer = ffi.new("char[]", 1 << 16)
-        self.client, self.client_transport, self.client_events = self.end(b"client", server=False)
-        self.server, self.server_transport, self.server_events = self.end(b"server", server=True)
+        self.client, self.client_transport, self.client_events = self.create_connection(b"client", server=False)
+        self.server, self.server_transport, self.server_events = self.create_connection(b"server", server=True)
         self.receiver: Any = None
         self.number = 0
-        self.tags = self.make_tags()
+        self.tags = self.create_tags()
         lib.pn_connection_open(self.client)
         session = lib.pn_session(self.client)
         lib.pn_session_open(session)
@@ -38,14 +38,14 @@ class ForeignCycle:
         lib.pn_link_open(self.sender)
         lib.pn_connection_open(self.server)
         for _ in range(5):
-            self.carry(self.client_transport, self.server_transport)
-            self.drain(self.server_events, self.answer)
-            self.carry(self.server_transport, self.client_transport)
+            self.transfer(self.client_transport, self.server_transport)
+            self.drain(self.server_events, self.accept_endpoint)
+            self.transfer(self.server_transport, self.client_transport)
             self.drain(self.client_events)
         assert lib.pn_link_credit(self.sender) == CREDIT
 
     @staticmethod
-    def end(name: bytes, *, server: bool) -> tuple[Any, Any, Any]:
+    def create_connection(name: bytes, *, server: bool) -> tuple[Any, Any, Any]:
         connection, transport, events = lib.pn_connection(), lib.pn_transport(), lib.pn_collector()
         lib.pn_connection_set_container(connection, name)
         if server:
@@ -55,19 +55,19 @@ class ForeignCycle:
         lib.pn_connection_collect(connection, events)
         return connection, transport, events
 
-    def make_tags(self) -> list[Any]:
-        self.kept = []  # what the structs point into
+    def create_tags(self) -> list[Any]:
+        self.tag_buffers = []  # keeps the memory behind the structs alive
         tags = []
         for number in range(TAGS):
-            octets = ffi.from_buffer(number.to_bytes(4, "big"))
+            data = ffi.from_buffer(number.to_bytes(4, "big"))
             tag = ffi.new("pn_bytes_t*")
-            tag.size, tag.start = 4, ffi.cast("char*", octets)
-            self.kept.append((tag, octets))
+            tag.size, tag.start = 4, ffi.cast("char*", data)
+            self.tag_buffers.append((tag, data))
             tags.append(tag[0])
         return tags
 
     @staticmethod
-    def carry(source: Any, target: Any) -> None:
+    def transfer(source: Any, target: Any) -> None:
         while (size := lib.pn_transport_pending(source)) > 0:
             space = ffi.new("char[]", size)
             lib.pn_transport_peek(source, space, size)
@@ -76,43 +76,43 @@ class ForeignCycle:
             while done < size:
                 pushed = lib.pn_transport_push(target, data[done : done + CHUNK], min(CHUNK, size - done))
                 if pushed <= 0:
-                    raise RuntimeError("proton takes no more")
+                    raise RuntimeError("Proton accepted no input")
                 done += pushed
             lib.pn_transport_pop(source, size)
 
     @staticmethod
-    def drain(events: Any, look: Callable[[Any], None] | None = None) -> None:
+    def drain(events: Any, handler: Callable[[Any], None] | None = None) -> None:
         while (event := lib.pn_collector_peek(events)) != ffi.NULL:
-            if look is not None:
-                look(event)
+            if handler is not None:
+                handler(event)
             lib.pn_collector_pop(events)
 
-    def answer(self, event: Any) -> None:
-        kind = lib.pn_event_type(event)
-        if kind == lib.PN_SESSION_REMOTE_OPEN:
+    def accept_endpoint(self, event: Any) -> None:
+        event_type = lib.pn_event_type(event)
+        if event_type == lib.PN_SESSION_REMOTE_OPEN:
             lib.pn_session_open(lib.pn_event_session(event))
-        elif kind == lib.PN_LINK_REMOTE_OPEN:
+        elif event_type == lib.PN_LINK_REMOTE_OPEN:
             self.receiver = lib.pn_event_link(event)
             lib.pn_link_open(self.receiver)
             lib.pn_link_flow(self.receiver, CREDIT)
 
     def batch(self) -> None:
-        octets, size, sender, receiver, tags = self.octets, len(self.octets), self.sender, self.receiver, self.tags
+        data, size, sender, receiver, tags = self.data, len(self.data), self.sender, self.receiver, self.tags
         delivery_of, send, advance = lib.pn_delivery, lib.pn_link_send, lib.pn_link_advance
         sent = []
         for _ in range(BATCH):
             delivery = delivery_of(sender, tags[self.number % TAGS])
             self.number += 1
-            send(sender, octets, size)
+            send(sender, data, size)
             advance(sender)
             sent.append(delivery)
-        self.carry(self.client_transport, self.server_transport)
+        self.transfer(self.client_transport, self.server_transport)
         pop = lib.pn_collector_pop
         while pop(self.server_events):
             pass
-        self.take(receiver)
+        self.accept_all(receiver)
         lib.pn_link_flow(receiver, BATCH)
-        self.carry(self.server_transport, self.client_transport)
+        self.transfer(self.server_transport, self.client_transport)
         while pop(self.client_events):
             pass
         state_of, settle = lib.pn_delivery_remote_state, lib.pn_delivery_settle
@@ -120,7 +120,7 @@ class ForeignCycle:
             if state_of(delivery):
                 settle(delivery)
 
-    def take(self, receiver: Any) -> None:
+    def accept_all(self, receiver: Any) -> None:
         current, receive, advance, unpack = lib.pn_link_current, lib.pn_link_recv, lib.pn_link_advance, ffi.unpack
         update, settle, none, buffer = lib.pn_delivery_update, lib.pn_delivery_settle, ffi.NULL, self.buffer
         while (delivery := current(receiver)) != none:

@@ -1,12 +1,9 @@
-"""What an exchange costs: routes a second by the number of bindings, and changes of bindings under traffic.
+"""Routing rate by exchange type and number of bindings, and the cost of changing bindings.
 
-The broker's own objects are asked, in one thread, so it is CPU time. *Lookup* is from a key to the queues, *enqueue*
-is lookup and the message in all of them. *Warm* are keys that came lately, *cold* are keys that the table does not
-remember: in a topic exchange no key comes twice, in a direct one all is forgotten before each. (In a fanout exchange
-keys do not matter: it looks its bindings up once.)
+Rates are per CPU second, without a client. Warm keys are in the routing cache and cold keys are not; a fanout
+exchange ignores keys. The enqueue columns include adding the message to its queues.
 
-The matcher of paho-mqtt, the usual MQTT client of Python, is asked about the same patterns and keys in the same run:
-``+`` for ``*``, ``/`` for ``.``, and ``#`` at the end only, where both mean the same by it.
+The topic matcher is compared with that of paho-mqtt, on patterns that mean the same to both.
 """
 
 from __future__ import annotations
@@ -14,7 +11,6 @@ from __future__ import annotations
 import argparse
 import importlib.util
 import random
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -30,15 +26,15 @@ from tests.bench.inmemory import payload
 SIZES = (10, 1_000, 100_000)
 QUEUES = 100
 WARM_KEYS = 1_000
-BOUND = 1_000
-"""Bindings of the exchange whose bindings change."""
-MOVED = 10
-"""Bindings that one rebind, or one freeze, takes away, and as many it adds."""
-OCTETS = payload()
+BINDINGS = 1_000
+"""The number of bindings in the exchange that is changed."""
+REPLACED = 10
+"""The number of bindings that one rebind or freeze replaces."""
+PAYLOAD = payload()
 
 
-class Play:
-    """An exchange with so many bindings, spread over queues."""
+class Topology:
+    """An exchange with `size` bindings spread over its queues."""
 
     def __init__(self, type: str, size: int) -> None:
         self.broker = Broker("exchanges", clock=time.time)
@@ -54,24 +50,24 @@ class Play:
     def route(self, keys: Sequence[str]) -> None:
         route = self.exchange.route
         for key in keys:
-            route(key, OCTETS, 0, None, DISCARD)
+            route(key, PAYLOAD, 0, None, DISCARD)
 
     def enqueue(self, keys: Sequence[str]) -> None:
         route = self.exchange.route
         for key in keys:
-            route(key, OCTETS, 0, None, DISCARD).append(OCTETS, 4)
+            route(key, PAYLOAD, 0, None, DISCARD).append(PAYLOAD, 4)
 
     def route_cold(self, keys: Sequence[str]) -> None:
-        route, forget = self.exchange.route, self.exchange.table.retire
+        route, clear_cache = self.exchange.route, self.exchange.table.retire
         for key in keys:
-            forget()
-            route(key, OCTETS, 0, None, DISCARD)
+            clear_cache()
+            route(key, PAYLOAD, 0, None, DISCARD)
 
     def enqueue_cold(self, keys: Sequence[str]) -> None:
-        route, forget = self.exchange.route, self.exchange.table.retire
+        route, clear_cache = self.exchange.route, self.exchange.table.retire
         for key in keys:
-            forget()
-            route(key, OCTETS, 0, None, DISCARD).append(OCTETS, 4)
+            clear_cache()
+            route(key, PAYLOAD, 0, None, DISCARD).append(PAYLOAD, 4)
 
     def empty(self) -> None:
         for queue in self.queues:
@@ -83,7 +79,7 @@ def key_of(number: int) -> str:
 
 
 def patterns(size: int) -> Iterator[str]:
-    """Patterns over plants, lines, machines and what they measure; one in three has a wildcard."""
+    """Yield topic patterns for factory sensors. One in three has a wildcard."""
     for i in range(size):
         plant, line, machine = i % 50, i // 50 % 40, i // 2000
         if i % 3:
@@ -94,51 +90,51 @@ def patterns(size: int) -> Iterator[str]:
             yield f"plant{plant}.line{line}.machine{machine}.#"
 
 
-def keys_for(type: str, size: int, chance: random.Random) -> Iterator[str]:
-    """Keys without end; those of a topic exchange never come twice, for their last word."""
+def keys_for(type: str, size: int, rng: random.Random) -> Iterator[str]:
+    """Yield routing keys indefinitely. Topic keys never repeat."""
     if type != "topic":
         while True:
-            yield key_of(chance.randrange(size))
+            yield key_of(rng.randrange(size))
     for number in count():
-        i = chance.randrange(size)
+        i = rng.randrange(size)
         yield f"plant{i % 50}.line{i // 50 % 40}.machine{i // 2000}.sensor{number}"
 
 
 def rate(call: Callable[[Sequence[str]], Any], keys: Sequence[str]) -> float:
-    """Keys a second of CPU."""
+    """Return keys per CPU second."""
     start = time.process_time()
     call(keys)
     return len(keys) / max(time.process_time() - start, 1e-6)
 
 
 def routes(type: str, size: int, options: argparse.Namespace) -> dict[str, Any]:
-    play = Play(type, size)
+    topology = Topology(type, size)
     source = keys_for(type, size, random.Random(size))
-    few = list(islice(source, min(WARM_KEYS, size)))
-    warm = list(islice(cycle(few), options.n))
+    warm_keys = list(islice(source, min(WARM_KEYS, size)))
+    warm = list(islice(cycle(warm_keys), options.n))
     if type == "direct":
-        play.route([key_of(number) for number in range(size)])  # the first message of a binding costs a little more
-    found: dict[str, list[float]] = {name: [] for name in ("warm", "cold", "warm enqueue", "cold enqueue")}
+        topology.route([key_of(number) for number in range(size)])  # a binding's first message costs extra
+    results: dict[str, list[float]] = {name: [] for name in ("warm", "cold", "warm enqueue", "cold enqueue")}
     for _ in range(options.repeat):
-        play.route(few)
-        found["warm"].append(rate(play.route, warm))
-        found["warm enqueue"].append(rate(play.enqueue, warm))
-        play.empty()
+        topology.route(warm_keys)
+        results["warm"].append(rate(topology.route, warm))
+        results["warm enqueue"].append(rate(topology.enqueue, warm))
+        topology.empty()
         if type == "fanout":
             continue
         cold = list(islice(source, options.n // 4 or 1))
-        found["cold"].append(rate(play.route if type == "topic" else play.route_cold, cold))
+        results["cold"].append(rate(topology.route if type == "topic" else topology.route_cold, cold))
         cold = list(islice(source, options.n // 4 or 1))
-        found["cold enqueue"].append(rate(play.enqueue if type == "topic" else play.enqueue_cold, cold))
-        play.empty()
-    return {"type": type, "bindings": size, **{name: median(values or [0.0]) for name, values in found.items()}}
+        results["cold enqueue"].append(rate(topology.enqueue if type == "topic" else topology.enqueue_cold, cold))
+        topology.empty()
+    return {"type": type, "bindings": size, **{name: median(values or [0.0]) for name, values in results.items()}}
 
 
-def beside_paho(size: int, options: argparse.Namespace) -> dict[str, Any]:
-    """Both matchers on the same patterns and the same keys, which are cold for ours."""
+def compare_with_paho(size: int, options: argparse.Namespace) -> dict[str, Any]:
+    """Run both matchers on the same patterns and uncached keys."""
     from paho.mqtt.matcher import MQTTMatcher
 
-    play, theirs = Play("topic", size), MQTTMatcher()
+    topology, theirs = Topology("topic", size), MQTTMatcher()
     for number, pattern in enumerate(patterns(size)):
         theirs[pattern.replace(".", "/").replace("*", "+")] = number
     source = keys_for("topic", size, random.Random(size))
@@ -147,44 +143,41 @@ def beside_paho(size: int, options: argparse.Namespace) -> dict[str, Any]:
     for _ in range(options.repeat):
         keys = list(islice(source, options.n // 4 or 1))
         topics = [key.replace(".", "/") for key in keys]
-        ours.append(rate(play.route, keys))
+        ours.append(rate(topology.route, keys))
         other.append(rate(lambda topics: [list(theirs.iter_match(topic)) for topic in topics], topics))
-    match = play.exchange.table.match
+    match = topology.exchange.table.match
     for key in keys[:1000]:
-        assert len(match(key, OCTETS).bindings) == len(list(theirs.iter_match(key.replace(".", "/")))), key
+        assert len(match(key, PAYLOAD).bindings) == len(list(theirs.iter_match(key.replace(".", "/")))), key
     return {"bindings": size, "jmsish": median(ours), "paho": median(other)}
 
 
-# --- changes
-
-
 def changes(type: str, options: argparse.Namespace) -> dict[str, Any]:
-    """Microseconds of CPU of one change, in which nobody else is served; between them there is traffic."""
-    play = Play(type, BOUND)
-    view = play.broker.exchange("x")
-    traffic = list(islice(keys_for(type, BOUND, random.Random(1)), 2_000))
-    found: dict[str, list[float]] = {"bind": [], "unbind": [], "rebind": [], "freeze": []}
-    old, new = ([(f"q{QUEUES - 1 - side}", f"moved.{i}") for i in range(MOVED)] for side in (0, 1))
+    """Return the CPU microseconds for which each type of change blocks the broker."""
+    topology = Topology(type, BINDINGS)
+    view = topology.broker.exchange("x")
+    traffic = list(islice(keys_for(type, BINDINGS, random.Random(1)), 2_000))
+    results: dict[str, list[float]] = {"bind": [], "unbind": [], "rebind": [], "freeze": []}
+    old, new = ([(f"q{QUEUES - 1 - side}", f"moved.{i}") for i in range(REPLACED)] for side in (0, 1))
     view.rebind(add=old)
     for _ in range(options.swaps):
-        play.route(traffic)
-        found["bind"].append(micros(lambda: view.bind("q0", "one.more")))
-        play.route(traffic)
-        found["unbind"].append(micros(lambda: view.unbind("q0", "one.more")))
-        play.route(traffic)
-        found["rebind"].append(micros(partial(view.rebind, add=new, remove=old)))
+        topology.route(traffic)
+        results["bind"].append(cpu_microseconds(lambda: view.bind("q0", "one.more")))
+        topology.route(traffic)
+        results["unbind"].append(cpu_microseconds(lambda: view.unbind("q0", "one.more")))
+        topology.route(traffic)
+        results["rebind"].append(cpu_microseconds(partial(view.rebind, add=new, remove=old)))
         old, new = new, old
-        play.route(traffic)
-        found["freeze"].append(freeze(play, old, new))
+        topology.route(traffic)
+        results["freeze"].append(freeze(topology, old, new))
         old, new = new, old
-    return {"type": type, **{name: {"median": median(each), "most": max(each)} for name, each in found.items()}}
+    return {"type": type, **{name: {"median": median(row), "max": max(row)} for name, row in results.items()}}
 
 
-def freeze(play: Play, old: list[tuple[str, str]], new: list[tuple[str, str]]) -> float:
-    """All the CPU that is spent while the gate is closed."""
-    freezes = play.broker.freezes
+def freeze(topology: Topology, old: list[tuple[str, str]], new: list[tuple[str, str]]) -> float:
+    """Return the CPU microseconds spent while the exchange is frozen."""
+    freezes = topology.broker.freezes
 
-    def all_of_it() -> None:
+    def swap() -> None:
         held = freezes.acquire(("x",), "holder")
         staged = held.hold_of("x").changes
         for item in old:
@@ -193,68 +186,62 @@ def freeze(play: Play, old: list[tuple[str, str]], new: list[tuple[str, str]]) -
             staged.add(item)
         freezes.release(held)
 
-    return micros(all_of_it)
+    return cpu_microseconds(swap)
 
 
-def micros(call: Callable[[], Any]) -> float:
+def cpu_microseconds(call: Callable[[], Any]) -> float:
     start = time.thread_time_ns()
     call()
     return (time.thread_time_ns() - start) / 1000
 
 
-# --- report
-
-
-def shown(figure: float) -> str:
+def format_rate(figure: float) -> str:
     return report.figure(figure) if figure else ""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-n", type=int, default=200_000, help="messages of one repetition (default: 200,000)")
-    parser.add_argument("--repeat", type=int, default=5, help="repetitions, of which the median counts (default: 5)")
-    parser.add_argument("--swaps", type=int, default=500, help="changes of each kind (default: 500)")
-    parser.add_argument("--most", type=int, default=SIZES[-1], help="the greatest number of bindings (100,000)")
-    parser.add_argument("--json", metavar="FILE", help="write the figures to FILE too")
+    parser.add_argument("-n", type=int, default=200_000, help="messages per run")
+    parser.add_argument("--repeat", type=int, default=5, help="runs; the median is reported")
+    parser.add_argument("--swaps", type=int, default=500, help="changes of each type")
+    parser.add_argument("--max-bindings", type=int, default=SIZES[-1], help="the largest number of bindings")
+    parser.add_argument("--json", metavar="FILE", help="also write the results to FILE")
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    print(f"{report.machine()}; messages of {len(OCTETS)} octets\n")
-    sizes = [size for size in SIZES if size <= options.most]
+    print(f"{report.machine()}; messages of {len(PAYLOAD)} bytes\n")
+    sizes = [size for size in SIZES if size <= options.max_bindings]
     figures: dict[str, Any] = {}
     figures["routes"] = [routes(type, size, options) for type in ("direct", "fanout", "topic") for size in sizes]
     names = ("warm", "cold", "warm enqueue", "cold enqueue")
     rows = [
-        [f"{each['type']}, {each['bindings']:,} bindings", *map(shown, (each[name] for name in names))]
-        for each in figures["routes"]
+        [f"{row['type']}, {row['bindings']:,} bindings", *map(format_rate, (row[name] for name in names))]
+        for row in figures["routes"]
     ]
-    print(report.table(["routes a second", *names], rows), "\n")
+    print(report.table(["routes per second", *names], rows), "\n")
     if importlib.util.find_spec("paho") is None:
-        print("without paho: it is not installed (pip install 'jmsish[peers]')\n")
+        print("skipping paho: it is not installed (pip install 'jmsish[peers]')\n")
     else:
-        figures["matchers"] = [beside_paho(size, options) for size in sizes]
+        figures["matchers"] = [compare_with_paho(size, options) for size in sizes]
         rows = [
             [
-                f"{each['bindings']:,} patterns",
-                report.figure(each["jmsish"]),
-                report.figure(each["paho"]),
-                report.times(each["jmsish"] / each["paho"]),
+                f"{row['bindings']:,} patterns",
+                report.figure(row["jmsish"]),
+                report.figure(row["paho"]),
+                report.times(row["jmsish"] / row["paho"]),
             ]
-            for each in figures["matchers"]
+            for row in figures["matchers"]
         ]
-        print(report.table(["cold keys a second", "jmsish", "paho-mqtt", "jmsish is"], rows), "\n")
+        print(report.table(["cold keys per second", "jmsish", "paho-mqtt", "jmsish speed-up"], rows), "\n")
     figures["changes"] = [changes(type, options) for type in ("direct", "fanout", "topic")]
-    kinds = ("bind", "unbind", "rebind", "freeze")
+    operations = ("bind", "unbind", "rebind", "freeze")
     rows = [
-        [f"{each['type']}, {BOUND:,} bindings", *(f"{each[k]['median']:.0f} ({each[k]['most']:.0f})" for k in kinds)]
-        for each in figures["changes"]
+        [
+            f"{row['type']}, {BINDINGS:,} bindings",
+            *(f"{row[k]['median']:.0f} ({row[k]['max']:.0f})" for k in operations),
+        ]
+        for row in figures["changes"]
     ]
-    print(report.table(["µs of CPU, gate closed: median (most)", *kinds], rows))
-    print(f"\n(A rebind and a freeze here take {MOVED} bindings away and add {MOVED}.)")
+    print(report.table(["CPU µs per change: median (maximum)", *operations], rows))
+    print(f"\nEach rebind or freeze replaces {REPLACED} bindings.")
     report.write_json(options.json, figures)
     return figures
-
-
-if __name__ == "__main__":
-    parsed = argparse.ArgumentParser(prog="python -m tests.bench.exchanges", description=__doc__)
-    add_arguments(parsed)
-    run(parsed.parse_args(sys.argv[1:]))

@@ -1,11 +1,8 @@
-"""Many connections, and bad ones: what the broker's memory is, and what a well-behaved client has to wait.
+"""Broker memory, and the latency of a well-behaved client, under many connections and abusive ones. Needs Linux.
 
-A broker in a process of its own; 5,000 connections that say nothing and 500 that send and receive; a consumer that
-hardly reads, floods of attaches and of tiny frames, and connections opened and closed by the thousand. Meanwhile a
-client in a third process sends and receives one message after the other and says how long that takes.
-
-The load is not to take the client's processor: who floods writes octets made before, and all of this process has the
-lowest priority. What is left of that is told: how long, of a turn, the client was ready to go on and had no processor.
+The broker, the probe client and the load generator are separate processes. The generator sends prebuilt frames at
+the lowest priority, so that it takes little CPU from the probe. "Net" latency excludes the time that the probe still
+spent waiting for a CPU.
 """
 
 from __future__ import annotations
@@ -16,170 +13,157 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from tests.bench import report
-from tests.bench.herd import Herd, Member
-from tests.bench.programs import Process
+from tests.bench.programs import Process, bundled_broker, cpu_seconds, resident_bytes
+from tests.bench.raw_connections import ConnectionPool, RawConnection
 from tests.support.broker.client_frames import BODY, CLOSE, HEARTBEAT, HUGE, opening, receiver, sender, transfer
 from tests.support.protocol.frames import RECEIVER, composite, write
 
-MEMORY = 1.5 * (1 << 30)
-FACTOR = 3
-"""The bounds of the issue: octets of the broker, and how many times its idle median a client may have to wait."""
-HEAD = ["a well-behaved client beside", "MB before", "MB after", "broker's CPU", "turns", "median µs", "99 % µs",
-        "longest µs", "for a processor, mean", "99 % without", "median to nobody else", "99 % without"]  # fmt: skip
-EACH = 2.0
-"""Messages a second that each busy connection sends and receives."""
+# Targets: the broker's memory in bytes, and the probe's latency as a multiple of its latency without load.
+MAX_MEMORY = 1.5 * (1 << 30)
+MAX_SLOWDOWN = 3
+COLUMNS = {
+    "round trips": "count", "p50 µs": "median", "p99 µs": "p99", "max µs": "max", "mean CPU wait µs": "cpu_wait",
+    "net p99 µs": "net_p99",
+}  # fmt: skip
+BUSY_RATE = 2.0
+"""Messages per second that each busy connection sends and receives."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--idle", type=int, default=5000, help="connections that say nothing")
+    parser.add_argument("--idle", type=int, default=5000, help="idle connections")
     parser.add_argument("--busy", type=int, default=500, help="connections that send and receive")
-    parser.add_argument("--cycles", type=int, default=10_000, help="connections opened and closed")
-    parser.add_argument("--seconds", type=float, default=8.0, help="of each phase")
+    parser.add_argument("--cycles", type=int, default=10_000, help="connections to open and close")
+    parser.add_argument("--seconds", type=float, default=8.0, help="duration of each phase")
 
 
 class Load:
-    """The broker, the client beside, and what each phase came to."""
+    """Runs load phases against a broker and records a table row for each."""
 
-    def __init__(self, seconds: float) -> None:
-        self.seconds = seconds
-        self.broker = Process([sys.executable, "-m", "jmsish", "broker", "--port", "0"])
-        url = self.broker.answer().removeprefix("listening on ")
+    def __init__(self, url: str, pid: int, seconds: float) -> None:
+        self.pid, self.seconds = pid, seconds
         host, _, port = url.removeprefix("amqp://").rpartition(":")
-        self.herd = Herd(host, int(port))
-        self.probe = Process([sys.executable, "-m", "tests.bench.probe", url])
-        self.probe.answer()
-        os.nice(19)  # after those two, who keep theirs
+        self.pool = ConnectionPool(host, int(port))
+        self.probe = Process([sys.executable, "-m", "tests.bench.clients.probe", url])
+        self.probe.read_line()
+        os.nice(19)  # only now, so that the broker and the probe do not inherit it
         self.rows: list[list[str]] = []
-        self.alone: dict[str, int] = {}
-
-    def resident(self) -> int:
-        status = Path(f"/proc/{self.broker.process.pid}/status").read_text()
-        return int(next(line.split()[1] for line in status.splitlines() if line.startswith("VmRSS"))) * 1024
-
-    def busy_for(self) -> float:
-        """Seconds of CPU that the broker has taken."""
-        fields = Path(f"/proc/{self.broker.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / 100
+        self.baseline: dict[str, int] = {}
 
     def measure(self, name: str, run: Callable[[], object]) -> None:
-        """One phase, and its row."""
-        self.ask()
-        before, worked, began = self.resident(), self.busy_for(), time.monotonic()
+        self.take_latencies()
+        memory, cpu, started = resident_bytes(self.pid), cpu_seconds(self.pid), time.monotonic()
         run()
-        share = (self.busy_for() - worked) / (time.monotonic() - began)
-        found = self.ask()
-        after = self.resident()
-        self.alone = self.alone or found
+        share = (cpu_seconds(self.pid) - cpu) / (time.monotonic() - started)
+        latencies = self.take_latencies()
+        self.baseline = self.baseline or latencies
         self.rows.append([
-            name, f"{before / 1e6:,.0f}", f"{after / 1e6:,.0f}", f"{share * 100:.0f} %", f"{found['turns']:,}",
-            f"{found['median']:,}", f"{found['p99']:,}", f"{found['longest']:,}",
-            f"{found['stood']:,}", f"{found['bare']:,}", *(self.times(found, each) for each in ("median", "bare")),
+            name, f"{memory / 1e6:,.0f}", f"{resident_bytes(self.pid) / 1e6:,.0f}", f"{share:.0%}",
+            *(f"{latencies[key]:,}" for key in COLUMNS.values()),
+            *(self.slowdown(latencies, key) for key in ("median", "net_p99")),
         ])  # fmt: skip
 
-    def times(self, found: dict[str, int], which: str) -> str:
-        """How many times what it is beside nobody, and whether that is within the aim."""
-        times = found[which] / self.alone[which]
-        return f"{times:.2f}× {report_mark(times <= FACTOR and not found['failed'])}"
+    def slowdown(self, latencies: dict[str, int], key: str) -> str:
+        ratio = latencies[key] / max(self.baseline[key], 1)
+        return f"{ratio:.2f}× {report_mark(ratio <= MAX_SLOWDOWN and not latencies['failed'])}"
 
-    def ask(self) -> dict[str, int]:
-        self.probe.tell("figures")
-        return dict(json.loads(self.probe.answer()))
+    def take_latencies(self) -> dict[str, int]:
+        self.probe.write_line("report")
+        return json.loads(self.probe.read_line())
 
-    # --- phases
+    # Phases
 
-    def quiet(self) -> None:
-        self.herd.pump(self.seconds)
+    def idle(self) -> None:
+        self.pool.pump(self.seconds)
 
-    def arrivals(self, number: int) -> None:
-        for each in range(number):
-            Member(self.herd, opening(f"idle-{each}"))
-            if each % 100 == 99:
-                self.herd.pump(0.05)
-        self.herd.settle()
+    def open_idle(self, number: int) -> None:
+        for index in range(number):
+            RawConnection(self.pool, opening(f"idle-{index}"))
+            if index % 100 == 99:
+                self.pool.pump(0.05)
+        self.pool.drain()
 
-    def many_busy(self, number: int) -> None:
-        members = []
-        for each in range(number):
-            queue = f"busy-{each}"
-            members.append(Member(self.herd, opening(queue) + sender(queue) + receiver(queue, 1, HUGE)))
-            if each % 50 == 49:
-                self.herd.pump(0.05)
-        turn = 0
+    def open_busy(self, number: int) -> None:
+        connections = []
+        for index in range(number):
+            queue = f"busy-{index}"
+            connections.append(RawConnection(self.pool, opening(queue) + sender(queue) + receiver(queue, 1, HUGE)))
+            if index % 50 == 49:
+                self.pool.pump(0.05)
+        slot = 0
 
         def work() -> float:
-            nonlocal turn
+            nonlocal slot
             slots = 50
-            for member in members[turn % slots :: slots]:
-                member.say(transfer(member.sent))
-                member.sent += 1
-            turn += 1
-            return 1 / (EACH * slots)
+            for connection in connections[slot % slots :: slots]:
+                connection.send(transfer(connection.sent))
+                connection.sent += 1
+            slot += 1
+            return 1 / (BUSY_RATE * slots)
 
-        self.herd.pump(self.seconds, work)
+        self.pool.pump(self.seconds, work)
 
-    def filling(self) -> None:
-        """A queue is filled by one who sends as fast as it can."""
-        filler = Member(self.herd, opening("filler") + sender("slow"))
+    def fill_queue(self) -> None:
+        """Fill a queue as fast as the broker allows."""
+        filler = RawConnection(self.pool, opening("filler") + sender("slow"))
 
         def work() -> float:
             for _ in range(20):
-                if filler.unsent and not filler.say(b""):
+                if filler.unsent and not filler.send(b""):
                     break
-                octets = b"".join(transfer(filler.sent + number, BODY * 10) for number in range(20))
+                data = b"".join(transfer(filler.sent + number, BODY * 10) for number in range(20))
                 filler.sent += 20
-                if not filler.say(octets):
+                if not filler.send(data):
                     break
             return 0.01
 
-        self.herd.pump(self.seconds, work)
-        filler.leave()
+        self.pool.pump(self.seconds, work)
+        filler.close()
 
     def slow_consumer(self) -> None:
-        """One who has credit for all of that queue and takes little by little."""
-        member = Member(self.herd, opening("slow") + receiver("slow", 0, HUGE), reads=False)
+        """Grant credit for the whole queue, but read the socket slowly."""
+        connection = RawConnection(self.pool, opening("slow") + receiver("slow", 0, HUGE), reads=False)
 
         def work() -> float:
-            member.read()
+            connection.read()
             return 0.1
 
-        self.herd.pump(self.seconds, work)
-        member.leave()
+        self.pool.pump(self.seconds, work)
+        connection.close()
 
-    def flood(self, first: bytes, octets: bytes) -> None:
-        """One connection that says as much as the broker takes, the same again and again."""
-        member = Member(self.herd, first)
+    def flood(self, handshake: bytes, data: bytes) -> None:
+        """Send the same frames repeatedly, as fast as the broker reads them."""
+        connection = RawConnection(self.pool, handshake)
 
         def work() -> float:
-            while member.say(b"" if member.unsent else octets):
+            while connection.send(b"" if connection.unsent else data):
                 pass
             return 0.001
 
-        self.herd.pump(self.seconds, work)
-        member.leave()
+        self.pool.pump(self.seconds, work)
+        connection.close()
 
-    def attaches(self) -> None:
-        each = [
+    def flood_attaches(self) -> None:
+        frames = [
             write("attach", name=f"a{number}", handle=0, role=RECEIVER,
                   source=composite("source", address=f"flood-{number}"), target=composite("target"))
             + write("detach", handle=0, closed=True)
             for number in range(100)
         ]  # fmt: skip
-        self.flood(opening("attaches"), b"".join(each))
+        self.flood(opening("attaches"), b"".join(frames))
 
-    def tiny_frames(self) -> None:
+    def flood_empty_frames(self) -> None:
         self.flood(opening("tiny"), HEARTBEAT * 1000)
 
     def cycles(self, number: int) -> None:
-        """Connections that open and close; so many at a time."""
+        """Open and close connections, five at a time."""
         done = 0
         while done < number:
-            lot = [Member(self.herd, opening(f"cycle-{done + each}") + CLOSE) for each in range(5)]
-            done += len(lot)
-            while any(not member.gone for member in lot):
-                self.herd.pump(0.01)
+            batch = [RawConnection(self.pool, opening(f"cycle-{done + index}") + CLOSE) for index in range(5)]
+            done += len(batch)
+            while any(not connection.closed for connection in batch):
+                self.pool.pump(0.01)
 
 
 def report_mark(good: bool) -> str:
@@ -187,23 +171,23 @@ def report_mark(good: bool) -> str:
 
 
 def run(options: argparse.Namespace) -> None:
-    load = Load(options.seconds)
-    load.measure("nobody else", load.quiet)
-    load.measure(f"{options.idle:,} connections that come", lambda: load.arrivals(options.idle))
-    load.measure("and are idle", load.quiet)
-    load.measure(f"and {options.busy} busy ones", lambda: load.many_busy(options.busy))
-    full = load.resident()
-    load.measure("a queue that is filled", load.filling)
-    load.measure("a slow consumer of it", load.slow_consumer)
-    load.measure("a flood of attaches", load.attaches)
-    load.measure("a flood of tiny frames", load.tiny_frames)
-    half = max(options.cycles // 2, 1)
-    load.measure(f"{half:,} connections opened and closed", lambda: load.cycles(half))
-    load.measure(f"and {half:,} more", lambda: load.cycles(half))
-    load.measure("all of them quiet again", load.quiet)
+    with bundled_broker() as (url, pid):
+        load = Load(url, pid, options.seconds)
+        load.measure("no load", load.idle)
+        load.measure(f"opening {options.idle:,} connections", lambda: load.open_idle(options.idle))
+        load.measure("all idle", load.idle)
+        load.measure(f"plus {options.busy} busy connections", lambda: load.open_busy(options.busy))
+        memory = resident_bytes(pid)
+        load.measure("filling a queue", load.fill_queue)
+        load.measure("slow consumer", load.slow_consumer)
+        load.measure("attach flood", load.flood_attaches)
+        load.measure("empty-frame flood", load.flood_empty_frames)
+        half = max(options.cycles // 2, 1)
+        for _ in range(2):  # a leak would show as growth in the second half
+            load.measure(f"opening and closing {half:,} connections", lambda: load.cycles(half))
+        load.measure("idle again", load.idle)
+        load.probe.finish()
     print(report.machine(), end="\n\n")
-    print(report.table(HEAD, load.rows))
-    print(f"\nThe broker with all idle and busy connections: {full / 1e6:,.0f} MB {report_mark(full <= MEMORY)}"
-          f" ({full / max(options.idle + options.busy, 1) / 1000:.1f} KB a connection, all told)")  # fmt: skip
-    load.probe.process.kill()
-    load.broker.process.terminate()
+    headings = ["phase", "MB before", "MB after", "broker CPU", *COLUMNS, "p50 slowdown", "net p99 slowdown"]
+    print(report.table(headings, load.rows))
+    print(f"\nBroker memory with all connections: {memory / 1e6:,.0f} MB {report_mark(memory <= MAX_MEMORY)}")

@@ -1,4 +1,4 @@
-"""jmsish on Proton beside jmsish native and Proton's own Python API."""
+"""The Proton engine compared with the native engine and with Proton's own Python API."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def measure_clients(messages: int, repeat: int, artemis: bool) -> dict:
     """Run each client in its own process against one broker, over TCP."""
     results = {}
     with ExitStack() as stack:
-        url = stack.enter_context(programs.artemis() if artemis else programs.our_broker())
+        url, _ = stack.enter_context(programs.artemis() if artemis else programs.bundled_broker())
         clients = {name: programs.python_client(name, "jmsish_sync", f"{url}?jms.engine={name}") for name in ENGINES}
         clients[PROTON_API] = programs.python_client(PROTON_API, "proton_python", url)
         for client in clients.values():
@@ -47,8 +47,8 @@ def measure_clients(messages: int, repeat: int, artemis: bool) -> dict:
                 for name, client in clients.items():
                     queue = uuid.uuid4().hex
                     if backlog := {"receive": count, "transacted": count * BATCH}.get(workload):
-                        clients["native"].do("async_send", backlog, queue)
-                    runs[name].append(client.do(workload, count, queue))
+                        clients["native"].run("async_send", backlog, queue)
+                    runs[name].append(client.run(workload, count, queue))
             results[title] = {
                 name: {key: median(run[key] for run in samples) / count for key in ("cpu", "seconds")}
                 for name, samples in runs.items()

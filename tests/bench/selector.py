@@ -1,16 +1,13 @@
-"""A selector on messages that are octets, and on properties that are a dict, beside other evaluators of expressions.
+"""Selector evaluation on encoded messages and on dictionaries, compared with other expression evaluators.
 
-No other Python package has the selectors of JMS. Two are compared that evaluate such an expression on a dict:
-rule-engine, whose language is the nearest, and evalidate, the fastest, which compiles checked Python. Neither has
-three-valued logic: with evalidate an absent property raises. For octets they need somebody to decode: proton's Python
-classes, which is the usual way, or our own decoder of application properties.
+The peers are rule-engine, whose language is the most similar, and evalidate, which compiles checked Python. Neither
+has three-valued logic. For encoded messages, they use Proton's decoder or that of jmsish.
 """
 
 from __future__ import annotations
 
 import argparse
 import importlib.util
-import sys
 import time
 from collections.abc import Callable
 from statistics import median
@@ -27,16 +24,16 @@ PROPERTIES = {"region": "north", "colour": "red", "count": 5, "weight": 11, "fra
 BATCH = 1000
 
 
-class Way(NamedTuple):
-    """One way to evaluate: from the octets of a message, and from a dict of its properties."""
+class Evaluator(NamedTuple):
+    """Evaluates the expression on an encoded message, and on its decoded properties."""
 
     name: str
-    octets: Callable[[], Any] | None
+    data: Callable[[], Any] | None
     properties: Callable[[], Any] | None
 
 
 def payload() -> bytes:
-    """A message with five properties, as a client sends it."""
+    """Return an encoded message with five properties."""
     message = TextMessage("x" * 100)
     message.properties.update(PROPERTIES)
     return encode_for_send(
@@ -51,15 +48,15 @@ def payload() -> bytes:
     )
 
 
-def ours(octets: bytes) -> Way:
+def jmsish_evaluator(data: bytes) -> Evaluator:
     selector = Selector(TEXT)
     selects, select, get = predicate(selector), selector.select, PROPERTIES.get
-    return Way("jmsish", lambda: selects(octets, 0), lambda: select(get))
+    return Evaluator("jmsish", lambda: selects(data, 0), lambda: select(get))
 
 
-def peers(octets: bytes) -> list[Way]:
-    """The evaluators that are installed, each with each decoder."""
-    found = []
+def peers(data: bytes) -> list[Evaluator]:
+    """Return every combination of an installed evaluator and a decoder."""
+    results = []
     evaluators: list[tuple[str, Callable[[dict[str, Any]], Any]]] = []
     if importlib.util.find_spec("evalidate") is not None:
         from evalidate import Expr
@@ -72,45 +69,47 @@ def peers(octets: bytes) -> list[Way]:
         rule = Rule("colour == 'red' and weight > 10", context=Context(default_value=None))
         evaluators.append(("rule-engine", rule.matches))
     for name, evaluate in evaluators:
-        decode = proton_decoder(octets)
+        decode = proton_decoder(data)
         if decode is not None:
-            found.append(with_decoder(f"{name}, proton decodes", evaluate, decode, evaluate))
-        found.append(with_decoder(f"{name}, jmsish decodes", evaluate, our_decoder(octets), None))
-    return found
+            results.append(with_decoder(f"{name}, proton decodes", evaluate, decode, evaluate))
+        results.append(with_decoder(f"{name}, jmsish decodes", evaluate, jmsish_decoder(data), None))
+    return results
 
 
 def with_decoder(
     name: str,
     evaluate: Callable[[dict[str, Any]], Any],
     decode: Callable[[], dict[str, Any]],
-    alone: Callable[[dict[str, Any]], Any] | None,
-) -> Way:
-    return Way(name, lambda: evaluate(decode()), None if alone is None else lambda: alone(PROPERTIES))
+    evaluate_dict: Callable[[dict[str, Any]], Any] | None,
+) -> Evaluator:
+    return Evaluator(
+        name, lambda: evaluate(decode()), None if evaluate_dict is None else lambda: evaluate_dict(PROPERTIES)
+    )
 
 
-def proton_decoder(octets: bytes) -> Callable[[], dict[str, Any]] | None:
+def proton_decoder(data: bytes) -> Callable[[], dict[str, Any]] | None:
     if importlib.util.find_spec("proton") is None:
         return None
     from proton import Message
 
     def decode() -> dict[str, Any]:
         message = Message()
-        message.decode(octets)
+        message.decode(data)
         properties: dict[str, Any] = message.properties
         return properties
 
     return decode
 
 
-def our_decoder(octets: bytes) -> Callable[[], dict[str, Any]]:
-    return lambda: ReceivedMessage(octets).application_properties()
+def jmsish_decoder(data: bytes) -> Callable[[], dict[str, Any]]:
+    return lambda: ReceivedMessage(data).application_properties()
 
 
 def rate(call: Callable[[], Any] | None, count: int) -> float:
-    """Evaluations a second of CPU; the call itself, some 40 ns, is in it for all alike."""
+    """Return evaluations per CPU second, including the overhead of the call."""
     if call is None:
         return 0.0
-    assert call(), "the message is one that is selected"
+    assert call(), "the message should match"
     cpu = time.process_time()
     for _ in range(count):
         call()
@@ -118,44 +117,40 @@ def rate(call: Callable[[], Any] | None, count: int) -> float:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-n", type=int, default=100_000, help="evaluations of one repetition (default: 100,000)")
-    parser.add_argument("--repeat", type=int, default=5, help="repetitions, of which the median counts (default: 5)")
-    parser.add_argument("--json", metavar="FILE", help="write the figures to FILE too")
+    parser.add_argument("-n", type=int, default=100_000, help="evaluations per run")
+    parser.add_argument("--repeat", type=int, default=5, help="runs; the median is reported")
+    parser.add_argument("--json", metavar="FILE", help="also write the results to FILE")
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    octets = payload()
-    print(f"{report.machine()}; {TEXT!r} on a message of {len(octets)} octets with {len(PROPERTIES)} properties\n")
-    ways = [ours(octets), *peers(octets)]
-    if len(ways) == 1:
-        print("without peers: none is installed (pip install 'jmsish[peers]')")
-    # The slow ones get fewer, as long as they can be measured.
-    counts = {way.name: options.n if way.name == "jmsish" else max(1, options.n // 10) for way in ways}
-    found: dict[str, list[tuple[float, float]]] = {way.name: [] for way in ways}
-    for _ in range(options.repeat):
-        for way in ways:
-            count = counts[way.name]
-            found[way.name].append((rate(way.octets, count), rate(way.properties, count)))
-    figures = {
-        name: {"octets": median(first for first, _ in each), "properties": median(second for _, second in each)}
-        for name, each in found.items()
+    data = payload()
+    print(f"{report.machine()}; {TEXT!r} on a message of {len(data)} bytes with {len(PROPERTIES)} properties\n")
+    evaluators = [jmsish_evaluator(data), *peers(data)]
+    if len(evaluators) == 1:
+        print("skipping peers: none is installed (pip install 'jmsish[peers]')")
+    # The peers are slower, so they get fewer iterations.
+    counts = {
+        evaluator.name: options.n if evaluator.name == "jmsish" else max(1, options.n // 10) for evaluator in evaluators
     }
-    best = figures["jmsish"]["octets"]
+    results: dict[str, list[tuple[float, float]]] = {evaluator.name: [] for evaluator in evaluators}
+    for _ in range(options.repeat):
+        for evaluator in evaluators:
+            count = counts[evaluator.name]
+            results[evaluator.name].append((rate(evaluator.data, count), rate(evaluator.properties, count)))
+    figures = {
+        name: {"data": median(first for first, _ in result), "properties": median(second for _, second in result)}
+        for name, result in results.items()
+    }
+    best = figures["jmsish"]["data"]
     rows = [
         [
             name,
-            report.figure(each["octets"]),
-            report.times(best / each["octets"]),
-            report.figure(each["properties"]) if each["properties"] else "",
+            report.figure(result["data"]),
+            report.times(best / result["data"]),
+            report.figure(result["properties"]) if result["properties"] else "",
         ]
-        for name, each in figures.items()
+        for name, result in figures.items()
     ]
-    print(report.table(["evaluator", "from octets, a second", "jmsish is", "from a dict, a second"], rows))
+    print(report.table(["evaluator", "encoded messages per second", "jmsish speed-up", "dicts per second"], rows))
     report.write_json(options.json, figures)
     return figures
-
-
-if __name__ == "__main__":
-    options = argparse.ArgumentParser(prog="python -m tests.bench.selector", description=__doc__)
-    add_arguments(options)
-    run(options.parse_args(sys.argv[1:]))

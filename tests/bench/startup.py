@@ -1,4 +1,4 @@
-"""How long it takes to begin: import, and from a broker's start to the first message received in process."""
+"""Import time, and the time from starting an embedded broker to receiving the first message."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ before, cpu = time.perf_counter(), time.process_time()
 import {module}
 print(time.perf_counter() - before, time.process_time() - cpu)
 """
-HEAVIEST = 12
+LISTED_MODULES = 12
 
 
 def python(code: str, *arguments: str, options: tuple[str, ...] = ()) -> subprocess.CompletedProcess[str]:
@@ -46,19 +46,19 @@ def python(code: str, *arguments: str, options: tuple[str, ...] = ()) -> subproc
 
 
 def first_messages(repeat: int) -> dict[str, float]:
-    """Milliseconds: the first time in a fresh interpreter, and later times in the same one."""
+    """Return milliseconds for the first broker in a fresh interpreter, and for later ones."""
     runs = [json.loads(python(FIRST_MESSAGE, "10").stdout) for _ in range(repeat)]
-    later = [run for each in runs for run in each[1:]]
+    later = [run for sample in runs for run in sample[1:]]
     return {
-        "broker started, first time": median(each[0][0] for each in runs) * 1e3,
-        "first message received, first time": median(each[0][1] for each in runs) * 1e3,
+        "broker started, first time": median(sample[0][0] for sample in runs) * 1e3,
+        "first message received, first time": median(sample[0][1] for sample in runs) * 1e3,
         "broker started, later": median(run[0] for run in later) * 1e3,
         "first message received, later": median(run[1] for run in later) * 1e3,
     }
 
 
 def imports(repeat: int) -> dict[str, float]:
-    """Milliseconds of `import`, byte code cached, by the clock and of CPU: these differ on a busy machine."""
+    """Return elapsed and CPU milliseconds per import, with cached bytecode."""
     modules = ("jmsish", "jmsish.aio", "jmsish.pytest_plugin", "asyncio", "ssl")
 
     figures = {}
@@ -69,33 +69,33 @@ def imports(repeat: int) -> dict[str, float]:
     return figures
 
 
-def heaviest() -> list[tuple[str, int]]:
-    """The modules whose own code takes most of `import jmsish`, in microseconds."""
+def slowest_modules() -> list[tuple[str, int]]:
+    """Return the slowest modules in `import jmsish`, with their own time in microseconds."""
     lines = python("import jmsish", options=("-X", "importtime")).stderr.splitlines()
-    found = [re.match(r"import time:\s*(\d+) \|\s*\d+ \|\s*(\S+)", line) for line in lines]
-    costs = [(match.group(2), int(match.group(1))) for match in found if match is not None]
-    return sorted(costs, key=lambda each: -each[1])[:HEAVIEST]
+    matches = [re.match(r"import time:\s*(\d+) \|\s*\d+ \|\s*(\S+)", line) for line in lines]
+    costs = [(match.group(2), int(match.group(1))) for match in matches if match is not None]
+    return sorted(costs, key=lambda sample: -sample[1])[:LISTED_MODULES]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--repeat", type=int, default=7, help="fresh interpreters, of which the median counts")
-    parser.add_argument("--json", metavar="FILE", help="write the figures to FILE too")
+    parser.add_argument("--repeat", type=int, default=7, help="fresh interpreters; the median is reported")
+    parser.add_argument("--json", metavar="FILE", help="also write the results to FILE")
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
     print(f"{report.machine()}; medians of {options.repeat} fresh interpreters\n")
-    python("import jmsish")  # writes the byte code
+    python("import jmsish")  # fill the bytecode cache
     figures = {**imports(options.repeat), **first_messages(options.repeat)}
-    needed = {"import jmsish": 150.0, "first message received, first time": 10.0}
+    targets = {"import jmsish": 150.0, "first message received, first time": 10.0}
 
     def mark(name: str, value: float) -> str:
-        return f"< {needed[name]:g} {'✓' if value < needed[name] else '✗'}" if name in needed else ""
+        return f"< {targets[name]:g} {'✓' if value < targets[name] else '✗'}" if name in targets else ""
 
     rows = [[name, report.figure(value), mark(name, value)] for name, value in figures.items()]
-    print(report.table(["what", "ms", "needed"], rows))
-    modules = heaviest()
+    print(report.table(["step", "ms", "target"], rows))
+    modules = slowest_modules()
     print()
-    print(report.table(["own code of", "µs"], [[name, f"{cost:,}"] for name, cost in modules]))
-    everything = {**figures, "modules": dict(modules)}
-    report.write_json(options.json, everything)
-    return everything
+    print(report.table(["module", "µs"], [[name, f"{cost:,}"] for name, cost in modules]))
+    results = {**figures, "modules": dict(modules)}
+    report.write_json(options.json, results)
+    return results

@@ -1,92 +1,63 @@
-"""Every bench runs, with next to nothing to do. What it finds is looked at by people, not here."""
+"""Runs each benchmark at a tiny size. No timing is checked."""
 
-from __future__ import annotations
-
-import importlib.util
-from collections.abc import Iterator
-from pathlib import Path
+import json
+import subprocess
+import sys
 
 import pytest
 
-from tests.bench import __main__ as bench
-from tests.bench import rates
+from tests.bench import programs, rates
+from tests.bench.__main__ import main
 
-FEW = ["-n", "50"]
+pytest.importorskip("proton", reason="the benchmarks compare with Proton: install the `peers` extra")
 
-
-@pytest.fixture
-def figures(tmp_path: Path) -> Iterator[str]:
-    path = tmp_path / "figures.json"
-    yield str(path)
-    assert path.stat().st_size > 50
-
-
-@pytest.fixture(autouse=True)
-def _peers() -> None:
-    if importlib.util.find_spec("proton") is None:
-        pytest.skip("the benches compare with proton, which is not installed (pip install 'jmsish[peers]')")
-
-
-def test_rates(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert bench.main(["rates", *FEW, "--repeat", "1", "--json", figures]) == 0
-    shown = capsys.readouterr().out
-    assert "failed" not in shown
-    for work in rates.WORKS:
-        assert work.title in shown
+SYNC_SEND = "rates -n 20 --repeat 1 --only sync_send --clients jmsish --at tcp"
+ROUTERS = "routers -n 50 --routers 1 --repeat 1 --megabytes 1 --seconds 0.2 --rounds 1 --transports vm"
+CASES = {
+    "rates": ("rates -n 10 --repeat 1", *(workload.title for workload in rates.WORKLOADS.values())),
+    "profile": (f"{SYNC_SEND} --profile --profile-broker", "Profile: jmsish", "Profile: broker", "tottime"),
+    "counts": (f"{SYNC_SEND} --profile counts --baseline .", "Profile: baseline", "bytecodes", " send"),
+    "depth": ("depth -n 50 --rounds 1", "queued message"),
+    "transactions": ("transactions -n 50 --rounds 1", "open transaction"),
+    "selector": ("selector -n 50 --repeat 1", "encoded messages per second"),
+    "exchanges": ("exchanges -n 50 --repeat 1 --swaps 2 --max-bindings 1000", "routes per second"),
+    "soak": ("soak -n 4 --between 1", "none lost"),
+    "routers": (ROUTERS, "peak buffering", "stalled mid-message"),
+    "startup": ("startup --repeat 1", "import jmsish"),
+    "broker": ("broker -n 50 --repeat 1 --profile", "Profile: message in"),
+    "proton": ("proton -n 50 --repeat 1", "Proton API"),
+    "engine": ("engine -n 50 --repeat 1 --seconds 0.05", "busy thread"),
+}
 
 
-def test_profiles(capsys: pytest.CaptureFixture[str]) -> None:
-    arguments = ["rates", *FEW, "--repeat", "1", "--only", "sync_send", "--clients", "jmsish", "--at", "tcp"]
-    assert bench.main([*arguments, "--profile", "--profile-broker"]) == 0
-    shown = capsys.readouterr().out
-    assert "Profile: jmsish at tcp" in shown
-    assert "The broker" in shown and "tottime" in shown
+@pytest.mark.parametrize("name", CASES)
+def test_benchmark_reports_results(name, tmp_path, capsys, monkeypatch):
+    command, *expected = CASES[name]
+    path = tmp_path / "results.json"
+    monkeypatch.chdir(programs.ROOT)
+    main([*command.split(), "--json", str(path)])
+    output = capsys.readouterr().out
+    assert [text for text in expected if text not in output] == []
+    assert json.loads(path.read_text())
 
 
-def test_depth(figures: str) -> None:
-    assert bench.main(["depth", *FEW, "--rounds", "1", "--json", figures]) == 0
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_load_benchmark_runs_all_phases():
+    """It lowers its own priority, so it needs a separate process."""
+    arguments = "-m tests.bench load --idle 5 --busy 5 --cycles 10 --seconds 0.05".split()
+    assert "idle again" in subprocess.check_output([sys.executable, *arguments], text=True, cwd=programs.ROOT)
 
 
-def test_transactions(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert bench.main(["transactions", *FEW, "--rounds", "1", "--json", figures]) == 0
-    assert "an open transaction" in capsys.readouterr().out
-
-
-def test_selector(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert bench.main(["selector", *FEW, "--repeat", "1", "--json", figures]) == 0
-    assert "from octets, a second" in capsys.readouterr().out
-
-
-def test_exchanges(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    few = ["--repeat", "1", "--swaps", "2", "--most", "1000"]
-    assert bench.main(["exchanges", *FEW, *few, "--json", figures]) == 0
-    assert "routes a second" in capsys.readouterr().out
-
-
-def test_soak(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert bench.main(["soak", "-n", "4", "--between", "1", "--json", figures]) == 0
-    assert "none lost" in capsys.readouterr().out
-
-
-def test_routers(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    few = ["--most", "1", "--repeat", "1", "--megabytes", "1", "--seconds", "0.2", "--turns", "1", "--transports", "vm"]
-    assert bench.main(["routers", "-n", "50", *few, "--json", figures]) == 0
-    shown = capsys.readouterr().out
-    assert "held by each router" in shown and "one amid a large message" in shown
-
-
-def test_startup(figures: str) -> None:
-    assert bench.main(["startup", "--repeat", "1", "--json", figures]) == 0
-
-
-def test_broker(figures: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert bench.main(["broker", *FEW, "--repeat", "1", "--profile", "--json", figures]) == 0
-    assert "Profile: message in" in capsys.readouterr().out
-
-
-def test_proton_engine(figures: str) -> None:
-    assert bench.main(["proton", *FEW, "--repeat", "1", "--json", figures]) == 0
-
-
-def test_engine(figures: str) -> None:
-    assert bench.main(["engine", *FEW, "--repeat", "1", "--seconds", "0.05", "--json", figures]) == 0
+@pytest.mark.parametrize(
+    ("runs", "is_steady"),
+    [
+        pytest.param([(100, 0), (200, 0), (400, 0), (410, 0), (390, 0), (400, 0)], True, id="rate-levels-off"),
+        pytest.param([(100, 0.5)] * 5 + [(100, 0)] * 3, True, id="jit-finishes"),
+        pytest.param([(2**number, 0) for number in range(10)], False, id="time-runs-out"),
+    ],
+)
+def test_warm_up_continues_until_steady(runs, is_steady):
+    series = rates.Series(None, rates.WORKLOADS["sync_send"], 10)
+    series.run = ({"seconds": 1, "rate": rate, "jit_share": jit} for rate, jit in runs).__next__
+    series.warm_up(run_seconds=1, max_seconds=10)
+    assert (len(series.warm_up_runs), series.is_steady) == (len(runs), is_steady)

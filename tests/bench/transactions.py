@@ -1,7 +1,6 @@
-"""What transactions cost the broker: how long the discharge of a large one holds it, and what an idle one weighs.
+"""Broker CPU time for discharging large transactions, and the memory used by an idle one.
 
-The broker is asked by an engine in the same thread; its time alone counts. A discharge is one step, so the time it
-takes is also the longest that other connections wait for it.
+A discharge is a single step, so other connections wait for all of it.
 """
 
 from __future__ import annotations
@@ -22,19 +21,18 @@ from tests.bench.inmemory import Peer, payload
 
 SIZES = (100, 1_000, 10_000, 100_000)
 IDLE = 10_000
-"""Open transactions without work, of which one is weighed."""
+"""The number of empty transactions over which memory is averaged."""
 COLUMNS = (("posts", False), ("posts", True), ("retirements", False), ("retirements", True))
-HEADS = tuple(f"{'rollback' if fail else 'commit'}, {kind}" for kind, fail in COLUMNS)
+HEADINGS = tuple(f"{'rollback' if fail else 'commit'}, {work_type}" for work_type, fail in COLUMNS)
 
 
-class Controlled:
-    """A peer with a control link to a broker of its own."""
+class Controller:
+    """A peer with a control link to its own broker."""
 
     def __init__(self) -> None:
-        # As many transactions of one connection as are wanted: what is measured is their cost, not the cap on it.
         self.broker = Broker("transactions", {"limits": {"max_transactions": 0}}, clock=time.time)
         self.peer = Peer(self.broker)
-        self.octets = payload()
+        self.data = payload()
         self.control: Link = self.peer.session.sender("control", source=Source(), target=Coordinator())
         self.peer.pump()
 
@@ -46,87 +44,87 @@ class Controlled:
         return TransactionalState(txn_id, ACCEPTED)
 
     def discharge(self, state: TransactionalState, fail: bool) -> float:
-        """The longest single step of the broker, in seconds of its thread, while it discharges."""
+        """Return the CPU seconds of the broker step that discharges the transaction."""
         self.control.send(encode_control(Discharge(state.txn_id, fail)))
         data = self.peer.engine.take_output()
         before = time.thread_time()
         self.peer.connection.receive(data)
-        taken = time.thread_time() - before
+        elapsed = time.thread_time() - before
         self.peer.pump()
-        return taken
+        return elapsed
 
     def post(self, state: TransactionalState, count: int) -> None:
         link = self.peer.sender("posted")
-        bare = TransactionalState(state.txn_id)
+        posting = TransactionalState(state.txn_id)
         while count:
-            some = min(count, link.credit)
-            for _ in range(some):
-                link.send(self.octets, state=bare, settled=True)
-            count -= some
+            batch = min(count, link.credit)
+            for _ in range(batch):
+                link.send(self.data, state=posting, settled=True)
+            count -= batch
             self.peer.pump()
 
     def retire(self, state: TransactionalState, count: int) -> None:
         sender = self.peer.sender("retired")
-        self.peer.fill(sender, count, self.octets)
+        self.peer.fill(sender, count, self.data)
         receiver = self.peer.receiver("retired")
         self.peer.pump()
         while count:
-            some = min(count, 1000)
-            for delivery in self.peer.take(receiver, some):
+            batch = min(count, 1000)
+            for delivery in self.peer.take(receiver, batch):
                 self.peer.session.disposition(delivery, state, True)
             self.peer.pump()
-            count -= some
+            count -= batch
 
 
-def measure(kind: str, size: int, fail: bool, rounds: int) -> float:
-    """Median seconds of a discharge of so many posts or retirements."""
+def measure(work_type: str, size: int, fail: bool, rounds: int) -> float:
+    """Return the median seconds to discharge `size` posts or retirements."""
     figures = []
     for _ in range(rounds):
-        here = Controlled()
-        state = here.declare()
-        (here.post if kind == "posts" else here.retire)(state, size)
+        controller = Controller()
+        state = controller.declare()
+        (controller.post if work_type == "posts" else controller.retire)(state, size)
         gc.collect()
-        figures.append(here.discharge(state, fail))
+        figures.append(controller.discharge(state, fail))
     return median(figures)
 
 
-def weigh(count: int) -> float:
-    """Octets of memory for each open transaction in which nothing was done."""
-    here = Controlled()
+def bytes_per_transaction(count: int) -> float:
+    """Return the bytes used per empty open transaction."""
+    controller = Controller()
 
     def declare() -> None:
         done = 0
         while done < count:
-            some = min(count - done, here.control.credit)
-            for _ in range(some):
-                here.control.send(encode_control(Declare()))
-            here.peer.pump()
-            done += some
+            batch = min(count - done, controller.control.credit)
+            for _ in range(batch):
+                controller.control.send(encode_control(Declare()))
+            controller.peer.pump()
+            done += batch
 
-    octets = allocated(declare)
-    if len(here.broker.transactions()) != count:
-        raise RuntimeError("not all of them were declared")
-    return octets / count
+    size = allocated(declare)
+    if len(controller.broker.transactions()) != count:
+        raise RuntimeError("not all transactions were declared")
+    return size / count
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-n", type=int, help="the largest transaction (default: 100,000)")
-    parser.add_argument("--rounds", type=int, default=3, help="repetitions of each, of which the median counts")
-    parser.add_argument("--json", metavar="FILE", help="write the figures to FILE too")
+    parser.add_argument("-n", type=int, default=SIZES[-1], help="the largest transaction")
+    parser.add_argument("--rounds", type=int, default=3, help="runs; the median is reported")
+    parser.add_argument("--json", metavar="FILE", help="also write the results to FILE")
 
 
 def run(options: argparse.Namespace) -> dict[str, Any]:
-    limit = options.n or SIZES[-1]
+    limit = options.n
     sizes = tuple(size for size in SIZES if size <= limit) or (limit,)
-    print(f"{report.machine()}; milliseconds that one discharge holds the broker\n")
+    print(f"{report.machine()}; milliseconds for which a discharge blocks the broker\n")
     figures, rows = {}, []
     for size in sizes:
-        taken = [measure(kind, size, fail, options.rounds) * 1000 for kind, fail in COLUMNS]
-        figures[str(size)] = dict(zip(HEADS, taken, strict=True))
-        rows.append([f"{size:,}", *map(report.figure, taken)])
-    print(report.table(["messages", *HEADS], rows))
-    idle = weigh(min(IDLE, limit))
-    print(f"\nan open transaction without work, of {min(IDLE, limit):,}: {idle:,.0f} octets")
+        elapsed = [measure(work_type, size, fail, options.rounds) * 1000 for work_type, fail in COLUMNS]
+        figures[str(size)] = dict(zip(HEADINGS, elapsed, strict=True))
+        rows.append([f"{size:,}", *map(report.figure, elapsed)])
+    print(report.table(["messages", *HEADINGS], rows))
+    idle = bytes_per_transaction(min(IDLE, limit))
+    print(f"\nan empty open transaction uses {idle:,.0f} bytes")
     result = {"milliseconds": figures, "idle": idle}
     report.write_json(options.json, result)
     return result

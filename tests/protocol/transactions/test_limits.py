@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.bench.transactions import weigh
+from tests.bench.transactions import bytes_per_transaction
 from tests.support.broker.world import World, in_transaction
 
 ROLLBACK = "amqp:transaction:rollback"
 
 
 def test_empty_transaction_uses_under_two_kilobytes() -> None:
-    assert weigh(2_000) < 2_000
+    assert bytes_per_transaction(2_000) < 2_000
 
 
 def test_oversized_transaction_cannot_commit() -> None:
