@@ -32,10 +32,10 @@ class SpinWait:
 
     def poll(self, ready: Callable[[int], list[T]]) -> list[T]:
         """Call ``ready(0)`` until it returns events. An empty result means that the caller should block."""
+        if self._misses % RETRY_INTERVAL:
+            self._misses += 1
+            return []
         events = ready(0)
-        if events or (self._misses and self._misses % RETRY_INTERVAL):
-            self._misses = 0 if events else self._misses + 1
-            return events
         end = perf_counter() + SPIN_SECONDS
         while not events and perf_counter() < end:
             events = ready(0)

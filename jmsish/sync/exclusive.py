@@ -51,9 +51,6 @@ class SessionGuard:
                 return True
         return False
 
-    def __exit__(self, *exc_info: Any) -> None:
-        self.leave()
-
     @property
     def is_held_by_other(self) -> bool:
         """Whether another thread is using the session."""
@@ -65,11 +62,13 @@ class SessionGuard:
         if owner and owner not in (caller, allowed):
             raise _concurrency_error(caller, owner)
 
-    def leave(self) -> None:
+    def leave(self, *exc_info: Any) -> None:
         self._depth -= 1
         if not self._depth:
             self._owner = 0
             self._lock.release()
+
+    __exit__ = leave
 
     def wait(self, timeout: float | None = None, *, polling: bool = False) -> bool:
         """Enter once the session is free, and return False on timeout. ``polling`` sets ``is_polling``."""

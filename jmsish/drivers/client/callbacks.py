@@ -31,7 +31,7 @@ class CallbackThread:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._calls: Mailbox[Call | threading.Event | None] = Mailbox()
+        self._calls: Mailbox[list[Call] | threading.Event | None] = Mailbox()
         self._stopped = False
         self._thread: threading.Thread | None = None
         self._calling: Callable[..., Any] | None = None
@@ -39,7 +39,7 @@ class CallbackThread:
     @property
     def calling(self) -> Callable[..., Any] | None:
         """The running callback if the caller is inside it, otherwise None."""
-        return self._calling if threading.current_thread() is self._thread else None
+        return self._calling if self._calling is not None and threading.current_thread() is self._thread else None
 
     def take(self, calls: list[Call]) -> None:
         """Move ``calls`` to the queue, leaving the list empty. Requires the connection lock."""
@@ -47,8 +47,7 @@ class CallbackThread:
             self._thread = start_daemon(log, self._run, self._name)
             if self._thread is None:
                 return  # leave them in the list for the next attempt
-        for call in calls:
-            self._calls.put(call)
+        self._calls.put(calls.copy())
         calls.clear()
 
     def finish(self, timeout: float | None) -> None:
@@ -66,17 +65,20 @@ class CallbackThread:
         self._calls.put(None)
 
     def _run(self) -> None:
-        while (call := self._calls.get()) is not None:
-            if isinstance(call, threading.Event):
-                call.set()
+        while (batch := self._calls.get()) is not None:
+            if isinstance(batch, threading.Event):
+                batch.set()
                 continue
-            self._calling, args = call
-            try:
-                reject_coroutine(self._calling(*args))
-            except BaseException:  # even SystemExit must not stop later callbacks
-                log_exception(log, "an application callback failed: %r", user_callback(self._calling))
-            finally:
-                self._calling = None
+            for function, args in batch:
+                self._calling = function
+                try:
+                    if (result := function(*args)) is not None:
+                        reject_coroutine(result)
+                except BaseException:  # even SystemExit must not stop later callbacks
+                    log_exception(log, "an application callback failed: %r", user_callback(function))
+                finally:
+                    self._calling = None
+            batch.clear()  # do not keep its messages alive while idle
         self._stopped = True
         while not self._calls.empty():  # release late callers of `finish`
             late = self._calls.get()

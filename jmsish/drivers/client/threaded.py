@@ -135,8 +135,11 @@ class ThreadedDriver(BaseDriver):
                 self._interrupted()
                 raise
 
-    def run(self, steps: Steps[T], wait: Wait | None = None) -> T:
-        """Run an operation in this thread and return its result."""
+    def run(self, steps: Steps[T], wait: Wait | None = None, coalesce: bool = False) -> T:
+        """Run an operation in this thread and return its result.
+
+        With ``coalesce``, output left at the end may share a socket write with later output, as in ``flush_soon``.
+        """
         wait = wait or self.wait
         result: Any = None
         error: BaseException | None = None
@@ -159,7 +162,10 @@ class ThreadedDriver(BaseDriver):
                 result, error = wait(future, deadline), None
             except BaseException as raised:
                 error = raised
-        self.flush()
+        if coalesce and self.time() - self._last_flush <= COALESCE_SECONDS and type(self.transport) is not PipeEnd:
+            self._wake_standby()
+        else:
+            self.flush()
         return return_value  # type: ignore[no-any-return]
 
     def _after_failure(self) -> None:
@@ -175,6 +181,7 @@ class ThreadedDriver(BaseDriver):
     def wait(self, future: Future[T], deadline: float | None) -> T:
         """Wait for a future and return its result. Raises ``OperationTimeoutError`` at the deadline."""
         self.flush(deadline)
+        flushed = True
         try:
             while not future.done():
                 now = self.time()
@@ -183,12 +190,13 @@ class ThreadedDriver(BaseDriver):
                     raise OperationTimeoutError("timed out waiting for a response from the broker")
                 if self._reader or (self.core.offline and self._reconnecting_elsewhere()):
                     self._wait_for_reader(future, until, now)
-                elif self._read(until, now, future) == b"" and not (
+                elif self._read(until, now, future, flushed) == b"" and not (
                     future.done() or (self.core.offline and self._reconnecting_elsewhere())
                 ):
                     # End of input, but an interrupt may have kept the core from failing the future.
                     text = f"connection to {self.transport.peer} has ended"
                     raise self.core.failure or ConnectionLostError(text, scope="connection")
+                flushed = False
         finally:
             self._waits += 1
             if not self._reader and (self._waiters or self._standby_parked):
@@ -223,8 +231,12 @@ class ThreadedDriver(BaseDriver):
         finally:
             self._waiters.pop(signal, None)
 
-    def _read(self, deadline: float | None, now: float, future: Future[Any] | None = None) -> bytes | None:
+    def _read(
+        self, deadline: float | None, now: float, future: Future[Any] | None = None, flushed: bool = False
+    ) -> bytes | None:
         """Read once and feed the core. Return None if nothing arrived or another thread is the reader.
+
+        ``flushed`` means that the caller has just written all output.
 
         The cleanup is inline because ``KeyboardInterrupt`` can be raised on entry to any Python function.
         """
@@ -242,8 +254,11 @@ class ThreadedDriver(BaseDriver):
                 self._reader = thread_id
                 self._reader_future = future
                 transport = self.transport
-                remaining = self._time_left(deadline, now)
-            if remaining > 0:
+                if now >= self._tick_at:
+                    self._tick(now)
+                    flushed = False
+                remaining = (self._tick_at if deadline is None or deadline > self._tick_at else deadline) - now
+            if remaining > 0 and (not flushed or self._blocked or self.core.output_size):
                 try:
                     self.flush(deadline, yield_to_input=True)
                 except OperationTimeoutError:
@@ -266,13 +281,11 @@ class ThreadedDriver(BaseDriver):
                 raise
         return data
 
-    def _time_left(self, deadline: float | None, now: float) -> float:
-        """Run the core's timers if they are due, and return the read timeout. Requires the lock."""
-        if now >= self._tick_at:
-            self._run_deferred()
-            due = self.core.tick(now)
-            self._tick_at = now + TICK if due is None else min(due, now + TICK)
-        return max((self._tick_at if deadline is None else min(self._tick_at, deadline)) - now, 0)
+    def _tick(self, now: float) -> None:
+        """Run the core's timers. Requires the lock."""
+        self._run_deferred()
+        due = self.core.tick(now)
+        self._tick_at = now + TICK if due is None else min(due, now + TICK)
 
     def _on_receive_error(self, raised: BaseException) -> None:
         """Fail the connection, because the stream cannot continue after partly processed input."""
@@ -305,7 +318,8 @@ class ThreadedDriver(BaseDriver):
         """Pass a result of ``_recv`` to the core and wake the affected threads. Requires the lock."""
         core = self.core
         core.now = self.time()
-        if threading.get_ident() != self._standby.ident:  # the standby thread must not yield to its own reads
+        # The standby thread keeps reading only if no thread waits. Otherwise every response would need a thread switch.
+        if not self._standby_reading or self._waiters:
             self._last_read = core.now
         if data:
             core.receive(data)
@@ -318,7 +332,8 @@ class ThreadedDriver(BaseDriver):
             core.receive_eof()
         if core.offline:
             self._wake_standby()
-        self._wake()
+        if self._waiters:
+            self._wake()
         if core.calls:
             self.callbacks.take(core.calls)
 
@@ -358,7 +373,7 @@ class ThreadedDriver(BaseDriver):
                     if not (data or self._blocked):
                         self._sending = is_writer = False
                         return
-                transport.send(data, self._to_real_time(deadline), yield_to_input)
+                transport.send(data, deadline and self._to_real_time(deadline), yield_to_input)
                 if transport is not self.transport:
                     is_writer = False
                     continue
@@ -468,7 +483,7 @@ class ThreadedDriver(BaseDriver):
                     self._read(None, now)
                 finally:
                     self._standby_reading = False
-                    self._yield_to_waiter()
+                    self._hand_off_reading()
                 self.flush(yield_to_input=True)
             self.flush()
             if self._abandoned and not self._stopped:
@@ -501,13 +516,6 @@ class ThreadedDriver(BaseDriver):
         elif self._standby_parked:
             self._standby_parked = False
             release(self._standby_signal)
-
-    def _yield_to_waiter(self) -> None:
-        """Hand reading over to a waiting application thread, if there is one."""
-        waiting = [signal for signal, future in list(self._waiters.items()) if not future.done()]
-        if waiting:
-            release(waiting[0])
-            self._last_read = self.time()
 
     # Reconnecting.
 

@@ -474,8 +474,8 @@ class BrokerDriver:
         """Fire due timers and set the alarm. Connections that had input or output may have new deadlines."""
         now = monotonic()
         self._deadlines.compact(len(self._entries))
-        for entry in (*touched, *filter(None, map(self._entries.get, with_output))):
-            if not entry.removed:
+        for entry in {*touched, *map(self._entries.get, with_output)}:
+            if entry is not None and not entry.removed:
                 self._tick(entry, now, to_wake)
         while (due := self._deadlines.pop_due(now)) is not None:
             touched.append(due)

@@ -232,7 +232,7 @@ class SocketTransport:
             if self._layer is not None:
                 self._send_through(self._layer, data, deadline, yield_to_input)
                 return
-            self._write(self._prepend_unsent(data), deadline, yield_to_input)
+            self._write(self._prepend_unsent(data) if self._unsent else data, deadline, yield_to_input)
         except LAYER_FAILURES as failure:
             text = f"the connection to {self.peer} failed: {describe_failure(failure)}"
             raise ConnectionLostError(text) from failure
@@ -366,7 +366,7 @@ class SocketTransport:
         if not size:
             self._ended = True
             return b""
-        data = bytes(self._view[:size])
+        data = self._view[:size].tobytes()
         return data if self._layer is None else self._read_through(self._layer, data)
 
     def _read_through(self, layer: Layer, data: bytes) -> bytes | None:
