@@ -238,12 +238,6 @@ class BaseProducer(ProducerSettings):
             return template.encode_text(body, number, int(connection.clock() * 1000))
         return template.encode(body, number, connection.wall_milliseconds())
 
-    def _update_reply_to(self, message: Message) -> None:
-        """Update the reply-to if it is a temporary destination that was renamed by a reconnect."""
-        temporary = self._core.session.connection.temporary
-        if temporary.aliases and message.jms_reply_to is not None:
-            message.jms_reply_to = temporary.current(message.jms_reply_to)
-
     def _encode_message(
         self,
         body: Any,
@@ -266,7 +260,8 @@ class BaseProducer(ProducerSettings):
         if delay:
             self._core.check_delay(destination)
         connection = self._core.session.connection
-        self._update_reply_to(message)
+        if connection.temporary.aliases and message.jms_reply_to is not None:  # a reconnect may have renamed it
+            message.jms_reply_to = connection.temporary.current(message.jms_reply_to)
         now = connection.wall_milliseconds()
         number = self._core.sequence_number = self._core.sequence_number + 1
         payload = encode_for_send(
@@ -275,7 +270,7 @@ class BaseProducer(ProducerSettings):
             timestamp=0 if self._disable_message_timestamp else now,
             now=now,
             destination=destination,
-            delivery_mode=int(mode),
+            delivery_mode=mode,
             priority=self._priority if priority is None else check_priority(priority),
             ttl=int(ttl * 1000),
             delivery_time=now + int(delay * 1000) if delay else 0,
@@ -283,7 +278,7 @@ class BaseProducer(ProducerSettings):
             jmsx_user_id=connection.user_id,
             delay_annotation=connection.profile.delay_annotation,
         )
-        if message is not body and is_message(body):
+        if message is not body and body.__class__ is not str and is_message(body):
             copy_send_headers(body, message)
         return message, payload, mode
 
@@ -292,7 +287,8 @@ class BaseProducer(ProducerSettings):
 
 
 def set_properties(message: Message, properties: Mapping[str, Any]) -> None:
-    if not isinstance(properties, Mapping):
+    if not isinstance(properties, (dict, Mapping)):
         raise TypeError(f"properties must be a mapping of names to values, not {type(properties).__name__}")
+    target = message.properties
     for name, value in properties.items():
-        message.properties[name] = value
+        target[name] = value

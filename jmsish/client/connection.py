@@ -33,11 +33,10 @@ from jmsish.client.transaction import no_coordinator_error
 from jmsish.client.vendors.cbs import CbsClient
 from jmsish.codec.conditions import EngineStateError, PeerLimitError
 from jmsish.codec.performatives import Open
-from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState
+from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.destination import Destination, Prefixes
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
 from jmsish.errors import (
@@ -204,7 +203,8 @@ class ClientConnection:
         return self._real_time_deadline(self.options.close_timeout)
 
     def send_deadline(self) -> float | None:
-        return self._deadline(self.options.send_timeout)
+        timeout = self.options.send_timeout
+        return None if timeout is None else self.now + timeout
 
     def _real_time_deadline(self, timeout: float | None) -> float | None:
         """Return a deadline that ignores a virtual clock, because advancing one does not make the broker faster."""
@@ -226,6 +226,8 @@ class ClientConnection:
             event_type = event[0]
             if event_type == events.DELIVERED:
                 event[1].context.on_delivery(event[2])
+            elif event_type == events.DISPOSED:
+                self._on_disposition(event)
             elif event_type in _EVENT_HANDLERS:
                 _EVENT_HANDLERS[event_type](self, *event[1:])
         self._current_events = []
@@ -294,14 +296,8 @@ class ClientConnection:
         if link.context is not None:
             link.context.on_credit()
 
-    def _on_disposition(
-        self,
-        session: EngineSession,
-        deliveries: list[Delivery],
-        state: DeliveryState | None,
-        settled: bool,
-        from_sender: bool,
-    ) -> None:
+    def _on_disposition(self, event: events.Event) -> None:
+        _, session, deliveries, state, settled, from_sender = event
         outcome = state.outcome if isinstance(state, TransactionalState) else state
         if from_sender or (outcome is None and not settled):
             return
@@ -612,7 +608,6 @@ _EVENT_HANDLERS: dict[int, Callable[..., None]] = {
     events.ATTACHED: ClientConnection._on_attached,
     events.DETACHED: ClientConnection._on_detached,
     events.FLOWED: ClientConnection._on_flow,
-    events.DISPOSED: ClientConnection._on_disposition,
     events.ABORTED: lambda _, link, delivery: link.context.on_aborted(delivery),
     events.OVERSIZE: lambda _, link, delivery: link.context.on_oversize(delivery),
     events.PARTIAL: lambda _, link, delivery: link.context.on_partial(delivery),

@@ -277,10 +277,14 @@ class ClientConsumer:
     def replenish(self) -> None:
         """Grant credit once a quarter of the window is free, which keeps flow frames rare."""
         link = self.link
-        if link is None or not link.remote_attached:
+        if link is None:
+            return
+        outstanding = link.credit + len(self.buffer)
+        # The window is at most `prefetch`, so most calls need not compute it.
+        if outstanding > self.prefetch - (self.prefetch >> 2) or not link.remote_attached:
             return
         window = self.credit_window()
-        free = window - link.credit - len(self.buffer)
+        free = window - outstanding
         if free > 0 and free >= window >> 2:
             link.flow(window - len(self.buffer))
 
@@ -420,19 +424,21 @@ class ClientConsumer:
 
         Return None if the deadline passes or the consumer closes, or if `wait` is false and the broker has no message.
         """
-        connection = self.session.connection
-        if not (yield from self._wait_ready(deadline, wait)):
+        session, connection = self.session, self.session.connection
+        if not (wait and session.is_ready) and not (yield from self._wait_ready(deadline, wait)):
             return None
         self.check()
-        self.session.end_streamed_body()
+        session.end_streamed_body()
         while True:
-            if self.closing or not (yield from self._wait_ready(deadline, wait)):
+            if self.closing or not ((wait and session.is_ready) or (yield from self._wait_ready(deadline, wait))):
                 return None
             if connection.started:
-                delivery = self._deliver_next(read)
-                if delivery is not None:
+                if self.buffer and (delivery := self._deliver_next(read)) is not None:
                     return delivery
-                yield from self._request_messages()
+                if session.shared_sources:
+                    yield from self._release_idle_siblings()
+                self._has_demand = True
+                self.replenish()
                 if self.buffer or self.closing:
                     continue
                 if not wait:
@@ -490,13 +496,11 @@ class ClientConsumer:
         waiter, self.waiter = self.waiter, None
         complete(waiter)
 
-    def _request_messages(self) -> Procedure[None]:
-        """Release the buffers of idle siblings, then grant credit."""
+    def _release_idle_siblings(self) -> Procedure[None]:
+        """Requeue the messages that idle siblings have prefetched, so that this consumer can get them."""
         idle = [sibling for sibling in self.session.siblings(self) if sibling.buffer and not sibling.listening]
         if idle:
             yield from self.session.requeue(idle, self.session.connection.request_deadline())
-        self._has_demand = True
-        self.replenish()
 
     def _poll(self, read: ReadBody | None) -> Procedure[Delivery | None]:
         """Drain the link, so that no available message is missed. Repeat while only expired messages arrive."""

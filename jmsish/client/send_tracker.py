@@ -60,7 +60,7 @@ class SendTracker:
         context, delivery.context = delivery.context, None
         controller = self._controller
         if controller is not None and delivery in controller.unconfirmed:
-            controller.on_send_outcome(delivery, _as_error(outcome))
+            controller.on_send_outcome(delivery, None if outcome is ACCEPTED else _as_error(outcome))
         if context is not None:
             self.notify(context, outcome)
         elif outcome is not ACCEPTED and controller is None and self._connection.failure is None:
@@ -73,7 +73,7 @@ class SendTracker:
     def notify(self, context: SendContext, outcome: object) -> None:
         """Pass an outcome or a `JMSError` to a blocked caller or a callback."""
         if isinstance(context, Completion):
-            context.done, context.error = True, _as_error(outcome)
+            context.done, context.error = True, None if outcome is ACCEPTED else _as_error(outcome)
             queue, callbacks = context.queue, self._connection.calls
             if queue is None:
                 callbacks.append((context.run, (context.error,)))
@@ -82,8 +82,8 @@ class SendTracker:
                 queue.popleft()
         elif isinstance(outcome, JMSError):
             fail(context, outcome)
-        else:
-            complete(context, outcome)
+        elif context is not None and not context.done():
+            context.set_result(outcome)
 
     def wait_for_outcomes(self, link: Link) -> Procedure[None]:
         """Wait, for up to `close_timeout`, until every send on `link` is resolved or abandoned."""

@@ -95,6 +95,12 @@ class ClientSession:
         return not self.closing and self.failure is None
 
     @property
+    def is_ready(self) -> bool:
+        """Whether the session is usable and, if it is transacted, has a declared transaction."""
+        controller = self.controller
+        return not self.closed and self.failure is None and (controller is None or controller.accepted is not None)
+
+    @property
     def link_owners(self) -> list[LinkOwner]:
         return [*self.producers, *self.consumers]
 
@@ -380,7 +386,8 @@ class ClientSession:
         sources = list(controller.sources)
         consumers = self._consumers_to_release_on_commit() if controller.loss is None else []
         try:
-            yield from self._drain(consumers, self.connection.request_deadline())
+            if consumers:
+                yield from self._drain(consumers, self.connection.request_deadline())
             yield from controller.wait_for_sends()
             self.check()
         except BaseException:
@@ -405,13 +412,14 @@ class ClientSession:
             raise
         finally:
             self._end_transaction()
-            self._finish_requeue(consumers)
+            if consumers:
+                self._finish_requeue(consumers)
 
     def _consumers_to_release_on_commit(self) -> list[ClientConsumer]:
         policy = self.connection.options.cancel_on_commit
-        if policy == "never":
-            return []
-        return self._consumers_of(self._consumers_by_source if policy == "always" else self.shared_sources)
+        if policy == "always":
+            return self._consumers_of(self._consumers_by_source)
+        return self._consumers_of(self.shared_sources) if self.shared_sources and policy != "never" else []
 
     def rollback(self) -> Procedure[None]:
         """Discard the transaction's sends, and requeue the messages that it received and those buffered after them."""
@@ -454,7 +462,8 @@ class ClientSession:
         for consumer in enlisted:
             consumer.in_transaction = False
             consumer.detach_if_unused()
-        self.lingering = {consumer for consumer in self.lingering if consumer.unsettled}
+        if self.lingering:
+            self.lingering = {consumer for consumer in self.lingering if consumer.unsettled}
 
     def _trace_discharge(self, event: str) -> None:
         if self.connection.trace is not None:

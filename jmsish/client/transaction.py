@@ -11,7 +11,8 @@ credit, as Broker-J does, the declare follows later.
 The broker rolls back an open transaction when its control link closes (Part 4, 4.1), so the next commit must raise.
 
 A broker should fail the commit if it rejected a pre-settled send (Part 4, 4.4.4.1), but ActiveMQ Classic commits the
-rest. Sends are therefore unsettled, and a commit waits for their outcomes, unless the broker is known to comply.
+rest, as does Artemis if an interceptor rejected it. Sends are therefore unsettled, and a commit waits for their
+outcomes, unless the broker is known to comply.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import MESSAGE_ID, peek_properties
 from jmsish.codec.states import ACCEPTED, Accepted, AmqpError, Declared, Rejected, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
-from jmsish.codec.transactions import Declare, Discharge, encode_control
+from jmsish.codec.transactions import ENCODED_DECLARE, encode_discharge
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
@@ -49,7 +50,7 @@ NONE, DECLARING, DECLARED, DISCHARGING = range(4)
 
 LOCAL_TRANSACTIONS = "amqp:local-transactions"
 
-MAX_COMMAND_SIZE = len(encode_control(Discharge(bytes(32), True)))
+MAX_COMMAND_SIZE = len(encode_discharge(bytes(32), True))
 """The size in bytes of a discharge with the longest permitted transaction ID."""
 
 _NO_TRANSACTIONS = "the broker has no transactions for this session"
@@ -150,9 +151,9 @@ class TransactionController:
         self._declare()
         return self.attached
 
-    def _send_command(self, command: Declare | Discharge) -> Future[Any]:
+    def _send_command(self, command: bytes) -> Future[Any]:
         response: Future[Any] = StepFuture()
-        self._unsent_commands.append((encode_control(command), response))
+        self._unsent_commands.append((command, response))
         self.on_credit()
         return response
 
@@ -297,7 +298,7 @@ class TransactionController:
 
     def _declare(self) -> None:
         self._state = DECLARING
-        self.declaring = self._send_command(Declare())
+        self.declaring = self._send_command(ENCODED_DECLARE)
 
     def wait_declared(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]:
         """Wait for a transaction, declaring a new one if the last was lost before it had any work.
@@ -348,7 +349,7 @@ class TransactionController:
             TransactionInDoubtError: The outcome of the commit is unknown.
         """
         response = self._send_discharge(commit)
-        declaring = self.declaring = self._send_command(Declare())
+        declaring = self.declaring = self._send_command(ENCODED_DECLARE)
         deadline = self._connection.request_deadline()
         try:
             outcome = yield response, deadline
@@ -367,7 +368,9 @@ class TransactionController:
                 self._state = DECLARING
         if self._state == DECLARING and self.declaring is declaring:
             try:
-                self._on_declare_outcome(declaring, (yield declaring, deadline))
+                # Both responses usually arrive together.
+                declared = declaring.result() if declaring.done() else (yield declaring, deadline)
+                self._on_declare_outcome(declaring, declared)
             except JMSError:
                 pass  # This must not hide the outcome of the discharge. The next operation retries or reports it.
         if commit and not isinstance(outcome, Accepted):
@@ -388,7 +391,7 @@ class TransactionController:
         self._reset()
         self._state = DISCHARGING
         self._is_commit = commit
-        self._discharging = self._send_command(Discharge(txn_id, not commit))
+        self._discharging = self._send_command(encode_discharge(txn_id, not commit))
         return self._discharging
 
     def _reset(self) -> None:

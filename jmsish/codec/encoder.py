@@ -57,6 +57,7 @@ _pack_wide_long = Struct(">Bq").pack
 _pack_wide_uint = Struct(">BI").pack
 _pack_wide_ulong = Struct(">BQ").pack
 _pack_wide_double = Struct(">Bd").pack
+_pack_code_and_size = Struct("BB").pack
 _pack_compound8 = Struct(">BBB").pack
 _pack_compound32 = Struct(">BII").pack
 
@@ -105,7 +106,7 @@ def encode_timestamp(value: int) -> bytes:
 def _variable(code8: int, data: bytes) -> bytes:
     size = len(data)
     if size <= 0xFF:
-        return b"%c%c%b" % (code8, size, data)
+        return _pack_code_and_size(code8, size) + data
     return _pack_wide_uint(code8 + 0x10, size) + data
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from struct import Struct
 from typing import Any
 
 from jmsish.codec import (
@@ -51,6 +52,7 @@ __all__ = [
     "described_fields",
     "number_field",
     "to_state",
+    "txn_composite",
     "typed_field",
 ]
 
@@ -63,6 +65,15 @@ def composite(code: int, *parts: bytes) -> bytes:
     return encode_described(code, encode_list(parts[:count]))
 
 
+def txn_composite(code: int, txn_id: bytes, second: bytes = b"") -> bytes:
+    """Like :func:`composite`, but faster, for a transaction ID and an optional second field."""
+    size = 3 + len(txn_id) + len(second)
+    if size > 0xFF:
+        return composite(code, encode_binary(txn_id), second or NULL)
+    return _pack_txn_head(0x53, code, 0xC0, size, 2 if second else 1, 0xA0, len(txn_id)) + txn_id + second
+
+
+_pack_txn_head = Struct("x7B").pack
 _set = object.__setattr__
 
 
@@ -189,7 +200,7 @@ class Declared(DeliveryState):
     encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
-        _set(self, "encoded", composite(0x33, encode_binary(self.txn_id)))
+        _set(self, "encoded", txn_composite(0x33, self.txn_id))
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,8 +212,8 @@ class TransactionalState(DeliveryState):
     encoded: bytes = _derived_field()
 
     def __post_init__(self) -> None:
-        outcome = NULL if self.outcome is None else self.outcome.encoded
-        _set(self, "encoded", composite(0x34, encode_binary(self.txn_id), outcome))
+        outcome = b"" if self.outcome is None else self.outcome.encoded
+        _set(self, "encoded", txn_composite(0x34, self.txn_id, outcome))
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,8 +352,20 @@ _STATE_CACHE: dict[bytes, DeliveryState] = {}
 _STATE_CACHE_SIZE = 512
 
 
+def _match_txn_state(encoded: bytes) -> DeliveryState | None:
+    """Recognize the usual states of a new transaction. The guess holds only if it encodes to the same bytes."""
+    if len(encoded) < 8:
+        return None
+    txn_id = encoded[8 : 8 + encoded[7]]
+    outcome = ACCEPTED if encoded[5] == 2 else None
+    state = Declared(txn_id) if encoded[2] == 0x33 else TransactionalState(txn_id, outcome)
+    return state if state.encoded == encoded else None
+
+
 def decode_state(buf: bytes, pos: int) -> tuple[DeliveryState, int]:
     """Return the delivery state at ``pos`` and its end offset."""
+    if buf[pos : pos + 4] == b"\x00\x53\x24\x45":
+        return ACCEPTED, pos + 4
     code = buf[pos + 3]
     end = pos + 4 if code == 0x45 else pos + 5 + buf[pos + 4]
     if buf[pos + 1] != 0x53 or (code != 0x45 and code != 0xC0):
@@ -351,8 +374,10 @@ def decode_state(buf: bytes, pos: int) -> tuple[DeliveryState, int]:
     encoded = buf[pos:end]
     state = _STATE_CACHE.get(encoded)
     if state is None:
-        value, end = decode(buf, pos)
-        state = to_state(value)
+        state = _match_txn_state(encoded)
+        if state is None:
+            value, end = decode(buf, pos)
+            state = to_state(value)
         if len(_STATE_CACHE) >= _STATE_CACHE_SIZE:
             _STATE_CACHE.clear()
         if len(encoded) <= 80:

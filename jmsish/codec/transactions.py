@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from jmsish.codec import NULL, DecodeError, decode, encode, encode_binary, encode_boolean
+from jmsish.codec import FALSE, NULL, TRUE, DecodeError, decode, encode
 from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
@@ -26,6 +26,7 @@ from jmsish.codec.states import (
     UnknownState,
     composite,
     described_fields,
+    txn_composite,
     typed_field,
 )
 from jmsish.codec.termini import Coordinator, Source, Target
@@ -33,6 +34,7 @@ from jmsish.types import Described
 
 __all__ = [
     "ACCEPTED",
+    "ENCODED_DECLARE",
     "MODIFIED_FAILED",
     "MODIFIED_FAILED_UNDELIVERABLE",
     "RELEASED",
@@ -54,6 +56,7 @@ __all__ = [
     "UnknownState",
     "decode_control",
     "encode_control",
+    "encode_discharge",
 ]
 
 
@@ -80,7 +83,15 @@ def encode_control(command: Declare | Discharge) -> bytes:
     if isinstance(command, Declare):
         global_id = NULL if command.global_id is None else encode(command.global_id)
         return _AMQP_VALUE + composite(0x31, global_id)
-    return _AMQP_VALUE + composite(0x32, encode_binary(command.txn_id), encode_boolean(command.fail))
+    return encode_discharge(command.txn_id, command.fail)
+
+
+def encode_discharge(txn_id: bytes, fail: bool) -> bytes:
+    return _AMQP_VALUE + txn_composite(0x32, txn_id, TRUE if fail else FALSE)
+
+
+_DECLARE = Declare()
+ENCODED_DECLARE = encode_control(_DECLARE)
 
 
 _SECTIONS: dict[Any, int] = {
@@ -103,6 +114,11 @@ CONTROL_LIMIT = 1 << 16
 
 def decode_control(payload: bytes) -> Declare | Discharge:
     """Decode a control message, ignoring sections other than the body. Raise DecodeError if it is invalid."""
+    # Fast path: a declare or a commit in the most compact encoding.
+    if payload == ENCODED_DECLARE:
+        return _DECLARE
+    if len(payload) < 0x100 and payload == encode_discharge(txn_id := bytes(payload[11:-1]), False):
+        return Discharge(txn_id)
     pos, bodies = 0, []
     if len(payload) > CONTROL_LIMIT:
         raise DecodeError(f"control message of {len(payload)} bytes exceeds the limit of {CONTROL_LIMIT}", 0)

@@ -222,8 +222,11 @@ class Message:
         self._locked_properties = False
         self._locked_body = False
         self._plain = True
-        self._content_encoding = None
         self.validate_property_names = True
+        # The encoder reads these, and filling a slot lazily costs far more than setting it here.
+        self._content_type = self._content_encoding = self._correlation_id = self._reply_to = self._type = None
+        self._group_id = self._group_sequence = self._reply_to_group_id = self._ttl = None
+        self._properties = {}
 
     if not TYPE_CHECKING:
 

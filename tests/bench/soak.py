@@ -154,7 +154,8 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
         soak.run(options.n, options.between)
         seconds = time.perf_counter() - start
     figures = {
-        "swaps": options.n, "messages": soak.total, "seconds": seconds, "micros": soak.swap_nanoseconds / options.n / 1000
+        "swaps": options.n, "messages": soak.total, "seconds": seconds,
+        "micros": soak.swap_nanoseconds / options.n / 1000
     }  # fmt: skip
     print(
         f"{options.n:,} swaps of a {options.type} exchange with {PUBLISHERS} publishers over {options.at}, "

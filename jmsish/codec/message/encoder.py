@@ -20,6 +20,7 @@ from jmsish.codec.encoder import (
 from jmsish.codec.message.layout import (
     Layout,
     SendSettings,
+    annotations_section,
     encode_send_header,
     escape_format,
     jms_annotations,
@@ -136,7 +137,7 @@ def _encode_plain_head(
 def encode_body(section: int, value: Any) -> bytes:
     """Encode a body section. Section code 0 means no body."""
     if section == AMQP_VALUE:
-        return b"\x00Sw" + encode(value)
+        return b"\x00Sw" + (encode_string(value) if type(value) is str else encode(value))
     if section == DATA:
         return b"\x00Su" + encode_binary(value)
     if section == AMQP_SEQUENCE:
@@ -155,8 +156,10 @@ def _encode_annotations(
     message: Message, destination: Destination, delivery_time: int, delay_annotation: str | None
 ) -> bytes:
     """Encode the JMS annotations, plus any others that a forwarded message arrived with."""
-    reply_to = message._reply_to
-    parts = jms_annotations(message.type_code, destination.kind_byte, None if reply_to is None else reply_to.kind_byte)
+    reply_to_type = None if message._reply_to is None else message._reply_to.kind_byte
+    if not delivery_time and (message._source is None or message._source.prefix.annotations.keys() <= JMS_ANNOTATIONS):
+        return annotations_section(message.type_code, destination.kind_byte, reply_to_type)
+    parts = jms_annotations(message.type_code, destination.kind_byte, reply_to_type)
     if delivery_time:
         if delay_annotation is None:
             parts += (encode_symbol(DELIVERY_TIME), encode(Long(delivery_time)))
@@ -167,10 +170,6 @@ def _encode_annotations(
             if key not in JMS_ANNOTATIONS:
                 parts += (encode_symbolic(key), encode(value))
     return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
-
-
-def _text_or_null(value: str | None) -> bytes:
-    return NULL if value is None else encode_string(value)
 
 
 def _encode_properties(
@@ -190,24 +189,20 @@ def _encode_properties(
         NULL if message_id is None else encode(id_from_text(message_id)),
         NULL if user_id is None else encode_binary(user_id.encode()),
         encode_string(wire_name(destination, prefixes)),
-        _text_or_null(message._type),
+        NULL if message._type is None else encode_string(message._type),
         NULL if reply_to is None else encode_string(wire_name(reply_to, prefixes)),
-        encode(message._correlation_id),
-        _symbol_or_null(content_type),
-        _symbol_or_null(message._content_encoding),
+        NULL if message._correlation_id is None else encode(message._correlation_id),
+        NULL if content_type is None else encode_symbolic(content_type),
+        NULL if message._content_encoding is None else encode_symbolic(message._content_encoding),
         encode_timestamp(expiration) if expiration else NULL,
         encode_timestamp(timestamp) if timestamp else NULL,
-        _text_or_null(message._group_id),
+        NULL if message._group_id is None else encode_string(message._group_id),
         NULL if sequence is None else encode_uint(sequence & _UINT_MAX),
-        _text_or_null(message._reply_to_group_id),
+        NULL if message._reply_to_group_id is None else encode_string(message._reply_to_group_id),
     ]
     while fields[-1] == NULL:
         fields.pop()
-    return encode_described(PROPERTIES, encode_list(fields))
-
-
-def _symbol_or_null(value: str | None) -> bytes:
-    return NULL if value is None else encode_symbolic(value)
+    return b"\x00Ss" + encode_list(fields)
 
 
 def _encode_application_properties(message: Message) -> bytes:

@@ -5,6 +5,7 @@ A producer's messages usually differ only in ID, times and body, so everything e
 
 from __future__ import annotations
 
+from functools import lru_cache
 from struct import Struct
 from typing import NamedTuple
 
@@ -28,6 +29,7 @@ _UINT_MAX = 0xFFFFFFFF
 pack_time = Struct(">q").pack
 
 
+@lru_cache(maxsize=256)
 def encode_send_header(delivery_mode: int, priority: int, ttl: int) -> bytes:
     """Encode the header section. The TTL field is capped at 32 bits; the absolute expiry time has the full value."""
     return encode_header(
@@ -43,8 +45,11 @@ def jms_annotations(type_code: int, destination_type: int, reply_to_type: int | 
     return parts
 
 
-def _annotations_section(type_code: int, destination_type: int) -> bytes:
-    return encode_described(MESSAGE_ANNOTATIONS, encode_map(jms_annotations(type_code, destination_type)))
+@lru_cache
+def annotations_section(type_code: int, destination_type: int, reply_to_type: int | None = None) -> bytes:
+    """Encode a message-annotations section that has only the JMS annotations."""
+    parts = jms_annotations(type_code, destination_type, reply_to_type)
+    return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
 
 
 _MESSAGE_TYPE = encode_symbol(MESSAGE_TYPE)
@@ -85,7 +90,7 @@ class Layout:
         list_head = encode_list([bytes(part.size) for part in parts])[:-size]
         head = (
             encode_send_header(settings.delivery_mode, settings.priority, settings.ttl)
-            + _annotations_section(type_code, settings.destination.kind_byte)
+            + annotations_section(type_code, settings.destination.kind_byte)
             + encode_described(PROPERTIES, list_head)
         )
         self.format = escape_format(head) + b"".join([part.format for part in parts])

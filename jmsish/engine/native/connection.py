@@ -189,8 +189,9 @@ class Engine(Endpoint):
     @property
     def output_size(self) -> int:
         """The approximate number of bytes that :meth:`take_output` would return."""
-        waiting = sum(map(len, self._handshake.output)) + 48 * len(self.unflushed)
-        return waiting + (self.out_size if self._handshake.ready else 0)
+        handshake = self._handshake
+        size = 48 * len(self.unflushed) + (self.out_size if handshake.ready else 0)
+        return size + sum(map(len, handshake.output)) if handshake.output else size
 
     @property
     def negotiated(self) -> bool:
@@ -219,6 +220,8 @@ class Engine(Endpoint):
     def take_events(self) -> list[Event]:
         """Return the events since the last call; see :mod:`~jmsish.engine.events`."""
         events = self._events
+        if not events:
+            return []
         self._events = []
         self.report = self._events.append
         return events

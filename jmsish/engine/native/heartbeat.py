@@ -73,5 +73,8 @@ class Heartbeat:
                 self._next_beat = now + interval
         self.read = self.wrote = False
         self._last_tick = now
-        deadlines = (self._idle_deadline, self._frame_deadline, self._next_beat)
-        return due, min((deadline for deadline in deadlines if deadline is not None), default=None)
+        earliest = self._idle_deadline
+        for deadline in (self._frame_deadline, self._next_beat):
+            if deadline is not None and (earliest is None or deadline < earliest):
+                earliest = deadline
+        return due, earliest

@@ -90,15 +90,18 @@ HANDLE_MAX = 0xFFFF
 _MAX_TAG_SIZE = 32
 _DISPOSITION_OVERHEAD = 40
 
-# Maps the field count, role and format code of `first` in the native disposition layout to the role.
-_ROLES = {b"\x05\x41\x70": True, b"\x05\x42\x70": False}
-_unpack_disposition = Struct(">IBIBB").unpack_from
+_pack_list32 = Struct(">BII").pack
+
+# The native disposition layout has full-width ids and a state. The bytes around the ids give the role and settlement.
+_unpack_disposition = Struct(">HIBIH").unpack_from
+_ROLES = {0x4170: True, 0x4270: False}
+_SETTLED = {0x4100: True, 0x4200: False}
 _OTHER_LAYOUT = (0, 0, 0, 0, 0)
 
-# The layout of most other peers: a list8 of role, first, last or null, settled and a described state.
+# The layout of most other peers: role, first, last or null, settled and a described state.
 _UINT = rb"\x70....|\x52.|\x43"
 _match_disposition = re.compile(
-    rb"\xc0.\x05([\x41\x42])(%b)(?:\x40|(%b))([\x40-\x42])(?=\x00)" % (_UINT, _UINT), re.DOTALL
+    rb"([\x41\x42])(%b)(?:\x40|(%b))([\x40-\x42])(?=\x00)" % (_UINT, _UINT), re.DOTALL
 ).match
 
 _NO_RANGE = -2  # Differs from every delivery-id and from UNSENT.
@@ -816,21 +819,19 @@ class EngineSession(Endpoint):
 
     def _on_disposition(self, data: bytes, pos: int, end: int) -> None:
         """Handle a disposition. Its range spans all links, including detached ones (Part 2, 2.7.6)."""
-        role = _ROLES.get(data[pos + 2 : pos + 5]) if data[pos] == 0xC0 and end - pos > 18 else None
-        first, code, last, settled_code, described = (
-            _unpack_disposition(data, pos + 5) if role is not None else _OTHER_LAYOUT
+        if data[pos] == 0xC0:
+            start, has_five_fields = pos + 3, pos + 2 + data[pos + 1] == end and data[pos + 2] == 5
+        else:  # Artemis uses a list32 in transactions.
+            start = pos + 9
+            has_five_fields = start < end and data[pos:start] == _pack_list32(0xD0, end - pos - 5, 5)
+        head, first, code, last, tail = (
+            _unpack_disposition(data, start) if has_five_fields and end - start > 15 else _OTHER_LAYOUT
         )
-        if (
-            code == 0x70
-            and described == 0
-            and (settled_code == 0x41 or settled_code == 0x42)
-            and pos + 2 + data[pos + 1] == end
-        ):
-            # The native layout: five fields, full-width ids and a state.
-            state: DeliveryState | None
-            is_receiver, settled = role is True, settled_code == 0x41
-            state, stop = decode_state(data, pos + 15)
-        elif (match := _match_disposition(data, pos, end)) and pos + 2 + data[pos + 1] == end:
+        state: DeliveryState | None
+        if code == 0x70 and head in _ROLES and tail in _SETTLED:
+            is_receiver, settled = _ROLES[head], _SETTLED[tail]
+            state, stop = decode_state(data, start + 12)
+        elif has_five_fields and (match := _match_disposition(data, start, end)):
             role_code, first_id, last_id, flag = match.groups()
             is_receiver, settled = role_code == TRUE, flag == TRUE
             first, last = int.from_bytes(first_id[1:], "big"), last_id and int.from_bytes(last_id[1:], "big")
