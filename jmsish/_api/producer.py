@@ -157,7 +157,9 @@ class BaseProducer(ProducerSettings):
                 raise IllegalStateError("an anonymous producer needs a destination: pass destination= to send()")
             return fixed
         if fixed is not None:
-            raise IllegalStateError(f"this producer sends only to {fixed}: use create_producer() without a destination")
+            raise IllegalStateError(
+                f"this producer sends only to {fixed}: use an anonymous one, from create_producer()"
+            )
         return self._core.session.connection.temporary.current(to_destination(destination))
 
     def _compose(

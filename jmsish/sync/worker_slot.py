@@ -23,6 +23,7 @@ from jmsish.errors import (
     JMSError,
     JMSSecurityError,
     MessageFormatError,
+    OperationTimeoutError,
     TransactionRolledBackError,
     UnsupportedFeatureError,
 )
@@ -47,10 +48,13 @@ class _Abandoned(Exception):
 
 
 class _RollbackRequired(Exception):
-    """A send failed inside the transaction, which must therefore not be committed."""
+    """A send failed inside the transaction, which may contain earlier sends for the same message."""
 
     def __init__(self, error: Exception) -> None:
+        super().__init__(error)
         self.error = error
+        # A full destination withheld credit. This send left no trace, so on its own it could be repeated.
+        self.was_blocked = isinstance(error, OperationTimeoutError) and not error.outcome_unknown
 
 
 @dataclass(slots=True)
@@ -168,7 +172,8 @@ class Slot:
 
     def _process_batch(self, message: Message) -> None:
         """Process this message and any others that are ready, up to the batch size, and commit them."""
-        batch, limit = _Batch(), self._settings.batch_size
+        # Without a transaction, delaying the acknowledgement would only risk more duplicates.
+        batch, limit = _Batch(), self._settings.batch_size if self.transacted else 1
         if self._unbatched:
             self._unbatched, limit = self._unbatched - 1, 1
         try:
@@ -291,8 +296,10 @@ class Slot:
         atomic = self.transacted and message.delivery_count <= self._settings.retry.max_deliveries
         try:
             self._send(deque([create_dead_letter(message, source, target, error, batch.attempts)]), atomic)
-        except JMSError as send_error:
-            self.problem = f"cannot move message {message.jms_message_id} from {source} to {target}: {send_error}"
+        except (JMSError, _RollbackRequired) as failure:
+            if isinstance(failure, _RollbackRequired) and not failure.was_blocked:
+                raise
+            self.problem = f"cannot move message {message.jms_message_id} from {source} to {target}: {failure}"
             _log.error("%s; keeping the message. Check that the destination exists and has room", self.problem)
             return False
         _log.warning("moving message %s from %s to %s", message.jms_message_id, source, target)

@@ -148,9 +148,11 @@ def test_refused_send_fails_only_its_own_message(worker, jms, broker):
     assert letter.body == "b" and "full" in letter.properties["jmsish_error"]
 
 
-def test_message_is_kept_while_dead_letter_queue_is_full(worker, jms, broker):
-    broker.declare_queue("in", max_delivery_attempts=10)
-    broker.declare_queue("in.dead", max_messages=1, overflow="reject")
+@pytest.mark.parametrize(("overflow", "delivery_limit", "timeout"), [("reject", 10, TIMEOUT), ("block", 1, 0.1)])
+def test_message_is_kept_while_dead_letter_queue_is_full(app, jms, broker, overflow, delivery_limit, timeout):
+    worker = app.Worker(broker.url, send_timeout=timeout)
+    broker.declare_queue("in", max_delivery_attempts=delivery_limit)
+    broker.declare_queue("in.dead", max_messages=1, overflow=overflow)
     jms.send("in.dead", "filler")
     jms.send("in", "a")
     worker.listener("in", max_attempts=1, backoff=0)(fail)

@@ -39,7 +39,7 @@ def test_message_survives_refusing_dead_letter_queue(server, target, monkeypatch
         for _ in range(4 * CAPACITY):
             jms.send(dead, "filler")
     fill(server.url, source, ["a", "b"])
-    worker = jmsish.Worker(server.url)
+    worker = jmsish.Worker(server.url, send_timeout=0.1)  # Artemis blocks a sender to a full queue
     worker.listener(source, max_attempts=1, backoff=0, dead_letter=dead)(fail)
     with worker:
         wait_for(lambda: caplog.text.count("keeping the message") >= ATTEMPTS)
