@@ -208,8 +208,8 @@ async def test_invalid_call_creates_no_span(api: Api, recorder: Recorder) -> Non
     anonymous = await session.create_producer()
     with pytest.raises(jmsish.IllegalStateError):
         await anonymous.send("one")
-    with pytest.raises(TypeError):
-        await anonymous.send("one", destination="orders")
+    with pytest.raises(ValueError):
+        await anonymous.send("one", destination="")
     assert recorder.spans() == []
 
 

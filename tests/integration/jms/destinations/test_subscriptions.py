@@ -416,8 +416,8 @@ async def test_subscription_requires_a_topic(api: Api) -> None:
         assert is_error(
             await result_or_error(subscribe(env.session, subscription_type, object())), jmsish.InvalidDestinationError
         )
-    with pytest.raises(TypeError):
-        await env.session.create_durable_consumer("news", "s")  # type: ignore[arg-type]
+    with pytest.raises(jmsish.InvalidDestinationError):
+        await env.session.create_durable_consumer("queue://news", "s")
 
 
 async def test_publish_without_subscribers_succeeds(api: Api) -> None:

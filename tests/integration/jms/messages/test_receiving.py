@@ -343,8 +343,8 @@ async def test_consumer_requires_a_destination(api: Api) -> None:
     session: Any = (await create_env(api, "auto")).session
     for destination in (None, 1, object()):
         assert isinstance(await result_or_error(session.create_consumer(destination)), jmsish.InvalidDestinationError)
-    with pytest.raises(TypeError):
-        await session.create_consumer("orders")
+    with pytest.raises(ValueError):
+        await session.create_consumer("")
 
 
 async def test_cancelled_receive_body_consumes_nothing(api: Api) -> None:

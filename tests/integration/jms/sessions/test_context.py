@@ -384,7 +384,7 @@ async def test_producer_defaults_and_validation(api: Api) -> None:
     for setter, value in [("priority", 10), ("priority", -1), ("delivery_mode", 7), ("delivery_delay", -1)]:
         with pytest.raises(ValueError):
             getattr(producer, f"set_{setter}")(value)
-    for setter, value in [("priority", "9"), ("jms_reply_to", "replies"), ("async", 5), ("time_to_live", "long")]:
+    for setter, value in [("priority", "9"), ("jms_reply_to", 7), ("async", 5), ("time_to_live", "long")]:
         with pytest.raises((TypeError, jmsish.InvalidDestinationError)):
             getattr(producer, f"set_{setter}")(value)
     assert producer.priority == 4
