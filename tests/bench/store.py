@@ -27,7 +27,7 @@ ROUNDS = 3
 
 class DurableBroker(Bundled):
     def configure(self):
-        (self.folder / "broker.toml").write_text('[store]\ndirectory = "store"\n[limits]\nmax_memory = 256_000_000\n')
+        (self.folder / "broker.toml").write_text("[limits]\nmax_memory = 256_000_000\n")
 
     def statistic(self, file, name):
         return int(re.search(rf"{name}:\s+(\d+)", Path(f"/proc/{self._process.pid}/{file}").read_text())[1])
@@ -129,7 +129,7 @@ def backlog(folder, count=500_000):
     with DurableBroker(folder) as server:
         queue = server.create_queue()
         fill(server.url, queue, count, body)
-        size = (folder / "store/store.db").stat().st_size
+        size = next(folder.glob("*/store.db")).stat().st_size
         print(f"filled: {size / 1e9:.2f} GB on disk, peak memory {server.peak_megabytes:.0f} MB", flush=True)
         report_start(server, count)
         with jmsish.connect(server.url) as connection:
