@@ -13,6 +13,8 @@ or keep sending on a closed handle. Then:
 * If the delivery completes or does not end in time, it is rejected and the link closes.
 * If it is aborted, the link still closes.
 * If more than 64 MiB have been discarded, the connection closes as above.
+
+The memory budget is a size limit too, but is not announced. Exceeding it is always handled as with ``"link"``.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ class OversizeTracker:
             shortened(link.name), connection, link.max_message_size,
         )  # fmt: skip
         connection.broker.denials.message_size_denied(grant.vhost)
-        if grant.on_oversize != LINK:
+        if grant.on_oversize != LINK and link.announced_message_size == link.max_message_size:
             _close(connection, link, delivery)
         elif delivery.complete:
             _refuse(connection, link, delivery)

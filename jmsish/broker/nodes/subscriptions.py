@@ -22,6 +22,7 @@ from jmsish.broker.common.errors import (
     UNAUTHORIZED_ACCESS,
     Rejection,
 )
+from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.common.names import SUBSCRIPTION
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.config.exchanges import AMQ_TOPIC
@@ -177,6 +178,18 @@ class Subscriptions:
 
     def of(self, queue: Queue) -> Subscription | None:
         return self._by_queue.get(queue.name)
+
+    def shared_size(self) -> int:
+        """Estimate the bytes that are counted more than once in the sizes of the queues.
+
+        Equal subscriptions get the same ``bytes`` objects, so the longest backlog contains the others.
+        """
+        backlogs: dict[SubscriptionSpec, list[int]] = {}
+        for subscription in self:
+            size = subscription.queue.memory_size - subscription.queue.depth * MESSAGE_OVERHEAD
+            if size > 0:
+                backlogs.setdefault(subscription.spec, []).append(size)
+        return sum(sum(sizes) - max(sizes) for sizes in backlogs.values())
 
     # --- subscribing
 

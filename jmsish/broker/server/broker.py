@@ -357,7 +357,7 @@ class Broker:
     def check_memory(self, size: int, *, stored: bool) -> None:
         """Measure the memory in use and reject a message that does not fit."""
         memory = self.memory
-        queued = sum(queue.memory_size for queue in self.nodes.queues.values())
+        queued = sum(queue.memory_size for queue in self.nodes.queues.values()) - self.nodes.subscriptions.shared_size()
         store_overhead = 0 if self.store is None else self.store.memory_size
         fits = memory.admit(size, queued, store_overhead, stored=stored)
         if self.journal is not None:

@@ -280,8 +280,12 @@ class ServerConnection(BaseConnection):
     def _opened(self) -> None:
         self._answer_open()
         # Fixed from here on: configuration changes apply only to new connections.
-        limits = filter(None, (self.grant.max_message_size, self.broker.max_message_size))
-        self.engine.limit_message_size(min(limits, default=0), self._batch)
+        policy_limit = self.grant.max_message_size
+        limit = min(filter(None, (policy_limit, self.broker.max_message_size)), default=0)
+        if limit != policy_limit:
+            # The memory budget varies by machine, and could overflow a client that keeps the limit in 32 bits.
+            self.engine.announced_message_size = policy_limit
+        self.engine.limit_message_size(limit, self._batch)
 
     def _answer_open(self) -> None:
         """Accept or refuse the connection, checking the admission policy first and the container id second."""

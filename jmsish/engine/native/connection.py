@@ -164,6 +164,7 @@ class Engine(Endpoint):
         self.limits = limits
         self._heartbeat = Heartbeat(idle_timeout, opening_timeout, limits.frame_timeout)
         self.max_message_size = 0  # For incoming links that the peer attaches; 0 means unlimited.
+        self.announced_message_size: int | None = None  # If set, incoming links announce this instead of their limit.
         self.remote: Open | None = None
         self.error: AmqpError | None = None
         self.max_frame_out = self.max_frame_in = MIN_MAX_FRAME_SIZE  # Until the peer's open arrives (Part 2, 2.4.1).

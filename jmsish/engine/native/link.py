@@ -284,7 +284,7 @@ class Link(Endpoint):
             target=NULL if self.target is None else self.target.encoded,
             unsettled=None if self.remote_unsettled is None else {},
             initial_delivery_count=initial_delivery_count if self.is_sender else None,
-            max_message_size=self.max_message_size,
+            max_message_size=self.announced_message_size,
             offered_capabilities=self.offered_capabilities,
             desired_capabilities=self.desired_capabilities,
             properties=self.properties,
@@ -296,6 +296,12 @@ class Link(Endpoint):
         session.flush_dispositions()
         session.engine.out_size += session.engine.backend.write_attach(self, body)
         self.enable_fast_path()
+
+    @property
+    def announced_message_size(self) -> int:
+        """The max-message-size for the attach frame."""
+        announced = self.session.engine.announced_message_size
+        return self.max_message_size if announced is None or self.is_sender else announced
 
     def enable_fast_path(self) -> None:
         """Enable the fast paths for transfers if the link's state allows them."""

@@ -246,14 +246,14 @@ class ProtonBackend(Backend):
             6: values.set_target(pn.link_target(pointer), link.target),
             7: False,  # unsettled
             9: link.is_sender and not link.initial_delivery_count,
-            10: bool(link.max_message_size) and not is_coordinator,
+            10: bool(link.announced_message_size) and not is_coordinator,
             11: False,  # offered-capabilities
             12: False,  # desired-capabilities
             13: values.set_map(pn.link_properties(pointer), link.properties) and not is_coordinator,
         }
         pn.link_set_snd_settle_mode(pointer, link.snd_settle_mode)
         pn.link_set_rcv_settle_mode(pointer, link.rcv_settle_mode)
-        pn.link_set_max_message_size(pointer, link.max_message_size)
+        pn.link_set_max_message_size(pointer, link.announced_message_size)
         pn.link_open(pointer)
         data = self._transport.take_frame(ATTACH)
         fields = split_fields(data, FIELDS_OFFSET)

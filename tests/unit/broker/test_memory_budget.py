@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.transactions import ACCEPTED, Source, Target
 from jmsish.embedded.memory import cgroup_limits
 from tests.support.broker.world import World, in_transaction
 
@@ -41,10 +41,24 @@ def test_open_transactions_count(world):
 
 def test_message_larger_than_the_budget_is_refused_early(world):
     sender = world.connect().sender()
-    assert sender.link.remote_max_message_size == 35_000
-    sender.link.remote_max_message_size = 0
+    assert sender.link.remote_max_message_size == 0
     ((answer,),) = sender.send(BODY * 4)
     assert "limits.max_memory" in str(answer.error)
+    assert sender.peer.sender().send(BODY) == [[ACCEPTED]]
+
+
+def test_policy_limit_is_announced_even_above_the_budget():
+    world = World({"policy": {"max_message_size": 50_000}}, available_memory=105_000)
+    assert world.connect().sender().link.remote_max_message_size == 50_000
+
+
+def test_subscribers_of_one_topic_share_its_messages(world):
+    peer = world.connect()
+    for _ in range(5):
+        peer.receiver(source=Source(address="news", capabilities=("topic",)))
+    sender = peer.sender(target=Target(address="news", capabilities=("topic",)))
+    assert sender.send(*[BODY] * 3) == [[ACCEPTED]] * 3
+    assert sender.send(BODY) != [[ACCEPTED]]
 
 
 def test_zero_removes_the_limit():

@@ -55,8 +55,6 @@ async def test_oversized_send_fails_and_producer_stays_usable(api: Api, mode: st
 
 
 async def test_limit_is_none_if_broker_has_none(api: Api) -> None:
-    # By default the broker advertises its memory budget as the limit.
-    api.start_broker(config={"limits": {"max_memory": 0}})
     env = await create_env(api, "auto")
     producer = await env.session.create_producer(env.destination)
     assert producer.max_message_size is None
@@ -213,7 +211,7 @@ async def test_message_over_consumer_limit_stays_on_queue(api: Api) -> None:
     env = await create_env(api, "auto", max_message_size=LIMIT)
     consumer = await env.consumer()
     producer = await env.session.create_producer(env.destination)
-    assert producer.max_message_size > LIMIT
+    assert producer.max_message_size is None
     await producer.send(LARGE)
     await producer.send("m1")
     await expect(consumer, "m1 none")
