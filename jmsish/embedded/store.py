@@ -76,12 +76,22 @@ class StoreDriver(BrokerDriver):
 
     def sync(self) -> None:
         """Wait until all changes so far are on disk."""
+        self._sync_then(lambda: None)
+
+    def _sync_then(self, action: Callable[[], None]) -> None:
+        """Sync, and run an action under the broker lock before the next batch is taken."""
         synced: Future[str | None] = Future()
+
+        def complete(error: str | None) -> None:
+            try:
+                action()
+            finally:
+                synced.set_result(error)
 
         def register() -> None:
             if self._closing.is_set():
                 raise IllegalStateError(f"the broker {self.name!r} is stopped, so the change was not stored")
-            self._journal.after_sync(synced.set_result)
+            self._journal.after_sync(complete)
 
         super().call(register)
         error = synced.result()
@@ -97,8 +107,15 @@ class StoreDriver(BrokerDriver):
         """Answer the operations in flight, close the connections, write what remains and release the store."""
         if self.stopped:
             return
+
+        def close() -> None:
+            if farewell:
+                self._broker.close()
+                # A send that is stored but never confirmed would be duplicated when its client reconnects.
+                self._journal.cancel_operations("the broker is shutting down")
+
         with suppress(StoreError):
-            self.sync()
+            self._sync_then(close)
         super().stop(farewell=farewell)
         super().call(self._closing.set)
         self._has_work.set()

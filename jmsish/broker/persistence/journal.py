@@ -89,6 +89,8 @@ class Journal:
         self._applied = Changes()
         self._operations: list[Operation] = []
         self._waiters: list[tuple[Completion, bool]] = []
+        self._retry: tuple[list[Operation], list[tuple[Completion, bool]]] | None = None
+        """The rest of a batch whose sends were rejected. It goes alone, or new sends could keep failing it."""
         self._loads: deque[tuple[Body, Callable[[bytes], None]]] = deque()
         self._unwritten: dict[int, Body] = {}
         self._cache: OrderedDict[Body, None] = OrderedDict()
@@ -171,13 +173,16 @@ class Journal:
 
     def take_batch(self) -> Batch | None:
         """Return the pending work, or None. :meth:`complete` must be called before the next batch is taken."""
-        self._idle = not (self._applied or self._operations or self._waiters or self._loads)
+        self._idle = not (self._applied or self._operations or self._waiters or self._retry or self._loads)
         if self._idle:
             return None
         applied = self._applied
         applied.definitions = {key: self._describe(key) for key in applied.definitions}
-        batch = Batch(Changes(), [], applied, self._operations, self._waiters, [])
-        self._applied, self._operations, self._waiters = Changes(), [], []
+        operations, waiters = self._retry or (self._operations, self._waiters)
+        if self._retry is None:
+            self._operations, self._waiters = [], []
+        self._applied, self._retry = Changes(), None
+        batch = Batch(Changes(), [], applied, operations, waiters, [])
         batch.changes.update(applied)
         for operation in batch.operations:
             batch.changes.update(operation.changes)
@@ -217,17 +222,26 @@ class Journal:
         """Reject the sends and retry the rest, which may fit on a nearly full disk. If there are none, fail all."""
         batch.applied.update(self._applied)
         self._applied = batch.applied
-        retry_rest = batch.changes.has_sends
-        self._operations[:0] = [item for item in batch.operations if retry_rest and not item.bodies]
-        self._waiters[:0] = [(completion, retry) for completion, retry in batch.waiters if retry_rest or retry]
-        for operation in batch.operations:
-            if operation.bodies or not retry_rest:
-                for body_id in operation.changes.bodies:
-                    del self._unwritten[body_id]
-                _finish(operation, error if operation.changes else None)
+        if batch.changes.has_sends:
+            self._retry = [operation for operation in batch.operations if not operation.bodies], batch.waiters
+            self._fail([operation for operation in batch.operations if operation.bodies], error)
+            return
+        self._waiters[:0] = [(completion, retry) for completion, retry in batch.waiters if retry]
+        self._fail(batch.operations, error)
         for completion, retry in batch.waiters:
-            if not (retry_rest or retry):
+            if not retry:
                 _call(completion, error)
+
+    def cancel_operations(self, reason: str) -> None:
+        """Fail the sends and commits that are not part of a batch yet."""
+        operations, self._operations = self._operations, []
+        self._fail(operations, reason)
+
+    def _fail(self, operations: list[Operation], error: str) -> None:
+        for operation in operations:
+            for body_id in operation.changes.bodies:
+                del self._unwritten[body_id]
+            _finish(operation, error if operation.changes else None)
 
 
 def _finish(operation: Operation, error: str | None) -> None:

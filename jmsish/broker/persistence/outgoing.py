@@ -7,6 +7,7 @@ pre-settled delivery that means the record is deleted; for any other, the queue'
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -124,6 +125,11 @@ class StoredOutgoingLink(OutgoingLink):
         while self._pending:
             self.queue.requeue(self._pending.popleft().entry)
         self._pending_size = 0
+
+    def flowed(self, properties: Mapping[Any, Any] | None) -> None:
+        if self._pending and self.link.credit <= 0:
+            self._requeue_pending()  # or they would overtake the messages that the stopped receiver now releases
+        super().flowed(properties)
 
     def drained(self) -> None:
         if not self._pending:  # otherwise _advance repeats the request

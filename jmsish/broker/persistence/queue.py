@@ -123,6 +123,11 @@ class StoredQueue(Queue):
         history.position, history.scheduled = self.last_position, scheduled
         due = arrival.due if scheduled else 0.0
         self._write_record(history, arrival.priority, due)
+        if self.journal.operation is None and history.position <= self.delivery_mark:
+            # A moved message is available at once, but the mark covers it only when its new record is synced.
+            self._synced_mark = min(self._synced_mark, history.position - 1)
+            self._mark_resets += 1
+            self.journal.after_sync(partial(self._mark_synced, self.delivery_mark, self._mark_resets), retry=True)
         return history.to_arrival(arrival.priority, due)
 
     def _write_record(self, history: StoredHistory, priority: int, due: float) -> None:

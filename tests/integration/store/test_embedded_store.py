@@ -6,7 +6,7 @@ import sqlite3
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -71,6 +71,30 @@ def test_restart_keeps_messages_ports_and_views(directory):
             assert receive(url, 1) == [body]
         assert [listener.url for listener in broker.listeners] == urls
         assert orders.depth == 0 and scratch.is_deleted
+
+
+def test_clean_restart_stores_exactly_the_confirmed_sends(tmp_path):
+    confirmed, busy = [], threading.Barrier(9)
+
+    def send_until_closed(url, name):
+        with suppress(jmsish.JMSError), jmsish.connect(url) as connection:
+            producer = connection.create_session().create_producer(ORDERS)
+            for number in range(100_000):
+                producer.send(f"{name} {number}")
+                confirmed.append(f"{name} {number}")
+                if number == 1:
+                    busy.wait(30)
+
+    with EmbeddedBroker(store=tmp_path) as broker:
+        for cycle in range(5):
+            with ThreadPoolExecutor(8) as pool:
+                senders = [pool.submit(send_until_closed, broker.url, (cycle, index)) for index in range(8)]
+                busy.wait(30)
+                send(broker.url, "lets the senders get going", destination=Queue("other"))
+                broker.restart()
+                for sender in senders:
+                    sender.result()
+        assert sorted(bodies(broker)) == sorted(confirmed)
 
 
 def test_restart_without_a_store_loses_messages():

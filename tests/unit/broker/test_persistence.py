@@ -6,6 +6,7 @@ from jmsish.codec import encode, encode_described
 from jmsish.codec.transactions import (
     ACCEPTED,
     MODIFIED_FAILED,
+    RELEASED,
     AmqpError,
     Discharge,
     Modified,
@@ -115,6 +116,40 @@ def test_delivered_message_is_flagged_or_gone_after_a_crash(world, mode, syncs):
     assert drain(world) == (["a", "b"] if not seen else ["b"] if mode == SETTLED else ["a+1", "b"])
 
 
+@pytest.mark.parametrize("syncs", range(4))
+@pytest.mark.parametrize("cause", ["delay", "expiry"])
+def test_moved_message_is_flagged_if_it_was_delivered(world, cause, syncs):
+    world.broker.declare_queue("source", expiry_address="q")
+    fill(world, "advances the delivery mark")
+    receiver = world.connect().receiver(credit=10)
+    receiver.accept(receiver.take())
+    if cause == "delay":
+        fill(world, "a", annotations=encode_described(0x72, encode({Symbol("x-opt-delivery-delay"): 1000})))
+    else:
+        fill(world, "a", address="source", ttl=1000)
+    world.sync_held = True
+    world.advance(2)
+    for _ in range(syncs):
+        world.sync_once()
+    seen = receiver.receive()
+    assert seen == ["a"] or syncs < 3
+    world.crash()
+    assert drain(world) == (["a+1"] if seen else ["a"])
+
+
+def test_message_awaiting_a_sync_does_not_overtake_a_released_one(world):
+    fill(world, "a", "b")
+    receiver = world.connect().receiver(credit=1)
+    first = receiver.take()
+    world.sync_held = True
+    receiver.flow(1)
+    receiver.flow(0)
+    receiver.dispose(first, RELEASED)
+    receiver.flow(2)
+    world.release_sync()
+    assert receiver.receive() == ["a", "b"]
+
+
 def test_presettled_message_that_was_never_sent_is_stored_again(world):
     fill(world, "a", "b")
     world.sync_held = True
@@ -199,6 +234,16 @@ def test_full_disk_rejects_sends_while_consumers_go_on(world):
     assert sender.send("c", durable=True) == [[ACCEPTED]]
     world.crash()
     assert drain(world) == ["b", "c"] and world.rows("bodies") == 2
+
+
+def test_retrying_senders_do_not_starve_consumers_on_a_full_disk(world):
+    fill(world, "a")
+    world.sync_held, world.write_error = True, lambda changes: "disk full" if changes.has_sends else None
+    sender, receiver = world.connect().sender(), world.connect().receiver(credit=1)
+    for _ in range(4):
+        sender.send("rejected", durable=True)
+        world.sync_once()
+    assert receiver.receive() == ["a"]
 
 
 def test_damaged_body_is_skipped_logged_and_left_on_disk(world, caplog):
