@@ -86,7 +86,7 @@ async def call_handler(handler: Handler, body: object, context: ListenerContext)
         if handler.is_async:
             result = handler.call(body, context)
         else:
-            result = await asyncio.to_thread(handler.call, body, context)
+            result = await asyncio.to_thread(_call_in_thread, handler, body, context)
         while inspect.isawaitable(result):
             result = await result
     except asyncio.CancelledError as error:
@@ -95,3 +95,10 @@ async def call_handler(handler: Handler, body: object, context: ListenerContext)
             raise
         raise RuntimeError(f"handler {handler.name} awaited a cancelled task or future") from error
     return result
+
+
+def _call_in_thread(handler: Handler, body: object, context: ListenerContext) -> object:
+    try:
+        return handler.call(body, context)
+    except StopIteration as error:  # an asyncio future cannot hold it, and would never complete
+        raise RuntimeError(f"handler {handler.name} raised StopIteration") from error

@@ -55,6 +55,9 @@ class ReplyQueue:
     async def expect(self, message: Message) -> AsyncIterator[PendingRequest]:
         """Set the message's reply-to and correlation ID, and accept its reply until the block ends."""
         connection = await self._connection.get()
+        if not self._connection.is_connected:
+            # Creating a session waits for the reconnect, which gives the reply queue a new name.
+            await (await connection.create_session()).close()
         message.jms_reply_to = await self._destination(connection)
         message.jms_message_id = None
         correlation_id = message.jms_correlation_id = uuid.uuid4().hex

@@ -292,7 +292,8 @@ class Slot:
             raise _Abandoned
         source, target = self._settings.destination, self._settings.dead_letter
         # Near the broker's delivery limit, risk a duplicate dead letter instead of another rollback.
-        atomic = self.transacted and message.delivery_count <= self._settings.retry.max_deliveries
+        # The count of a malformed message is unknown (0), so it may be near the limit too.
+        atomic = self.transacted and 0 < message.delivery_count <= self._settings.retry.max_deliveries
         try:
             await self._send(deque([create_dead_letter(message, source, target, error, batch.attempts)]), atomic)
         except (JMSError, _RollbackRequired) as failure:

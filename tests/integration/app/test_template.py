@@ -87,6 +87,19 @@ def test_outage_fails_calls_and_then_reconnects(app, broker, worker, url):
     take(broker.url, "q", 0)
 
 
+def test_request_during_an_outage_gets_its_reply(app, broker, worker):
+    worker.listener("echo")(lambda message: message.body)
+    template = app.JMSTemplate(f"failover:({broker.url})", timeout=TIMEOUT, initial_reconnect_delay=0.5)
+    with template as jms, worker, ThreadPoolExecutor(1) as pool:
+        assert jms.request("echo", "a").body == "a"
+        pending = pool.submit(jms.request, "unanswered", "a")
+        take(broker.url, "unanswered")
+        broker.stop()
+        assert pending.exception()
+        broker.start()
+        assert jms.request("echo", "b").body == "b"
+
+
 def test_unconfirmed_send_raises_and_is_not_repeated(app, broker):
     broker.declare_exchange("gate", type="fanout").bind(broker.declare_queue("q").name)
     frozen, release = threading.Event(), threading.Event()

@@ -163,6 +163,28 @@ def test_message_is_kept_while_dead_letter_queue_is_full(app, jms, broker, overf
         wait_for(lambda: worker.health)
 
 
+def test_malformed_message_survives_a_full_dead_letter_queue(worker, jms, broker):
+    broker.declare_queue("in", max_delivery_attempts=10)
+    broker.declare_queue("in.dead", max_messages=1, overflow="reject")
+    jms.send("in.dead", "filler")
+    malformed = encode_message(annotations={MESSAGE_TYPE: jmsish.Byte(5)}, body=(AMQP_VALUE, 7))
+    with jmsish.connect(broker.url) as connection:
+        producer = connection.create_session().create_producer("in")
+        connection._driver.run(producer._core.send(malformed, None))
+    worker.listener("in")(fail)
+    with worker:
+        wait_for(lambda: not worker.health or not broker.queue("in").depth)
+        assert broker.queue("in").depth == 1
+        assert take_bodies(broker.url, "in.dead", 2)[1].endswith(malformed)
+
+
+def test_stop_iteration_counts_as_a_failure(worker, jms):
+    worker.listener("in", max_attempts=1)(lambda message: next(iter(())))
+    jms.send("in", "a")
+    run_until(worker, dead_lettered=1)
+    assert worker.health.failures == 1
+
+
 def test_message_that_crashes_workers_is_dead_lettered(worker, jms, broker):
     jms.send("in", "a")
     for _ in range(2):
