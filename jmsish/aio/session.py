@@ -250,7 +250,7 @@ class Session(BaseSession, Closeable):
         """
         check_not_in_completion(self._driver.callbacks.calling, "commit", self._core)
         async with self._exclusive:
-            await self._driver.finish_callbacks()
+            await self._finish_async_sends()
             await self._driver.run(self._core.commit())
 
     async def rollback(self) -> None:
@@ -263,8 +263,13 @@ class Session(BaseSession, Closeable):
         """
         check_not_in_completion(self._driver.callbacks.calling, "roll back", self._core)
         async with self._exclusive:
-            await self._driver.finish_callbacks()
+            await self._finish_async_sends()
             await self._driver.run(self._core.rollback())
+
+    async def _finish_async_sends(self) -> None:
+        if self._core.has_pending_completions:
+            await self._driver.run(self._core.wait_for_completions())
+        await self._driver.finish_callbacks()
 
     async def recover(self) -> None:
         """Redeliver all unacknowledged messages, oldest first and marked as redelivered.

@@ -281,6 +281,7 @@ class ClientConnection:
     def _on_ended(self, session: EngineSession, error: AmqpError | None) -> None:
         if session.context is not None:
             session.context.on_ended(error)
+        session.end()  # The channel becomes free only when both sides have sent an end.
 
     def _on_attached(self, link: Link) -> None:
         if link.context is None:

@@ -357,6 +357,7 @@ class ClientConsumer:
         if delivery.stream is not None:
             delivery.stream.drop()
         self.drain.update(self.link)
+        self.session.connection.needs_credit.add(self)  # The delivery may have used the only credit.
 
     def on_oversize(self, delivery: Delivery) -> None:
         """End the link because the broker ignored its size limit (Part 2, 2.7.3).

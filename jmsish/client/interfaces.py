@@ -23,6 +23,7 @@ class ConnectionContext(Protocol):
     peer: str
     client_id: str | None
     now: float
+    clock_offset: float
     offline: bool
     closed: bool
     failure: JMSError | None

@@ -286,12 +286,14 @@ class ClientProducer:
     def on_detached(self, error: AmqpError | None) -> None:
         session = self.session
         self.link = self.link or self._resend_link
+        is_unexpected = not self.closed
         if self.link is not None and self.link.attached:
-            if session.controller is not None and self.link.delivery_count:
+            is_unexpected = True  # A close may still be waiting for outcomes.
+            if session.controller is not None and (self.link.delivery_count or self.link.unsent):
                 session.controller.on_link_detached(self.label, error)
             self.link.detach(closed=True)
-        if not self.closed:
-            can_reattach = self.failure is None and session.is_active
+        if is_unexpected:
+            can_reattach = self.failure is None and not self.closed and session.is_active
             if can_reattach and self._reattach_policy.should_reattach(error, self.attached.done()):
                 self._reattach()
                 return
@@ -330,6 +332,7 @@ class ClientProducer:
             self.session.sends.fail_unwritten(self.link.unsent, error)
         for delivery in self._unsettled_sends():
             self.session.sends.resolve(delivery, unknown_outcome(error))
+        self.session.sends.wake_finished_waiters()
 
     # Reconnecting
 
@@ -400,8 +403,19 @@ class ClientProducer:
             fail(self.send_waiter, IllegalStateError("the producer was closed while the send waited for credit"))
             try:
                 yield from session.sends.wait_for_outcomes(link)
+                yield from session.sends.wait_until_written(link)
             finally:
                 if link.attached and session.failure is None:
-                    link.detach(closed=True)
+                    self._detach(link)
             if self.link is not None:
                 yield from session.wait_detached(self)
+
+    def _detach(self, link: Link) -> None:
+        """Detach the link, and fail the sends that a close gave up waiting for."""
+        link.detach(closed=True)
+        if link.unsent:
+            error = JMSError(f"{self.label} was closed with {len(link.unsent)} unsent message(s)", scope="link")
+            self.session.sends.fail_unwritten(link.unsent, error)
+            controller = self.session.controller
+            if controller is not None and any(delivery.state is controller.posting for delivery in link.unsent):
+                controller.set_rollback_only(error)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
+from itertools import chain
 from typing import Any
 
 from jmsish.client.errors import error_for_outcome, unknown_outcome
@@ -16,8 +17,10 @@ from jmsish.codec.termini import Coordinator
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
-from jmsish.errors import JMSError
+from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.message import Message
+
+_WRITE_POLL_SECONDS = 0.01
 
 
 class Completion:
@@ -95,6 +98,17 @@ class SendTracker:
             finally:
                 del self._close_waiters[waiter]
 
+    def wait_until_written(self, link: Link) -> Procedure[None]:
+        """Wait, for up to `close_timeout`, for queued pre-settled sends. No event reports their progress."""
+        connection = self._connection
+        deadline = connection.close_deadline()
+        while connection.failure is None and any(delivery.settled for delivery in _queued_messages(link)):
+            try:
+                yield StepFuture(), connection.now + _WRITE_POLL_SECONDS
+            except OperationTimeoutError:
+                if deadline is not None and connection.now - connection.clock_offset >= deadline:
+                    raise
+
     def wake_finished_waiters(self) -> None:
         for waiter, link in list(self._close_waiters.items()):
             if not self._has_pending_sends(link):
@@ -105,7 +119,9 @@ class SendTracker:
             complete(waiter)
 
     def _has_pending_sends(self, link: Link) -> bool:
-        deliveries = link.session.outgoing.values()
+        if link.remote_closed:
+            return False
+        deliveries = chain(link.session.outgoing.values(), _queued_messages(link))
         return any(delivery.link is link and not self._is_abandoned(delivery) for delivery in deliveries)
 
     def _is_abandoned(self, delivery: Delivery) -> bool:
@@ -128,6 +144,11 @@ class SendTracker:
         for delivery in deliveries:
             if delivery.context is not None:
                 self.resolve(delivery, cause)
+
+
+def _queued_messages(link: Link) -> Iterator[Delivery]:
+    """Yield the link's messages that wait for the session window, the socket or revoked credit."""
+    return (transfer.delivery for transfer in chain(link.session.backlog, link.held) if transfer.delivery.link is link)
 
 
 def unwritten_messages(session: EngineSession) -> list[Delivery]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Hashable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from jmsish.client.consumer import ClientConsumer
@@ -373,6 +374,20 @@ class ClientSession:
         self.check()
         if self.controller is not None and self._awaits_transaction:
             yield from self.controller.wait_declared(deadline, waiter)
+
+    @property
+    def has_pending_completions(self) -> bool:
+        """Whether an asynchronous send in the transaction has no outcome yet."""
+        if self.controller is None or not self.controller.unconfirmed:
+            return False
+        return any(producer.completions for producer in self.producers)
+
+    def wait_for_completions(self) -> Procedure[None]:
+        """Wait for the outcomes of asynchronous sends, which must precede a commit or rollback (JMS 3.1, 7.3.4)."""
+        with suppress(JMSError):  # The commit or rollback reports the problem.
+            for producer in list(self.producers):
+                if producer.completions and producer.link is not None:
+                    yield from self.sends.wait_for_outcomes(producer.link)
 
     def commit(self) -> Procedure[None]:
         """Commit the transaction if the broker has accepted all of its sends, and otherwise roll it back.

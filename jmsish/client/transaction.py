@@ -27,6 +27,7 @@ from jmsish.client.errors import typed_error, wrap_error
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, complete, fail
+from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import MESSAGE_ID, peek_properties
 from jmsish.codec.states import ACCEPTED, Accepted, AmqpError, Declared, Rejected, TransactionalState
@@ -237,9 +238,9 @@ class TransactionController:
         """
         if self.has_work or (self._is_discharging and self._is_commit):
             context = f"the broker detached the {label} in the middle of the transaction"
-            self._set_rollback_only(typed_error(JMSError, context, error, "transaction"))
+            self.set_rollback_only(typed_error(JMSError, context, error, "transaction"))
 
-    def _set_rollback_only(self, reason: JMSError) -> None:
+    def set_rollback_only(self, reason: JMSError) -> None:
         self.rollback_reason = self.rollback_reason or reason
         complete(self._confirmed)
 
@@ -275,7 +276,7 @@ class TransactionController:
     def on_send_outcome(self, delivery: Delivery, error: JMSError | None) -> None:
         """Record the outcome of an unconfirmed send. Any error makes the commit fail."""
         if error is not None:
-            self._set_rollback_only(error)
+            self.set_rollback_only(error)
         self.unconfirmed.discard(delivery)
         if not self.unconfirmed:
             complete(self._confirmed)
@@ -290,7 +291,7 @@ class TransactionController:
         except OperationTimeoutError:
             if self.unconfirmed:
                 text = f"the broker did not confirm {len(self.unconfirmed)} send(s) within request_timeout"
-                self._set_rollback_only(OperationTimeoutError(text, scope="transaction"))
+                self.set_rollback_only(OperationTimeoutError(text, scope="transaction"))
         finally:
             self._confirmed = None
 
@@ -433,5 +434,8 @@ def _command_error(error_class: type[JMSError], context: str, outcome: object) -
 
 
 def _message_id(payload: bytes) -> str | None:
-    message_id = peek_properties(payload, MESSAGE_ID)[0] if payload else None
+    try:
+        message_id = peek_properties(payload, MESSAGE_ID)[0]
+    except DecodeError:  # Received with `include_unreadable`.
+        return None
     return message_id if isinstance(message_id, str) else None

@@ -250,7 +250,7 @@ class Session(BaseSession, Closeable):
         """
         check_not_in_completion(self._driver.callbacks.calling, "commit", self._core)
         with self._exclusive:
-            self._driver.finish_callbacks(self._core.connection.options.close_timeout)
+            self._finish_async_sends()
             self._driver.run(self._core.commit())
 
     def rollback(self) -> None:
@@ -263,8 +263,13 @@ class Session(BaseSession, Closeable):
         """
         check_not_in_completion(self._driver.callbacks.calling, "roll back", self._core)
         with self._exclusive:
-            self._driver.finish_callbacks(self._core.connection.options.close_timeout)
+            self._finish_async_sends()
             self._driver.run(self._core.rollback())
+
+    def _finish_async_sends(self) -> None:
+        if self._core.has_pending_completions:
+            self._driver.run(self._core.wait_for_completions())
+        self._driver.finish_callbacks(self._core.connection.options.close_timeout)
 
     def recover(self) -> None:
         """Redeliver all unacknowledged messages, oldest first and marked as redelivered.

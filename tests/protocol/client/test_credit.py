@@ -7,6 +7,7 @@ import pytest
 from jmsish.client.drain import LATE_RESPONSE_SECONDS
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.link import Link
+from jmsish.engine.native.transfers import OutgoingStream
 from jmsish.errors import InvalidDestinationError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message
@@ -210,3 +211,17 @@ def test_link_reattached_during_a_drain_gets_credit_last(call: str, expected: li
     assert len(peer.links) == 2 and peer.links[-1].credit == 0
     peer.run(steps)
     assert [line for line in peer.take_log() if line != "attach"] == [*expected, "credit 10"]
+
+
+@pytest.mark.parametrize("prefetch", [0, 1])
+def test_credit_of_an_aborted_delivery_is_replaced(prefetch: int) -> None:
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AUTO), prefetch=prefetch)
+    receiving = peer.begin(consumer.receive(None))
+    assert flows(peer) == ["credit 1"]
+    stream = OutgoingStream(peer.links[0], state=None, settled=False, context=None)
+    stream.put(message(1)[:2], last=False)
+    stream.abort()
+    assert flows(peer) == ["credit 1"]
+    peer.enqueue(1)
+    assert peer.run(receiving).payload == message(1)

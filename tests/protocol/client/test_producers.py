@@ -19,6 +19,7 @@ from jmsish.errors import (
     JMSError,
     OperationTimeoutError,
     SendRejectedError,
+    TransactionRolledBackError,
     UnsupportedFeatureError,
 )
 from jmsish.message import TextMessage
@@ -326,6 +327,63 @@ def window_limited_producer(peer: ProducerPeer) -> ClientProducer:
     for remote in peer.engine.remote_sessions.values():
         remote.window_paused = True
     return peer.producer_for(session, Queue("q"))
+
+
+def set_session_window(peer: ProducerPeer, is_open: bool) -> None:
+    for remote in peer.engine.remote_sessions.values():
+        remote.window_paused = not is_open
+        remote.incoming_end, remote.incoming_left = remote.next_incoming_id, 0
+        remote.write_flow()
+    peer.pump()
+
+
+@pytest.mark.parametrize(
+    ("mode", "closed"),
+    [(AcknowledgeMode.AUTO, "producer"), (AcknowledgeMode.AUTO, "session"), (AcknowledgeMode.TRANSACTED, "producer")],
+)
+def test_close_waits_for_the_session_window(mode: AcknowledgeMode, closed: str) -> None:
+    peer = ProducerPeer(properties={"product": "jmsish"})  # Transacted sends are pre-settled.
+    producer = peer.producer(peer.session(mode))
+    set_session_window(peer, False)
+    assert producer.post(message(1), None)
+    closing = peer.begin((producer if closed == "producer" else producer.session).close())
+    set_session_window(peer, True)
+    peer.run(closing)
+    assert [delivery.payload for delivery in peer.posted] == [message(1)]
+
+
+def test_commit_fails_if_a_close_dropped_a_send() -> None:
+    peer = ProducerPeer(properties={"product": "jmsish"}, close_timeout=0)
+    producer = peer.producer(peer.session())
+    set_session_window(peer, False)
+    assert producer.post(message(1), None)
+    with pytest.raises(OperationTimeoutError):
+        peer.run(producer.close())
+    set_session_window(peer, True)
+    with pytest.raises(TransactionRolledBackError):
+        peer.run(producer.session.commit())
+
+
+@pytest.mark.parametrize("closed", ["producer", "session"])
+def test_detach_during_close_ends_the_wait(closed: str, caplog: Any) -> None:
+    peer = ProducerPeer()
+    producer = peer.producer(peer.auto_session())
+    peer.send_outcome = None
+    assert producer.post(message(1), None)
+    closing = peer.begin((producer if closed == "producer" else producer.session).close())
+    peer.pump()
+    peer.receiver().detach(error=AmqpError("amqp:resource-deleted", "the queue was deleted"))
+    peer.run(closing)
+    assert "the queue was deleted" in caplog.text
+
+
+def test_session_ended_by_the_broker_frees_its_channel() -> None:
+    peer = ProducerPeer()
+    peer.core.engine.channel_max = 0
+    for _ in range(2):
+        peer.producer(peer.auto_session())
+        peer.receiver().session.end(AmqpError("amqp:not-found"))
+        assert peer.take_log()[-1] == "end"
 
 
 def test_detach_during_a_partial_send_is_a_definite_failure() -> None:

@@ -72,8 +72,9 @@ async def test_invalid_mode_error_lists_valid_modes(api: Api, wrong: Any) -> Non
 
 
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
-async def test_commit_and_rollback_wait_for_completions(api: Api, ending: str) -> None:
-    env = await create_env(api, "transacted")
+@pytest.mark.parametrize("profile", ["jmsish", "unknown"])  # with and without pre-settled sends
+async def test_commit_and_rollback_wait_for_completions(api: Api, ending: str, profile: str) -> None:
+    env = await create_env(api, "transacted", profile=profile)
     producer = await env.session.create_producer(env.destination)
     log = api.log()
     for body in numbered(1, 20).split():
