@@ -1,4 +1,4 @@
-"""Calls in threads of their own, which have to come back in time."""
+"""Run blocking calls in background threads, with a time limit."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any
 
 import jmsish
 
-PATIENCE = 30.0
-FAST = 0.2
-"""Seconds of a timeout that is meant to pass."""
+TIMEOUT = 30.0
+SHORT_TIMEOUT = 0.2
+"""A timeout, in seconds, that the test expects to expire."""
 
 
-def begin(call: Callable[[], Any], name: str = "caller") -> Future[Any]:
-    """Run a call in a thread of its own."""
+def in_thread(call: Callable[[], Any], name: str = "caller") -> Future[Any]:
+    """Run a call in a new thread."""
     result: Future[Any] = Future()
 
     def run() -> None:
@@ -28,9 +28,9 @@ def begin(call: Callable[[], Any], name: str = "caller") -> Future[Any]:
     return result
 
 
-def prompt(call: Callable[[], Any], within: float = PATIENCE) -> Any:
-    """What a call returns or raises, which it has to do in time."""
-    result = begin(call)
+def result_or_error(call: Callable[[], Any], within: float = TIMEOUT) -> Any:
+    """Return the call's result or JMSError, failing if it takes longer than `within` seconds."""
+    result = in_thread(call)
     try:
         return result.result(within)
     except jmsish.JMSError as error:
@@ -42,8 +42,7 @@ def queue_of(session: Any) -> Any:
 
 
 class Threads:
-    """Those that are there now, and those that come later. A number would tell less: one that an earlier test has left
-    may end at any moment."""
+    """Tracks threads started after its creation. Counting is unreliable: earlier tests' threads may still exit."""
 
     def __init__(self) -> None:
         self.before = set(threading.enumerate())
@@ -51,12 +50,12 @@ class Threads:
     def new(self) -> list[threading.Thread]:
         return [thread for thread in threading.enumerate() if thread not in self.before]
 
-    def new_of_ours(self) -> list[threading.Thread]:
-        """All but the one that writes the frame trace: it is there once for the whole process, where anybody traced."""
+    def new_library_threads(self) -> list[threading.Thread]:
+        """Return new jmsish threads, except the process-wide frame trace thread."""
         return [each for each in self.new() if each.name.startswith("jmsish ") and each.name != "jmsish frame trace"]
 
 
-def await_end(threads: list[threading.Thread]) -> None:
+def join_all(threads: list[threading.Thread]) -> None:
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
         assert not thread.is_alive(), thread

@@ -1,4 +1,4 @@
-"""A relay that falls silent, or stops to read, when it is told to: TCP stays up, and nobody answers any more."""
+"""A TCP relay that can drop traffic or stop reading while the connection stays open."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support.relay import Relay
 
 
 class MutableProxy(Relay):
-    """Relays connections to a broker's port; after `mute` it takes what the client says and passes nothing on."""
+    """Relays connections to a broker's port. After `mute`, it discards all data."""
 
     def __init__(self, port: int) -> None:
         self._muted = threading.Event()
@@ -21,19 +21,19 @@ class MutableProxy(Relay):
         self._muted.set()
 
     def stall(self) -> None:
-        """Read no more: what the client writes fills the buffers between, and then its writes are blocked."""
+        """Stop reading, so that the socket buffers fill and the client's writes block."""
         self._reading.clear()
 
-    def go_on(self) -> None:
-        """Read again."""
+    def resume(self) -> None:
+        """Resume reading."""
         self._reading.set()
 
     def close(self) -> None:
         self._reading.set()
         super().close()
 
-    def relay(self, source: socket.socket, sink: socket.socket, way: str) -> None:
-        while octets := source.recv(65536):
+    def relay(self, source: socket.socket, sink: socket.socket, direction: str) -> None:
+        while data := source.recv(65536):
             if not self._muted.is_set():
-                sink.sendall(octets)
+                sink.sendall(data)
             self._reading.wait()

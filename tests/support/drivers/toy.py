@@ -1,10 +1,18 @@
-"""A broker for the tests of the drivers: lines instead of AMQP, and every rule of the real one that a driver sees.
+"""A broker with a line-based protocol and the same driver interface as the real one.
 
-A line is a command: ``echo TEXT`` comes back, ``say NAME TEXT`` goes to the connection that called itself NAME by
-``name NAME``, ``flood COUNT SIZE`` is answered by COUNT lines as fast as they are taken away, ``at SECONDS TEXT``
-comes back after some time of the broker's clock, ``beat SECONDS`` makes the connection itself say ``beat`` by the
-real clock, ``ask NAME`` has the question of that name asked, ``bye`` ends the connection, ``fault`` is a fault inside
-the broker; anything else is answered by ``wrong`` and the end.
+Commands:
+    echo TEXT          Reply with TEXT.
+    name NAME          Name this connection.
+    say NAME TEXT      Send TEXT to the named connection.
+    flood COUNT SIZE   Reply with COUNT lines of SIZE bytes, as fast as they are read.
+    at SECONDS TEXT    Reply after a delay on the broker's clock.
+    beat SECONDS       Send ``beat`` periodically, by the real clock.
+    ask NAME           Run the named blocking task and reply with its result.
+    bye                Close the connection.
+    fault, stepfault   Raise an error now, or in the next broker step.
+    interrupt          Raise KeyboardInterrupt.
+
+Any other line gets the reply ``wrong`` and closes the connection.
 """
 
 from __future__ import annotations
@@ -13,8 +21,8 @@ import heapq
 from collections.abc import Callable, Mapping
 from typing import Any
 
-#: As in the real broker, no more is given to a connection that holds so much output.
-FULL = 1 << 18
+# Output limit per connection, in bytes, as in the real broker.
+OUTPUT_LIMIT = 1 << 18
 
 
 class ToyConnection:
@@ -46,7 +54,7 @@ class ToyConnection:
         self.received += len(data)
         self._pieces.append(data)
         if b"\n" not in data:
-            return  # so that a long line in many pieces is joined once
+            return  # join a fragmented line only once
         *lines, rest = b"".join(self._pieces).split(b"\n")
         self._pieces = [rest]
         for line in lines:
@@ -57,12 +65,12 @@ class ToyConnection:
         if self.closed:
             return
         if verb == b"echo":
-            self.say(rest)
+            self.write_line(rest)
         elif verb == b"name":
             self.name = rest.decode()
         elif verb == b"say":
             name, _, text = rest.partition(b" ")
-            self.broker.letters.append((name.decode(), text))
+            self.broker.messages.append((name.decode(), text))
         elif verb == b"flood":
             count, size = map(int, rest.split())
             self.flood = [b"%08d" % number + b"x" * (size - 9) for number in reversed(range(count))]
@@ -74,34 +82,34 @@ class ToyConnection:
             self.beat_every = float(rest)
             self.next_beat = 0.0
         elif verb == b"ask":
-            self.broker.questions.append((self, self.broker.asked[rest.decode()]))
+            self.broker.questions.append((self, self.broker.tasks[rest.decode()]))
         elif verb == b"bye":
             self.close()
         elif verb == b"fault":
-            raise RuntimeError("a fault inside the toy")
+            raise RuntimeError("an error inside the toy")
         elif verb == b"interrupt":
             raise KeyboardInterrupt
         elif verb == b"stepfault":
             self.broker.faults += 1
         else:
-            self.say(b"wrong")
+            self.write_line(b"wrong")
             self.close()
 
-    def resume(self, answer: Any) -> None:
-        self.say(b"answer " + (answer if isinstance(answer, bytes) else repr(answer).encode()))
+    def resume(self, response: Any) -> None:
+        self.write_line(b"answer " + (response if isinstance(response, bytes) else repr(response).encode()))
 
-    def say(self, text: bytes) -> None:
+    def write_line(self, text: bytes) -> None:
         self._output += text + b"\n"
         self.largest_output = max(self.largest_output, len(self._output))
         self.broker.dirty.add(self)
 
     @property
     def full(self) -> bool:
-        return len(self._output) >= FULL
+        return len(self._output) >= OUTPUT_LIMIT
 
     def close(self) -> None:
         if not self.closed:
-            self.say(b"bye")
+            self.write_line(b"bye")
             self.closed = True
 
     def receive_eof(self) -> None:
@@ -121,7 +129,7 @@ class ToyConnection:
         if self.next_beat == 0.0:
             self.next_beat = now + self.beat_every
         elif now >= self.next_beat:
-            self.say(b"beat")
+            self.write_line(b"beat")
             self.next_beat = now + self.beat_every
         return self.next_beat
 
@@ -133,11 +141,11 @@ class ToyBroker:
         self.clock = clock
         self.connections: list[ToyConnection] = []
         self.dirty: set[ToyConnection] = set()
-        self.letters: list[tuple[str, bytes]] = []
+        self.messages: list[tuple[str, bytes]] = []
         self.later: list[tuple[float, str, bytes]] = []
         self.lost = 0
         self.faults = 0
-        self.asked: dict[str, Callable[[], Any]] = {}
+        self.tasks: dict[str, Callable[[], Any]] = {}
         self.questions: list[tuple[ToyConnection, Callable[[], Any]]] = []
         self.dials: list[Any] = []
         self.high_water = 1 << 20
@@ -155,34 +163,34 @@ class ToyBroker:
         connection = ToyConnection(self, trusted, identity, peer)
         connection.certificate, connection.exposed = certificate, exposed
         self.connections.append(connection)
-        connection.say(b"hello")
+        connection.write_line(b"hello")
         return connection
 
     def step(self) -> list[ToyConnection]:
         if self.faults:
             self.faults -= 1
-            raise RuntimeError("a fault in the step of the toy")
+            raise RuntimeError("an error in the step of the toy")
         names = {connection.name: connection for connection in self.connections if not connection.closed}
-        letters, self.letters = self.letters, []
-        for name, text in letters:
+        messages, self.messages = self.messages, []
+        for name, text in messages:
             if name in names:
-                names[name].say(text)
+                names[name].write_line(text)
             else:
                 self.lost += 1
         for connection in list(self.dirty):
             while connection.flood and not connection.full:
-                connection.say(connection.flood.pop())
+                connection.write_line(connection.flood.pop())
         ready, self.dirty = [connection for connection in self.dirty if connection._output], set()
         return ready
 
     def tick(self, now: float) -> float | None:
         while self.later and self.later[0][0] <= now:
             _, name, text = heapq.heappop(self.later)
-            self.letters.append((name, text))
+            self.messages.append((name, text))
         return self.later[0][0] if self.later else None
 
     def interrupted(self) -> None:
-        """It keeps nothing in mind that could be forgotten."""
+        """Do nothing: there is no cached state to rebuild."""
 
     def close(self) -> None:
         for connection in self.connections:

@@ -1,123 +1,69 @@
-"""A toy broker behind each kind of wire."""
+"""Fixtures for the toy broker on each transport, and for a real broker with a proxy."""
 
 from __future__ import annotations
 
-import ssl
+import socket
 from collections.abc import Iterator
-from functools import cache
-from time import time
 
 import pytest
-import trustme
 
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.listener import Listener, SocketReactor
-from jmsish.drivers.transports.base import Transport
-from jmsish.drivers.transports.tcp import connect_tcp
-from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket
-from tests.support.drivers.toy import ToyBroker
-
-PATIENCE = 20
-
-
-@cache
-def authority() -> trustme.CA:
-    return trustme.CA()
-
-
-def server_context() -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority().issue_cert("localhost", "127.0.0.1", "::1").configure_cert(context)
-    return context
-
-
-def client_context() -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    authority().configure_trust(context)
-    return context
-
-
-class Wire:
-    """A running toy broker and a way to connect to it."""
-
-    def __init__(self, kind: str) -> None:
-        self.kind = kind
-        self.broker = ToyBroker(time)
-        self.driver = BrokerDriver(self.broker, name="toy", clock=time)
-        self.reactor = SocketReactor(self.driver)
-        self.listener: Listener | None = None
-        self._transports: list[Transport] = []
-        if kind != "pipe":
-            tls = server_context() if kind in ("tls", "wss") else None
-            self.listener = self.reactor.listen("127.0.0.1", 0, tls, ServerWebSocket if kind in ("ws", "wss") else None)
-
-    @property
-    def port(self) -> int:
-        assert self.listener is not None
-        return self.listener.port
-
-    def connect(self, name: str = "") -> Transport:
-        if self.listener is None:
-            transport: Transport = self.driver.connect("vm://toy")
-        else:
-            context = client_context() if self.kind in ("tls", "wss") else None
-            websocket = ClientWebSocket(f"127.0.0.1:{self.port}", "/") if self.kind in ("ws", "wss") else None
-            transport = connect_tcp("127.0.0.1", self.port, timeout=PATIENCE, ssl_context=context, websocket=websocket)
-        self._transports.append(transport)
-        assert transport.recv(PATIENCE) == b"hello\n"
-        if name:
-            transport.send(b"name %s\necho\n" % name.encode())
-            assert transport.recv(PATIENCE) == b"\n"
-        return transport
-
-    def stop(self) -> None:
-        for transport in self._transports:
-            transport.close()
-        self.reactor.close_listeners()
-        self.driver.stop()
-        self.reactor.stop()
-
-
-class Lines:
-    """Reads whole lines from a transport."""
-
-    def __init__(self, transport: Transport) -> None:
-        self.transport = transport
-        self.rest = b""
-
-    def next(self, timeout: float = PATIENCE) -> bytes:
-        while b"\n" not in self.rest:
-            data = self.transport.recv(timeout)
-            if not data:
-                raise EOFError(self.rest)
-            self.rest += data
-        line, _, self.rest = self.rest.partition(b"\n")
-        return line
+import jmsish
+from tests.support.drivers.mute import MutableProxy
+from tests.support.drivers.server import ToyServer
 
 
 @pytest.fixture(params=["pipe", "tcp", "tls", "ws", "wss"])
-def wire(request: pytest.FixtureRequest) -> Iterator[Wire]:
-    wire = Wire(request.param)
-    yield wire
-    wire.stop()
+def toy(request: pytest.FixtureRequest) -> Iterator[ToyServer]:
+    toy = ToyServer(request.param)
+    yield toy
+    toy.stop()
 
 
 @pytest.fixture(params=["tcp", "tls", "wss"])
-def net(request: pytest.FixtureRequest) -> Iterator[Wire]:
-    wire = Wire(request.param)
-    yield wire
-    wire.stop()
+def net(request: pytest.FixtureRequest) -> Iterator[ToyServer]:
+    toy = ToyServer(request.param)
+    yield toy
+    toy.stop()
 
 
 @pytest.fixture
-def tcp() -> Iterator[Wire]:
-    wire = Wire("tcp")
-    yield wire
-    wire.stop()
+def tcp() -> Iterator[ToyServer]:
+    toy = ToyServer("tcp")
+    yield toy
+    toy.stop()
 
 
 @pytest.fixture
-def tls() -> Iterator[Wire]:
-    wire = Wire("tls")
-    yield wire
-    wire.stop()
+def tls() -> Iterator[ToyServer]:
+    toy = ToyServer("tls")
+    yield toy
+    toy.stop()
+
+
+@pytest.fixture
+def broker() -> Iterator[jmsish.EmbeddedBroker]:
+    with jmsish.EmbeddedBroker() as broker:
+        yield broker
+
+
+@pytest.fixture(params=["vm", "tcp"])
+def url(request: pytest.FixtureRequest, broker: jmsish.EmbeddedBroker) -> str:
+    return broker.url if request.param == "vm" else f"amqp://127.0.0.1:{broker.listen().port}"
+
+
+@pytest.fixture
+def proxy(broker: jmsish.EmbeddedBroker) -> Iterator[MutableProxy]:
+    proxy = MutableProxy(broker.listen().port)
+    yield proxy
+    proxy.close()
+
+
+@pytest.fixture
+def failing_resolver(monkeypatch):
+    """Fail every host name lookup without querying DNS."""
+
+    def getaddrinfo(host, *args, **kwargs):
+        host.encode("idna")  # the real function rejects malformed names first
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)

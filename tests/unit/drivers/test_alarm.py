@@ -1,4 +1,4 @@
-"""The alarm: no thread before there is a deadline, one ring a deadline, an end."""
+"""Alarm starts its thread lazily and fires once per deadline."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from time import monotonic
 
 from jmsish.drivers.timers import Alarm
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 class Owner:
@@ -32,39 +32,39 @@ def test_no_thread_without_a_deadline() -> None:
     assert not alarm_threads()
 
 
-def test_rings_at_the_time_and_only_then() -> None:
+def test_fires_once_at_deadline() -> None:
     owner = Owner()
     start = monotonic()
     owner.alarm.set(start + 0.02)
-    assert owner.rung.acquire(timeout=PATIENCE)
+    assert owner.rung.acquire(timeout=TIMEOUT)
     assert monotonic() >= start + 0.02
     assert owner.alarm.at == float("inf")
     assert not owner.rung.acquire(blocking=False)
     owner.alarm.stop()
-    owner.alarm.join(PATIENCE)
+    owner.alarm.join(TIMEOUT)
     assert not alarm_threads()
 
 
-def test_an_earlier_time_overtakes_and_a_later_one_changes_nothing() -> None:
+def test_earliest_deadline_wins() -> None:
     owner = Owner()
-    owner.alarm.set(monotonic() + 1e12)  # longer than a condition can wait at once
+    owner.alarm.set(monotonic() + 1e12)  # exceeds the maximum timeout of Condition.wait
     owner.alarm.set(float("inf"))
     owner.alarm.set(monotonic() + 0.01)
-    assert owner.rung.acquire(timeout=PATIENCE)
+    assert owner.rung.acquire(timeout=TIMEOUT)
     owner.alarm.stop()
-    owner.alarm.join(PATIENCE)
+    owner.alarm.join(TIMEOUT)
 
 
-def test_an_owner_that_is_dropped_is_collected() -> None:
+def test_alarm_does_not_keep_owner_alive() -> None:
     owner = Owner()
     owner.alarm.set(monotonic() + 0.01)
     rung = owner.rung
-    assert rung.acquire(timeout=PATIENCE)
+    assert rung.acquire(timeout=TIMEOUT)
     alarm = owner.alarm
     del owner
     gc.collect()
     alarm.set(0.0)
-    alarm.join(PATIENCE)
+    alarm.join(TIMEOUT)
     assert not alarm_threads()
 
 
@@ -76,27 +76,27 @@ class Faulty:
 
     def ring(self) -> None:
         self.rung.release()
-        raise RuntimeError("a fault in the ring")
+        raise RuntimeError("an error in the ring")
 
 
-def test_a_fault_does_not_end_it() -> None:
+def test_survives_callback_error() -> None:
     owner = Faulty()
     for _ in range(2):
         owner.alarm.set(0.0)
-        assert owner.rung.acquire(timeout=PATIENCE)
+        assert owner.rung.acquire(timeout=TIMEOUT)
     owner.alarm.stop()
-    owner.alarm.join(PATIENCE)
+    owner.alarm.join(TIMEOUT)
 
 
-def test_entrusted_to_one_who_waits_anyway() -> None:
-    """No thread waits any more, one that did goes, and whoever sets an earlier time wakes that one."""
+def test_delegated_alarm_uses_no_thread() -> None:
+    """The thread exits, and an earlier deadline wakes the delegate instead."""
     owner = Owner()
     woken: list[float] = []
     owner.alarm.set(monotonic() + 1000)
     waiting = alarm_threads()
     owner.alarm.delegate(lambda: woken.append(owner.alarm.at))
     for thread in waiting:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert len(waiting) == 1 and not alarm_threads() and len(woken) == 1
     assert not owner.alarm.take_due()
     owner.alarm.set(owner.alarm.at + 1)

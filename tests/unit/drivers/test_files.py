@@ -1,4 +1,4 @@
-"""Files that change while we run."""
+"""File watching, atomic replacement, file locking and loopback detection."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jmsish.drivers.files import FileWatcher, lock_for_update, replace_file
 from jmsish.drivers.transports.tcp import is_loopback
 
 
-def test_a_change_is_noticed_once(tmp_path: Path) -> None:
+def test_change_is_reported_once(tmp_path: Path) -> None:
     one, two = tmp_path / "one", tmp_path / "two"
     one.write_text("a")
     watched = FileWatcher(str(one), None, str(two))
@@ -26,7 +26,7 @@ def test_a_change_is_noticed_once(tmp_path: Path) -> None:
     assert watched.changed() and not watched.changed()
 
 
-def test_a_file_is_replaced_as_a_whole_and_is_for_its_owner_alone(tmp_path: Path) -> None:
+def test_replacement_is_atomic_and_private(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("old")
     path.chmod(0o644)
@@ -37,16 +37,16 @@ def test_a_file_is_replaced_as_a_whole_and_is_for_its_owner_alone(tmp_path: Path
     assert os.listdir(tmp_path) == ["file"]
 
 
-def test_a_file_behind_a_symbolic_link_is_replaced_where_it_is(tmp_path: Path) -> None:
+def test_replacement_follows_symlink(tmp_path: Path) -> None:
     (tmp_path / "kept").mkdir()
-    kept, link = tmp_path / "kept" / "users.toml", tmp_path / "users.toml"
-    kept.write_text("old")
-    link.symlink_to(kept)
+    retained, link = tmp_path / "kept" / "users.toml", tmp_path / "users.toml"
+    retained.write_text("old")
+    link.symlink_to(retained)
     replace_file(str(link), "new")
-    assert link.is_symlink() and kept.read_text() == "new" and os.listdir(tmp_path / "kept") == ["users.toml"]
+    assert link.is_symlink() and retained.read_text() == "new" and os.listdir(tmp_path / "kept") == ["users.toml"]
 
 
-def test_what_cannot_be_written_leaves_the_old_one(tmp_path: Path) -> None:
+def test_failed_write_keeps_old_content(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("old")
     with pytest.raises(UnicodeEncodeError):
@@ -54,13 +54,13 @@ def test_what_cannot_be_written_leaves_the_old_one(tmp_path: Path) -> None:
     assert path.read_text() == "old" and os.listdir(tmp_path) == ["file"]
 
 
-def test_alone_with_a_file_leaves_no_trace(tmp_path: Path) -> None:
+def test_lock_creates_no_file(tmp_path: Path) -> None:
     with lock_for_update(str(tmp_path / "file")):
         assert os.listdir(tmp_path) == []
 
 
-def test_who_comes_by_a_link_is_alone_where_the_file_is(tmp_path: Path) -> None:
-    """`jmsish user add` by the file and by a link to it at once lost one of the two."""
+def test_lock_follows_symlink(tmp_path: Path) -> None:
+    """Concurrent updates through the file and a link to it must exclude each other."""
     real, other = tmp_path / "real", tmp_path / "other"
     real.mkdir(), other.mkdir()
     (real / "file").write_text("")
@@ -73,7 +73,7 @@ def test_who_comes_by_a_link_is_alone_where_the_file_is(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "here"),
+    ("host", "expected"),
     [
         ("localhost", True), ("LOCALHOST", True), ("localhost.", False), ("a.localhost", False),
         ("127.0.0.1", True), ("127.9.9.9", True),
@@ -81,5 +81,5 @@ def test_who_comes_by_a_link_is_alone_where_the_file_is(tmp_path: Path) -> None:
         ("10.0.0.1", False), ("localhost.example", False), ("notlocalhost", False), ("fe80::1%lo", False),
     ],
 )  # fmt: skip
-def test_what_is_this_machine(host: str, here: bool) -> None:
-    assert is_loopback(host) is here
+def test_is_loopback(host: str, expected: bool) -> None:
+    assert is_loopback(host) is expected
