@@ -1,13 +1,25 @@
-"""Peers that are nothing but frames may take their time."""
+"""Fixtures for the router tests."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.router.raw import PATIENCE
+from tests.support.relay import vacant_port
+from tests.support.router.raw import TIMEOUT
 
 
 @pytest.fixture(autouse=True)
 def _lingering(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who is closed for a fault of its own has a second to hear why; what it says after that resets its socket."""
-    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", PATIENCE)
+    """Give slow raw clients time to read the close frame before their socket is reset."""
+    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", TIMEOUT)
+
+
+@pytest.fixture(params=["vm", "tcp"])
+def transport(request):
+    return request.param
+
+
+@pytest.fixture
+def unused_port():
+    with vacant_port() as port:
+        yield port

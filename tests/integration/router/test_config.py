@@ -1,4 +1,4 @@
-"""The sections of a router's configuration: what is taken, and what is refused, each fault by its place."""
+"""Parsing and validation of router configuration."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ INTERIOR: dict[str, Any] = {"router": {"id": "INT.A", "mode": "interior"}}
 EDGE: dict[str, Any] = {"router": {"id": "EA1", "mode": "edge"}}
 
 
-def test_a_full_one() -> None:
+def test_full_configuration() -> None:
     config = BrokerConfig.from_mapping(
         {
             **INTERIOR,
@@ -38,7 +38,7 @@ def test_a_full_one() -> None:
 
 
 @pytest.mark.parametrize("config", [{}, {"router": {}}, {"router": {"mode": "standalone"}}, {"router": {"id": "shop"}}])
-def test_without_a_mode_it_is_a_broker(config: dict[str, Any]) -> None:
+def test_default_mode_is_standalone(config: dict[str, Any]) -> None:
     assert not BrokerConfig.from_mapping(config).router.is_router
 
 
@@ -52,7 +52,7 @@ def route(**settings: Any) -> dict[str, Any]:
 
 STORE = {"connectors": [{"url": "amqp://x", "name": "store"}]}
 
-WRONG: list[tuple[dict[str, Any], str]] = [
+INVALID: list[tuple[dict[str, Any], str]] = [
     ({"routers": {}}, "unknown key 'routers' in the configuration: did you mean 'router'?"),
     ({"connector": []}, "did you mean 'connectors'?"),
     ({"link_route": []}, "did you mean 'link_routes'?"),
@@ -96,27 +96,27 @@ WRONG: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("config", "says"), WRONG, ids=[says[:50] for _, says in WRONG])
-def test_a_fault_is_told_with_its_place(config: dict[str, Any], says: str) -> None:
+@pytest.mark.parametrize(("config", "expected"), INVALID, ids=[expected[:50] for _, expected in INVALID])
+def test_error_names_location(config: dict[str, Any], expected: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping(config)
-    assert says in str(raised.value)
+    assert expected in str(raised.value)
     assert len(raised.value.errors) == 1, raised.value.errors
 
 
-def test_all_faults_are_told_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     with pytest.raises(ConfigurationError) as raised:
         BrokerConfig.from_mapping({**EDGE, **connector(role="uplink", name=""), **route(prefix=""), "adresses": {}})
     assert len(raised.value.errors) == 4, raised.value.errors
 
 
 @pytest.mark.parametrize(
-    ("options", "says"),
+    ("options", "expected"),
     [
         ({"multicast": "news."}, "multicast must be a list of prefixes, not 'news.'"),
         ({"routes": {"work.": "amqp://x"}}, r"routes\['work.'\] must be \(router, url of the broker\), not 'amqp://x'"),
     ],
 )
-def test_a_network_of_wrong_arguments_is_refused(options: dict[str, Any], says: str) -> None:
-    with pytest.raises(TypeError, match=says):
+def test_network_rejects_invalid_arguments(options: dict[str, Any], expected: str) -> None:
+    with pytest.raises(TypeError, match=expected):
         RouterNetwork("EA1-INT.A", **options)

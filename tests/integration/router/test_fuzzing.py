@@ -1,4 +1,4 @@
-"""Some hundred mutated conversations with a router, by each of its doors; `fuzzing` plays as many as wanted."""
+"""A short fuzzing run against each connection role of a router."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ from tests.support.router.fuzzing import campaign
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_mutated_conversations_hurt_nobody(seed: int) -> None:
+def test_mutated_conversations_are_contained(seed: int) -> None:
     campaign(seed, 120)

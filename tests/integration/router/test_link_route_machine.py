@@ -1,9 +1,4 @@
-"""Link routes, whatever happens: what was sent is at the broker once or not at all, and nobody waits for an answer.
-
-Four routers in memory, a broker behind one of them and another behind another one, and clients at any of the routers
-that send, receive, declare, discharge, drain and go; wires break, the broker ends links, sessions and connections,
-routers are killed and come again. The model knows what each message has come to, as far as its client could know.
-"""
+"""State machine for link routes: no duplicates, no lost commits and no unanswered requests."""
 
 from __future__ import annotations
 
@@ -24,11 +19,11 @@ from jmsish.codec.transactions import (
     Rejected,
     TransactionalState,
 )
-from tests.integration.router.test_mobile import bodies
 from tests.support.broker.world import Controller, Peer, Receiver, Sender, message
-from tests.support.router.world import Network, Site
+from tests.support.router.messages import bodies
+from tests.support.router.network import Network, RouterAdapter
 
-LINE = "EA1-INT.A-INT.B-EB1"
+TOPOLOGY = "EA1-INT.A-INT.B-EB1"
 ROUTERS = ("EA1", "INT.A", "INT.B", "EB1")
 ROUTES = {"orders": ("INT.B", "broker"), "bills": ("INT.A", "other")}
 ADDRESSES = ("orders.a", "orders.b", "bills.a")
@@ -39,13 +34,13 @@ numbers = st.integers(0, 1 << 16)
 
 
 class Txn:
-    """A transaction, and what is known of it: committed or not, or nobody can know."""
+    """A transaction whose result is committed, rolled back or in doubt."""
 
     def __init__(self, controller: Controller, id: bytes) -> None:
         self.controller = controller
         self.id = id
-        self.answers: list[Any] | None = None
-        """What was said to its discharge, once that was sent."""
+        self.responses: list[Any] | None = None
+        """Responses to the discharge, or None before it is sent."""
         self.fail = False
 
     @property
@@ -54,87 +49,89 @@ class Txn:
 
     @property
     def is_live(self) -> bool:
-        return self.answers is None and is_there(self.controller)
+        return self.responses is None and is_usable(self.controller)
 
     @property
-    def came_to_pass(self) -> str:
-        if self.answers is None or self.fail:
+    def committed(self) -> str:
+        if self.responses is None or self.fail:
             return NO
-        if not self.answers:
+        if not self.responses:
             return MAYBE
-        return NO if isinstance(self.answers[0], Rejected) else YES
+        return NO if isinstance(self.responses[0], Rejected) else YES
 
 
-class Letter:
-    """A message: who sent it, what was heard of it, and who has accepted it."""
+class SentMessage:
+    """A sent message with its outcomes and acknowledgements."""
 
-    def __init__(self, number: int, sender: Sender, address: str, told: list[Any], txn: Txn | None) -> None:
+    def __init__(self, number: int, sender: Sender, address: str, outcomes: list[Any], txn: Txn | None) -> None:
         self.number = number
         self.sender = sender
         self.address = address
-        self.told = told
+        self.outcomes = outcomes
         self.txn = txn
         self.settled = self.aborted = False
-        self.takes: list[Txn | None] = []
-        """Acceptances that were said; of those without a transaction the broker has heard, or nobody can know."""
-        self.taken = NO
+        self.acks: list[Txn | None] = []
+        """The transaction of each acknowledgement, or None if it was not transactional."""
+        self.acknowledged = NO
 
     def __repr__(self) -> str:
-        return f"<Letter {self.number} to {self.address!r}{' settled' * self.settled} {self.told} {self.came}>"
+        return f"<SentMessage {self.number} to {self.address!r}{' settled' * self.settled} {self.outcomes} {self.enqueued}>"
 
     @property
-    def came(self) -> str:
-        """Whether it has come to be at the broker."""
+    def enqueued(self) -> str:
+        """Whether the broker enqueued the message."""
         if self.aborted:
             return NO
-        said = self.told[-1] if self.told else None
+        remote_state = self.outcomes[-1] if self.outcomes else None
         if self.txn is not None:
-            if isinstance(said, TransactionalState):
-                said = said.outcome
-            if said is not None and said != ACCEPTED:
+            if isinstance(remote_state, TransactionalState):
+                remote_state = remote_state.outcome
+            if remote_state is not None and remote_state != ACCEPTED:
                 return NO
-            passed = self.txn.came_to_pass
-            sure = said == ACCEPTED or (self.settled and self.sender.link.session is self.txn.controller.link.session)
-            return passed if passed != YES or sure else MAYBE
-        if said is None:
+            passed = self.txn.committed
+            certain = remote_state == ACCEPTED or (
+                self.settled and self.sender.link.session is self.txn.controller.link.session
+            )
+            return passed if passed != YES or certain else MAYBE
+        if remote_state is None:
             return MAYBE
-        return YES if said == ACCEPTED else NO
+        return YES if remote_state == ACCEPTED else NO
 
     @property
-    def is_used(self) -> str:
-        """Whether it was taken for good."""
-        passed = [self.taken, *(txn.came_to_pass for txn in self.takes if txn is not None)]
+    def consumed(self) -> str:
+        """Whether the message was permanently consumed."""
+        passed = [self.acknowledged, *(txn.committed for txn in self.acks if txn is not None)]
         return YES if YES in passed else MAYBE if MAYBE in passed else NO
 
 
-def is_there(end: Any) -> bool:
-    """Whether an end can say and hear something still."""
+def is_usable(end: Any) -> bool:
+    """Return whether a link is still usable."""
     peer = end.peer
     gone = peer.cut_off or peer.closed or peer.failed or end.detached or end.link.local_closed or end.error is not None
     return not gone and bool(end.link.remote_attached)
 
 
 class LinkRouting(RuleBasedStateMachine):
-    """Clients of two brokers, over four routers."""
+    """Clients use two brokers through four routers, while links, connections and routers fail."""
 
     @initialize(at=st.lists(st.sampled_from(ROUTERS), min_size=2, max_size=3))
     def begin(self, at: list[str]) -> None:
-        self.network = Network(LINE, routes=ROUTES)
+        self.network = Network(TOPOLOGY, routes=ROUTES)
         self.peers: list[Peer] = []
         self.senders: list[Sender] = []
         self.receivers: list[Receiver] = []
         self.controllers: list[Controller] = []
         self.addresses: dict[Any, str] = {}
-        self.letters: dict[int, Letter] = {}
+        self.messages: dict[int, SentMessage] = {}
         self.txns: list[Txn] = []
-        self.holds: list[tuple[Receiver, Any]] = []
+        self.unsettled: list[tuple[Receiver, Any]] = []
         self.down: list[str] = []
-        self.asked: list[Any] = []
-        """Ends whose attach is to be answered."""
+        self.attaching: list[Any] = []
+        """Links that expect an attach response."""
         for name in at:
             self.connect(name)
 
-    def some(self, items: list[Any], number: int) -> Any:
+    def pick(self, items: list[Any], number: int) -> Any:
         return items[number % len(items)]
 
     # --- clients
@@ -151,38 +148,38 @@ class LinkRouting(RuleBasedStateMachine):
             if self.controllers:
                 self.declare(len(self.controllers) - 1)
 
-    def session(self, peer: Peer, own: bool) -> Any:
-        if own or peer.session.muted:
+    def session(self, peer: Peer, own_session: bool) -> Any:
+        if own_session or peer.session.muted:
             return peer.begin()
         return peer.session
 
     @precondition(lambda self: self.peers)
-    @rule(number=numbers, address=st.sampled_from(ADDRESSES), own=st.booleans())
-    def open_sender(self, number: int, address: str, own: bool) -> None:
-        peer = self.some(self.peers, number)
-        self.opened(self.senders, peer.sender(address, session=self.session(peer, own)), address)
+    @rule(number=numbers, address=st.sampled_from(ADDRESSES), own_session=st.booleans())
+    def open_sender(self, number: int, address: str, own_session: bool) -> None:
+        peer = self.pick(self.peers, number)
+        self.opened(self.senders, peer.sender(address, session=self.session(peer, own_session)), address)
 
     @precondition(lambda self: self.peers)
-    @rule(number=numbers, address=st.sampled_from(ADDRESSES), credit=st.integers(0, 4), own=st.booleans())
-    def open_receiver(self, number: int, address: str, credit: int, own: bool) -> None:
-        peer = self.some(self.peers, number)
-        receiver = peer.receiver(address, session=self.session(peer, own))
+    @rule(number=numbers, address=st.sampled_from(ADDRESSES), credit=st.integers(0, 4), own_session=st.booleans())
+    def open_receiver(self, number: int, address: str, credit: int, own_session: bool) -> None:
+        peer = self.pick(self.peers, number)
+        receiver = peer.receiver(address, session=self.session(peer, own_session))
         self.opened(self.receivers, receiver, address)
-        if is_there(receiver) and credit:
+        if is_usable(receiver) and credit:
             receiver.flow(credit)
 
     @precondition(lambda self: self.peers)
-    @rule(number=numbers, own=st.booleans())
-    def open_controller(self, number: int, own: bool) -> None:
-        peer = self.some(self.peers, number)
-        self.opened(self.controllers, peer.controller(session=self.session(peer, own)), "")
+    @rule(number=numbers, own_session=st.booleans())
+    def open_controller(self, number: int, own_session: bool) -> None:
+        peer = self.pick(self.peers, number)
+        self.opened(self.controllers, peer.controller(session=self.session(peer, own_session)), "")
 
     def opened(self, group: list[Any], end: Any, address: str) -> None:
         if address and end.peer.connection.node.link_routes.broker_for(address) is None:
-            end.detach()  # nobody here knows of the broker now: it is a mobile address
+            end.detach()  # the route is currently unknown, so this became a mobile address
             return
         group.append(end)
-        self.asked.append(end)
+        self.attaching.append(end)
         self.addresses[end] = address
 
     # --- transactions
@@ -190,119 +187,119 @@ class LinkRouting(RuleBasedStateMachine):
     @precondition(lambda self: self.controllers)
     @rule(number=numbers)
     def declare(self, number: int) -> None:
-        controller = self.some(self.controllers, number)
-        if is_there(controller) and controller.link.credit > 0:
-            (answer,) = controller.command(Declare())
-            if isinstance(answer, Declared):
-                self.txns.append(Txn(controller, answer.txn_id))
+        controller = self.pick(self.controllers, number)
+        if is_usable(controller) and controller.link.credit > 0:
+            (response,) = controller.command(Declare())
+            if isinstance(response, Declared):
+                self.txns.append(Txn(controller, response.txn_id))
 
     @precondition(lambda self: any(txn.is_live for txn in self.txns))
     @rule(number=numbers, fail=st.booleans(), run=st.booleans())
     def discharge(self, number: int, fail: bool, run: bool) -> None:
-        txn = self.some([txn for txn in self.txns if txn.is_live], number)
+        txn = self.pick([txn for txn in self.txns if txn.is_live], number)
         if txn.controller.link.credit > 0:
             txn.fail = fail
-            txn.answers = txn.controller.command(Discharge(txn.id, fail), run=run)
-            if run and is_there(txn.controller):
-                assert len(txn.answers) == 1
+            txn.responses = txn.controller.command(Discharge(txn.id, fail), run=run)
+            if run and is_usable(txn.controller):
+                assert len(txn.responses) == 1
 
-    def txn_of(self, peer: Peer, wanted: int) -> Txn | None:
-        """One of the transactions of a client, or none."""
+    def txn_of(self, peer: Peer, txn_index: int) -> Txn | None:
+        """Pick one of the client's live transactions, or None."""
         live = [txn for txn in self.txns if txn.is_live and txn.peer is peer]
-        return self.some([None, *live], wanted)  # type: ignore[no-any-return]
+        return self.pick([None, *live], txn_index)  # type: ignore[no-any-return]
 
     # --- messages
 
     @precondition(lambda self: self.senders)
     @rule(
         number=numbers, size=st.sampled_from(SIZES), settled=st.booleans(), abort=st.booleans(), run=st.booleans(),
-        wanted=numbers,
+        txn_index=numbers,
     )  # fmt: skip
-    def send(self, number: int, size: int, settled: bool, abort: bool, run: bool, wanted: int) -> None:
-        sender = self.some(self.senders, number)
-        if not is_there(sender) or sender.link.credit <= 0:
+    def send(self, number: int, size: int, settled: bool, abort: bool, run: bool, txn_index: int) -> None:
+        sender = self.pick(self.senders, number)
+        if not is_usable(sender) or sender.link.credit <= 0:
             return
-        txn = self.txn_of(sender.peer, wanted)
+        txn = self.txn_of(sender.peer, txn_index)
         if txn is not None and self.addresses[sender][:6] != self.broker_for(txn):
             return
-        told: list[Any] = []
-        identity = len(self.letters)
+        outcomes: list[Any] = []
+        identity = len(self.messages)
         state = None if txn is None else TransactionalState(txn.id, None)
         payload = message(f"{identity}:" + "x" * size)
-        delivery = sender.link.send(payload, state=state, settled=settled, context=told)
-        letter = self.letters[identity] = Letter(identity, sender, self.addresses[sender], told, txn)
-        letter.settled = settled
+        delivery = sender.link.send(payload, state=state, settled=settled, context=outcomes)
+        sent = self.messages[identity] = SentMessage(identity, sender, self.addresses[sender], outcomes, txn)
+        sent.settled = settled
         if abort and size > 500_000:
             sender.peer.flush()
-            self.network.named.update(sender.peer.connection.node.step())
+            self.network.ready.update(sender.peer.connection.node.step())
             if any(item.delivery is delivery for item in (*sender.link.session.backlog, *sender.link.held)):
                 sender.link.abort(delivery)
-                letter.aborted = True
+                sent.aborted = True
         if run:
             self.network.run()
-            if is_there(sender) and not (settled or letter.aborted):
-                assert told, f"{letter} was not answered"
+            if is_usable(sender) and not (settled or sent.aborted):
+                assert outcomes, f"{sent} was not answered"
 
     def broker_for(self, txn: Txn) -> str:
-        """The prefix of the broker that a transaction is at: a client's session has one."""
+        """Return the address prefix of the broker that owns the transaction."""
         ends = [end for end in (*self.senders, *self.receivers) if end.link.session is txn.controller.link.session]
-        return next((self.addresses[end][:6] for end in ends if is_there(end)), "")
+        return next((self.addresses[end][:6] for end in ends if is_usable(end)), "")
 
     @precondition(lambda self: self.receivers)
     @rule(number=numbers, credit=st.integers(0, 5), drain=st.booleans(), run=st.booleans())
     def flow(self, number: int, credit: int, drain: bool, run: bool) -> None:
-        receiver = self.some(self.receivers, number)
-        if not is_there(receiver):
+        receiver = self.pick(self.receivers, number)
+        if not is_usable(receiver):
             return
         receiver.flow(credit, drain=drain, run=run)
-        if run and drain and is_there(receiver):
+        if run and drain and is_usable(receiver):
             assert receiver.link.credit == 0, "a drain was not answered"
 
-    @precondition(lambda self: self.holds)
-    @rule(number=numbers, state=st.sampled_from([ACCEPTED, ACCEPTED, RELEASED, MODIFIED_FAILED]), wanted=numbers,
+    @precondition(lambda self: self.unsettled)
+    @rule(number=numbers, state=st.sampled_from([ACCEPTED, ACCEPTED, RELEASED, MODIFIED_FAILED]), txn_index=numbers,
           run=st.booleans())  # fmt: skip
-    def dispose(self, number: int, state: Any, wanted: int, run: bool) -> None:
-        receiver, delivery = hold = self.some(self.holds, number)
-        self.holds.remove(hold)
-        if not is_there(receiver) or delivery.settled:
+    def dispose(self, number: int, state: Any, txn_index: int, run: bool) -> None:
+        receiver, delivery = entry = self.pick(self.unsettled, number)
+        self.unsettled.remove(entry)
+        if not is_usable(receiver) or delivery.settled:
             return
-        letter = self.letters[identity_of(delivery)]
-        txn = self.txn_of(receiver.peer, wanted) if state is ACCEPTED else None
+        sent = self.messages[identity_of(delivery)]
+        txn = self.txn_of(receiver.peer, txn_index) if state is ACCEPTED else None
         if txn is not None and self.addresses[receiver][:6] != self.broker_for(txn):
             return
-        said = state if txn is None else TransactionalState(txn.id, state)
-        receiver.session.disposition(delivery, said, True)
+        remote_state = state if txn is None else TransactionalState(txn.id, state)
+        receiver.session.disposition(delivery, remote_state, True)
         if state is ACCEPTED:
-            letter.takes.append(txn)
+            sent.acks.append(txn)
             if txn is None:
-                letter.taken = MAYBE
+                sent.acknowledged = MAYBE
         if run:
             self.network.run()
-            if state is ACCEPTED and txn is None and is_there(receiver):
-                letter.taken = YES
+            if state is ACCEPTED and txn is None and is_usable(receiver):
+                sent.acknowledged = YES
 
     @precondition(lambda self: self.senders)
-    @rule(number=numbers, count=st.integers(1, 5), wanted=numbers)
-    def send_several(self, number: int, count: int, wanted: int) -> None:
+    @rule(number=numbers, count=st.integers(1, 5), txn_index=numbers)
+    def send_several(self, number: int, count: int, txn_index: int) -> None:
         for index in range(count):
-            self.send(number, SIZES[(number + index) % 4], index % 3 == 2, False, True, wanted)
+            self.send(number, SIZES[(number + index) % 4], index % 3 == 2, False, True, txn_index)
 
     @precondition(lambda self: self.receivers)
-    @rule(number=numbers, count=st.integers(1, 5), wanted=numbers)
-    def receive_several(self, number: int, count: int, wanted: int) -> None:
+    @rule(number=numbers, count=st.integers(1, 5), txn_index=numbers)
+    def receive_several(self, number: int, count: int, txn_index: int) -> None:
         self.flow(number, count, False, True)
-        self.look()
-        for index in range(len(self.holds)):
-            if self.holds:
-                self.dispose(index, ACCEPTED, wanted, True)
+        self.collect()
+        for index in range(len(self.unsettled)):
+            if self.unsettled:
+                self.dispose(index, ACCEPTED, txn_index, True)
 
-    # --- trouble
+    # --- failures
 
     @rule(data=st.data(), kind=st.sampled_from(["detach", "session", "client", "broker", "cut", "kill"]))
-    def trouble(self, data: Any, kind: str) -> None:
+    def inject_failure(self, data: Any, kind: str) -> None:
         number = data.draw(numbers)
         if kind == "broker":
-            self.broker_ends(number, data.draw(st.sampled_from(["link", "session", "connection", "wire"])))
+            self.broker_ends(number, data.draw(st.sampled_from(["link", "session", "connection", "bridge"])))
         elif kind == "cut":
             self.cut(number % 3)
         elif kind == "kill":
@@ -317,12 +314,12 @@ class LinkRouting(RuleBasedStateMachine):
             self.detach(number, data.draw(st.booleans()))
 
     def detach(self, number: int, closed: bool) -> None:
-        end = self.some([*self.senders, *self.receivers, *self.controllers], number)
-        if is_there(end):
+        end = self.pick([*self.senders, *self.receivers, *self.controllers], number)
+        if is_usable(end):
             end.detach(closed)
 
     def end_session(self, number: int) -> None:
-        peer = self.some(self.peers, number)
+        peer = self.pick(self.peers, number)
         if not peer.session.muted:
             for end in self.ends_of(peer):
                 if end.link.session is peer.session:
@@ -330,12 +327,12 @@ class LinkRouting(RuleBasedStateMachine):
             peer.session.end()
             self.network.run()
 
-    def lose_client(self, number: int, politely: bool) -> None:
-        peer = self.some(self.peers, number)
+    def lose_client(self, number: int, gracefully: bool) -> None:
+        peer = self.pick(self.peers, number)
         self.peers.remove(peer)
         for end in self.ends_of(peer):
             end.detached = True
-        if politely:
+        if gracefully:
             peer.close()
         else:
             peer.cut()
@@ -344,26 +341,26 @@ class LinkRouting(RuleBasedStateMachine):
         return [end for end in (*self.senders, *self.receivers, *self.controllers) if end.peer is peer]
 
     def broker_ends(self, number: int, how: str) -> None:
-        """The broker has had enough, or is gone: of one client, or of all."""
-        ends = [wire for wire in self.network.wires if not wire.is_cut and wire.far.broker in self.brokers]
-        ends = [wire for wire in ends if not wire.far.ended]
+        """End a link, session or connection from the broker's side."""
+        ends = [bridge for bridge in self.network.bridges if not bridge.is_cut and bridge.far.broker in self.brokers]
+        ends = [bridge for bridge in ends if not bridge.far.ended]
         if not ends:
             return
-        wire = self.some(ends, number)
-        if how == "wire":
-            wire.cut()
+        bridge = self.pick(ends, number)
+        if how == "bridge":
+            bridge.cut()
         elif how == "connection":
-            wire.far.close(GONE)
+            bridge.far.close(GONE)
         else:
-            sessions = wire.far._sessions
-            session = self.some(sessions, number) if sessions else None
+            sessions = bridge.far._sessions
+            session = self.pick(sessions, number) if sessions else None
             terminals = [each for each in session.context if hasattr(each, "detach")] if session else []
             if how == "link" and terminals:
-                self.some(terminals, number).detach(GONE)
+                self.pick(terminals, number).detach(GONE)
             elif how == "session" and session is not None:
                 session.fail(GONE)
-                wire.far._ended(session, GONE)
-            wire.far.touched()
+                bridge.far._ended(session, GONE)
+            bridge.far.touched()
         self.network.run()
 
     @property
@@ -371,9 +368,9 @@ class LinkRouting(RuleBasedStateMachine):
         return list(self.network.brokers.values())
 
     def cut(self, number: int) -> None:
-        for wire in self.network.wires:
-            if wire.ends == {ROUTERS[number], ROUTERS[number + 1]} and not wire.near.ended:
-                wire.cut()
+        for bridge in self.network.bridges:
+            if bridge.ends == {ROUTERS[number], ROUTERS[number + 1]} and not bridge.near.ended:
+                bridge.cut()
         self.network.run()
 
     def kill(self, name: str) -> None:
@@ -396,38 +393,40 @@ class LinkRouting(RuleBasedStateMachine):
     def advance(self, seconds: float) -> None:
         self.network.advance(seconds)
 
-    # --- what holds
+    # --- invariants
 
-    def look(self) -> None:
+    def collect(self) -> None:
         for receiver in self.receivers:
             for delivery in receiver.take():
-                letter = self.letters[identity_of(delivery)]
-                assert letter.address == self.addresses[receiver]
-                assert letter.came != NO, f"{letter} never came to be, and was received"
-                assert letter.is_used != YES, f"{letter} was taken for good, and came again"
-                self.holds.append((receiver, delivery))
+                sent = self.messages[identity_of(delivery)]
+                assert sent.address == self.addresses[receiver]
+                assert sent.enqueued != NO, f"{sent} was received but never enqueued"
+                assert sent.consumed != YES, f"{sent} was redelivered after being consumed"
+                self.unsettled.append((receiver, delivery))
         for group in (self.senders, self.receivers, self.controllers):
             for end in group[:]:
-                if not is_there(end) and end not in self.asked:
+                if not is_usable(end) and end not in self.attaching:
                     group.remove(end)
 
     @invariant()
-    def holds_true(self) -> None:
+    def check_invariants(self) -> None:
         if not hasattr(self, "network"):
             return
-        asked, self.asked = self.asked, []
-        for end in asked:
+        attaching, self.attaching = self.attaching, []
+        for end in attaching:
             gone = end.peer.cut_off or end.peer.closed or end.detached or end.link.session.muted
             assert gone or end.link.remote_attached, "an attach was not answered"
         for peer in self.peers:
             assert not peer.failed
         for receiver in self.receivers:
-            if is_there(receiver):
+            if is_usable(receiver):
                 assert receiver.link.credit >= 0
-        for letter in self.letters.values():
-            outcomes = {type(state) for state in letter.told if not isinstance(state, (TransactionalState, type(None)))}
-            assert len(outcomes) <= 1, letter
-        self.look()
+        for sent in self.messages.values():
+            outcomes = {
+                type(state) for state in sent.outcomes if not isinstance(state, (TransactionalState, type(None)))
+            }
+            assert len(outcomes) <= 1, sent
+        self.collect()
 
     def teardown(self) -> None:
         if not hasattr(self, "network"):
@@ -436,48 +435,50 @@ class LinkRouting(RuleBasedStateMachine):
             self.revive()
         for _ in range(3):
             self.network.advance(2.5)
-        self.holds_true()
+        self.check_invariants()
         self.check_healed()
         for peer in self.peers:
             peer.close()
         for _ in range(3):
             self.network.advance(2.5)
-        self.check_account()
-        self.check_nothing_stays()
+        self.check_queues()
+        self.check_no_leaks()
 
     def check_healed(self) -> None:
-        """Whatever was lost, a new client can use both brokers from everywhere."""
+        """Check that a new client at any router can use both brokers."""
         for name in ROUTERS:
             peer = self.network.connect(name)
             for address in ("orders.new", "bills.new"):
                 assert peer.sender(address, session=peer.begin()).send("x") == [[ACCEPTED]]
             peer.close()
 
-    def check_account(self) -> None:
-        """What each client knows is so."""
-        there: dict[int, int] = {}
+    def check_queues(self) -> None:
+        """Compare the brokers' queues with the model."""
+        counts: dict[int, int] = {}
         for name, broker in self.network.brokers.items():
-            peer = Peer(Site(self.network, broker), "auditor")  # type: ignore[arg-type]
+            peer = Peer(RouterAdapter(self.network, broker), "auditor")  # type: ignore[arg-type]
             self.network.peers.append(peer)
             for address in ADDRESSES:
                 if ROUTES[address.partition(".")[0]][1] == name:
                     for delivery in drained(peer.receiver(address)):
-                        there[identity_of(delivery)] = there.get(identity_of(delivery), 0) + 1
+                        counts[identity_of(delivery)] = counts.get(identity_of(delivery), 0) + 1
             peer.close()
-        for letter in self.letters.values():
-            count = there.get(letter.number, 0)
-            assert count <= 1, f"{letter} is there {count} times"
-            if letter.came == NO or letter.is_used == YES:
-                assert count == 0, letter
-            elif letter.came == YES and letter.is_used == NO:
-                assert count == 1, f"{letter} is lost"
+        for sent in self.messages.values():
+            count = counts.get(sent.number, 0)
+            assert count <= 1, f"{sent} is there {count} times"
+            if sent.enqueued == NO or sent.consumed == YES:
+                assert count == 0, sent
+            elif sent.enqueued == YES and sent.consumed == NO:
+                assert count == 1, f"{sent} is lost"
         for txn in self.txns:
-            if txn.came_to_pass == MAYBE:
-                sure = [each for each in self.letters.values() if each.txn is txn and each.told and not each.takes]
-                assert len({there.get(each.number, 0) for each in sure}) <= 1, "committed in part"
+            if txn.committed == MAYBE:
+                certain = [
+                    each for each in self.messages.values() if each.txn is txn and each.outcomes and not each.acks
+                ]
+                assert len({counts.get(each.number, 0) for each in certain}) <= 1, "committed in part"
             assert not any(broker.transactions() for broker in self.brokers)
 
-    def check_nothing_stays(self) -> None:
+    def check_no_leaks(self) -> None:
         for broker in self.brokers:
             assert len(broker.connections()) == 1  # the connector's own
         for node in self.network.nodes.values():
@@ -488,7 +489,7 @@ class LinkRouting(RuleBasedStateMachine):
 
 
 def drained(receiver: Receiver) -> list[Any]:
-    """All that is in a queue."""
+    """Receive everything in a queue."""
     receiver.flow(10_000, drain=True)
     return receiver.take()
 

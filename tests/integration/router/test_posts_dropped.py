@@ -1,8 +1,7 @@
-"""A post that a router drops on a link route: its broker does not hear of it, and must not commit the others alone.
+"""A transaction must not commit after a router has silently dropped one of its messages.
 
-The transaction is the broker's, and the router does not look into it. So where a post is dropped with a link that ended
-here, or that the broker ended while more was under way, the connection of the client ends, and all its transactions are
-rolled back; of a neighbour it is the session by which that client's messages come.
+The broker owns the transaction and never sees the dropped post. The router therefore forces a rollback by closing the
+client's connection or, for a neighbour, the session that carries that client's messages.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ import pytest
 from jmsish.broker.router.link_routes import RelayConnector
 from jmsish.codec.transactions import Rejected, TransactionalState
 from tests.support.broker.world import Peer, in_transaction, message
-from tests.support.router.world import Network
+from tests.support.router.network import Network
 
 LIMIT = 30_000
 LARGE = "x" * LIMIT
@@ -22,18 +21,18 @@ FORCED, EXCEEDED = "amqp:connection:forced", "amqp:link:message-size-exceeded"
 LINK = {"policy": {"max_message_size": LIMIT, "on_oversize": "link"}}
 
 
-class Limited(Network):
-    """The edge has a limit, and closes the link alone."""
+class LimitedNetwork(Network):
+    """A network whose edge closes only the link on an oversized message."""
 
     def _config(self, name: str, mode: str | None) -> dict[str, Any]:
         return {**super()._config(name, mode), **(LINK if name == "EA1" else {})}
 
 
-class Stage:
-    """A client at the edge, in a transaction of the broker behind the interior, with one message posted."""
+class Scenario:
+    """An edge client that has posted one message in a transaction at the remote broker."""
 
     def __init__(self) -> None:
-        self.net = Limited("EA1-INT.A", routes={"work.": ("INT.A", "broker")})
+        self.net = LimitedNetwork("EA1-INT.A", routes={"work.": ("INT.A", "broker")})
         self.broker = self.net.brokers["broker"]
         self.peer: Peer = self.net.connect("EA1")
         self.sender = self.peer.sender("work.q")
@@ -46,132 +45,129 @@ class Stage:
     def post(self, body: str = "m", **options: Any) -> Any:
         return self.sender.send(body, state=self.state, **options)
 
-    def bring(self, data: bytes) -> None:
+    def deliver(self, data: bytes) -> None:
         self.peer.connection.receive(data)
         self.net.run()
 
     def is_rolled_back(self) -> bool:
-        """Nothing is left of it that could be committed, and nothing was."""
         return not self.broker.transactions() and self.broker.queue("work.other").depth == 0
 
     def closed_with(self) -> list[str]:
         return [str(error.condition) for error in self.peer.closed if error is not None]
 
 
-def test_too_large_and_settled_ends_the_connection() -> None:
-    stage = Stage()
-    stage.post(LARGE, settled=True)
-    assert stage.sender.error is not None and stage.sender.error.condition == EXCEEDED
-    assert stage.closed_with() == [FORCED] and stage.is_rolled_back()
-    assert stage.net["EA1"].denials.max_message_size_denied == 1
+def test_oversized_presettled_post_closes_connection() -> None:
+    scenario = Scenario()
+    scenario.post(LARGE, settled=True)
+    assert scenario.sender.error is not None and scenario.sender.error.condition == EXCEEDED
+    assert scenario.closed_with() == [FORCED] and scenario.is_rolled_back()
+    assert scenario.net["EA1"].denials.max_message_size_denied == 1
 
 
-def test_too_large_and_unsettled_its_sender_is_told_in_the_transaction_and_may_commit_the_rest() -> None:
-    stage = Stage()
-    (answers,) = stage.post(LARGE)
-    assert isinstance(answers[0], TransactionalState) and isinstance(answers[0].outcome, Rejected)
-    assert stage.controller.commit(stage.txn) is None and not stage.peer.closed
-    assert stage.broker.queue("work.other").depth == 1 and stage.broker.queue("work.q").depth == 0
+def test_oversized_unsettled_post_allows_commit_of_rest() -> None:
+    scenario = Scenario()
+    (responses,) = scenario.post(LARGE)
+    assert isinstance(responses[0], TransactionalState) and isinstance(responses[0].outcome, Rejected)
+    assert scenario.controller.commit(scenario.txn) is None and not scenario.peer.closed
+    assert scenario.broker.queue("work.other").depth == 1 and scenario.broker.queue("work.q").depth == 0
 
 
 @pytest.mark.parametrize("settled", [True, False], ids=["settled", "unsettled"])
-@pytest.mark.parametrize("together", [True, False], ids=["in the same octets", "later"])
-def test_a_post_behind_one_too_large(together: bool, settled: bool) -> None:
-    stage = Stage()
-    said = []
+@pytest.mark.parametrize("together", [True, False], ids=["same read", "later"])
+def test_post_after_oversized_post_rolls_back(together: bool, settled: bool) -> None:
+    scenario = Scenario()
+    output = []
     for body in (LARGE, "m"):
-        stage.post(body, settled=settled and body == "m", run=False)
-        said.append(stage.peer.engine.take_output())
+        scenario.post(body, settled=settled and body == "m", run=False)
+        output.append(scenario.peer.engine.take_output())
     if not together:
-        stage.bring(said.pop(0))
-        assert stage.sender.detached
-    stage.bring(b"".join(said))
-    assert stage.closed_with() == [FORCED] and stage.is_rolled_back()
+        scenario.deliver(output.pop(0))
+        assert scenario.sender.detached
+    scenario.deliver(b"".join(output))
+    assert scenario.closed_with() == [FORCED] and scenario.is_rolled_back()
 
 
 @pytest.mark.parametrize("settled", [True, False], ids=["settled", "unsettled"])
-def test_a_post_behind_the_brokers_own_detach(settled: bool) -> None:
-    """Had it come to the broker, that would have rolled the transaction back."""
-    stage = Stage()
-    stage.broker.delete_queue("work.q")
-    stage.post(settled=settled, run=False)
-    stage.net.run()
-    assert stage.is_rolled_back() or stage.controller.commit(stage.txn) == "amqp:transaction:rollback"
+def test_post_racing_with_broker_detach_rolls_back(settled: bool) -> None:
+    scenario = Scenario()
+    scenario.broker.delete_queue("work.q")
+    scenario.post(settled=settled, run=False)
+    scenario.net.run()
+    assert scenario.is_rolled_back() or scenario.controller.commit(scenario.txn) == "amqp:transaction:rollback"
 
 
-def test_a_post_that_comes_when_its_link_is_gone_at_all_routers() -> None:
-    stage = Stage()
-    stage.post(settled=True, run=False)
-    said = stage.peer.engine.take_output()
-    stage.broker.delete_queue("work.q")
-    stage.net.run()
-    assert stage.sender.detached
-    stage.bring(said)
-    assert stage.closed_with() == [FORCED] and stage.is_rolled_back()
+def test_post_on_detached_link_rolls_back() -> None:
+    scenario = Scenario()
+    scenario.post(settled=True, run=False)
+    output = scenario.peer.engine.take_output()
+    scenario.broker.delete_queue("work.q")
+    scenario.net.run()
+    assert scenario.sender.detached
+    scenario.deliver(output)
+    assert scenario.closed_with() == [FORCED] and scenario.is_rolled_back()
 
 
-def test_half_a_post_when_the_broker_ends_its_link() -> None:
-    stage = Stage()
-    stage.sender.transfer(message(LARGE[:25_000]), state=stage.state, settled=True)
-    said = stage.peer.engine.take_output()
-    stage.bring(said[:-20])
-    stage.broker.delete_queue("work.q")
-    stage.net.run()
-    stage.bring(said[-20:])
-    assert stage.is_rolled_back() or stage.controller.commit(stage.txn) == "amqp:transaction:rollback"
+def test_broker_detach_during_post_rolls_back() -> None:
+    scenario = Scenario()
+    scenario.sender.transfer(message(LARGE[:25_000]), state=scenario.state, settled=True)
+    output = scenario.peer.engine.take_output()
+    scenario.deliver(output[:-20])
+    scenario.broker.delete_queue("work.q")
+    scenario.net.run()
+    scenario.deliver(output[-20:])
+    assert scenario.is_rolled_back() or scenario.controller.commit(scenario.txn) == "amqp:transaction:rollback"
 
 
-def test_posts_that_wait_for_credit_when_the_broker_ends_their_link() -> None:
-    """They were under way when others filled the queue, and credit was taken back."""
-    stage = waiting()
-    stage.broker.delete_queue("work.q")
-    stage.net.run()
-    assert stage.closed_with() == [FORCED] and stage.is_rolled_back()
+def test_broker_detach_with_queued_posts_rolls_back() -> None:
+    scenario = with_queued_post()
+    scenario.broker.delete_queue("work.q")
+    scenario.net.run()
+    assert scenario.closed_with() == [FORCED] and scenario.is_rolled_back()
 
 
-def test_posts_that_wait_for_credit_when_one_behind_them_is_too_large() -> None:
-    stage = waiting(LARGE)
-    assert stage.sender.error is not None and stage.sender.error.condition == EXCEEDED
-    assert stage.closed_with() == [FORCED] and stage.is_rolled_back()
+def test_oversized_post_with_queued_posts_rolls_back() -> None:
+    scenario = with_queued_post(LARGE)
+    assert scenario.sender.error is not None and scenario.sender.error.condition == EXCEEDED
+    assert scenario.closed_with() == [FORCED] and scenario.is_rolled_back()
 
 
-def test_posts_that_wait_for_credit_when_their_own_client_detaches() -> None:
-    stage = waiting()
-    stage.sender.detach()
-    assert stage.closed_with() == [FORCED] and stage.is_rolled_back()
+def test_client_detach_with_queued_posts_rolls_back() -> None:
+    scenario = with_queued_post()
+    scenario.sender.detach()
+    assert scenario.closed_with() == [FORCED] and scenario.is_rolled_back()
 
 
-def waiting(*behind: str) -> Stage:
-    """The second of its posts is at the edge: the first had the broker see that the queue is full."""
-    stage = Stage()
-    stage.broker.declare_queue("work.q", max_messages=5, overflow="block")
-    said = []
-    for body in ("first", "second", *behind):
-        stage.post(body, run=False, settled=body not in behind)
-        said.append(stage.peer.engine.take_output())
-    stage.net.connect("EA1").sender("work.q").send(*"abcde")
-    for octets in said[:2]:
-        stage.bring(octets)
-    (transaction,) = stage.broker.transactions()
-    assert transaction.posts == 2, "one beside, the first, and not the second"
-    for octets in said[2:]:
-        stage.bring(octets)
-    return stage
+def with_queued_post(*later: str) -> Scenario:
+    """Leave a post queued at the edge, after the broker has revoked credit for a full queue."""
+    scenario = Scenario()
+    scenario.broker.declare_queue("work.q", max_messages=5, overflow="block")
+    output = []
+    for body in ("first", "second", *later):
+        scenario.post(body, run=False, settled=body not in later)
+        output.append(scenario.peer.engine.take_output())
+    scenario.net.connect("EA1").sender("work.q").send(*"abcde")
+    for data in output[:2]:
+        scenario.deliver(data)
+    (transaction,) = scenario.broker.transactions()
+    assert transaction.posts == 2, "the second post must not reach the broker"
+    for data in output[2:]:
+        scenario.deliver(data)
+    return scenario
 
 
-def test_what_its_client_detaches_behind_has_left() -> None:
-    stage = Stage()
-    stage.post(settled=True, run=False)
-    stage.sender.link.detach(closed=True)
-    stage.net.run()
-    assert stage.controller.commit(stage.txn) is None
-    assert stage.broker.queue("work.q").depth == 1 and stage.broker.queue("work.other").depth == 1
+def test_post_before_client_detach_commits() -> None:
+    scenario = Scenario()
+    scenario.post(settled=True, run=False)
+    scenario.sender.link.detach(closed=True)
+    scenario.net.run()
+    assert scenario.controller.commit(scenario.txn) is None
+    assert scenario.broker.queue("work.q").depth == 1 and scenario.broker.queue("work.other").depth == 1
 
 
-def test_what_comes_from_the_broker_is_no_post() -> None:
-    """A message acquired in the transaction says so, and comes too late for a consumer that has closed."""
-    stage = Stage()
-    (connection,) = [each for each in stage.net["INT.A"]._connections if isinstance(each.connector, RelayConnector)]
+def test_dropped_acquisition_does_not_roll_back() -> None:
+    """A transactional delivery to a closed consumer is not a post."""
+    scenario = Scenario()
+    (connection,) = [each for each in scenario.net["INT.A"]._connections if isinstance(each.connector, RelayConnector)]
     for session in connection.sessions:
-        connection.missed(session, "its link", stage.state)
-    assert stage.controller.commit(stage.txn) is None and not connection.ended
+        connection.missed(session, "its link", scenario.state)
+    assert scenario.controller.commit(scenario.txn) is None and not connection.ended

@@ -1,8 +1,4 @@
-"""Whatever clients and wires do: a message has one outcome, accepted only if somebody accepted it, and nothing stays.
-
-Four routers in memory, and clients that come, send, receive, say what they like, stop reading, are cut off, and go; the
-wires between the routers break, and come again. The model knows what was sent and what receivers have said.
-"""
+"""State machine for mobile addresses: one outcome per message, no false acceptance and no leaks."""
 
 from __future__ import annotations
 
@@ -14,11 +10,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
-from tests.integration.router.test_mobile import bodies
 from tests.support.broker.world import Peer, Receiver, Sender, message
-from tests.support.router.world import Network
+from tests.support.router.messages import bodies
+from tests.support.router.network import Network
 
-LINE = "EA1-INT.A-INT.B-EB1"
+TOPOLOGY = "EA1-INT.A-INT.B-EB1"
 ROUTERS = ("EA1", "INT.A", "INT.B", "EB1")
 ADDRESSES = ("a", "b", "news")
 STATES = (ACCEPTED, Rejected(AmqpError("test:no", "no")), RELEASED, MODIFIED_FAILED)
@@ -27,63 +23,63 @@ numbers = st.integers(0, 1 << 16)
 
 
 class Sent:
-    """A message that was sent, and what its sender heard of it."""
+    """A sent message and its outcomes."""
 
-    def __init__(self, number: int, sender: Sender, address: str, told: list[Any], settled: bool) -> None:
+    def __init__(self, number: int, sender: Sender, address: str, outcomes: list[Any], settled: bool) -> None:
         self.number = number
         self.sender = sender
         self.address = address
-        self.told = told
+        self.outcomes = outcomes
         self.settled = settled
         self.aborted = False
 
     def __repr__(self) -> str:
-        return f"<Sent {self.number} to {self.address!r}{' settled' * self.settled} {self.told}>"
+        return f"<Sent {self.number} to {self.address!r}{' settled' * self.settled} {self.outcomes}>"
 
     @property
-    def is_owed(self) -> bool:
-        """Whether its sender is there still, to be told."""
+    def expects_outcome(self) -> bool:
+        """Whether the sender is still entitled to an outcome."""
         end = self.sender
         gone = end.detached or end.peer.cut_off or end.link.local_closed or bool(end.peer.closed)
-        return not (self.settled or self.aborted or gone or self.is_here)
+        return not (self.settled or self.aborted or gone or self.is_unsent)
 
     @property
-    def is_here(self) -> bool:
-        """Whether it has not left: the window was shut, and then the credit taken back."""
+    def is_unsent(self) -> bool:
+        """Whether the message is still queued in the sender for lack of window or credit."""
         link = self.sender.link
-        return any(item.delivery.context is self.told for item in (*link.session.backlog, *link.held))
+        return any(item.delivery.context is self.outcomes for item in (*link.session.backlog, *link.held))
 
 
 class Routing(RuleBasedStateMachine):
-    """Mobile addresses over four routers."""
+    """Clients send, settle, stall and disconnect on four routers whose connections fail and recover."""
 
     network: Network
 
     @initialize(third=st.sampled_from(ROUTERS), addresses=st.lists(st.sampled_from(ADDRESSES), min_size=1, max_size=4))
     def begin(self, third: str, addresses: list[str]) -> None:
-        self.network = self.make()
+        self.network = self.create_network()
         self.peers: list[Peer] = []
-        self.deaf: list[Peer] = []
+        self.stalled: list[Peer] = []
         self.senders: list[Sender] = []
         self.receivers: list[Receiver] = []
         self.addresses: dict[Any, str | None] = {}
         self.seen: dict[Any, int] = {}
-        """How many of a receiver's deliveries were looked at."""
+        """Number of deliveries checked, by receiver."""
         self.order: dict[tuple[int, Any], int] = {}
         self.sent: dict[int, Sent] = {}
         self.by_id: dict[int, set[Any]] = {}
-        """Which receivers got a message."""
+        """Receivers of each message."""
         self.accepted: set[int] = set()
         for at, window in (("EA1", 2048), ("EB1", 2048), (third, 2)):
             self.connect(at, window)
         for number, address in enumerate(addresses):
-            self.open_receiver(number + 1, address, 3, own=False)
-            self.open_sender(number, address, own=False)
+            self.open_receiver(number + 1, address, 3, own_session=False)
+            self.open_sender(number, address, own_session=False)
 
-    def make(self) -> Network:
-        return Network(LINE, multicast=("news",))
+    def create_network(self) -> Network:
+        return Network(TOPOLOGY, multicast=("news",))
 
-    def some(self, items: list[Any], number: int) -> Any:
+    def pick(self, items: list[Any], number: int) -> Any:
         return items[number % len(items)]
 
     # --- clients
@@ -94,18 +90,18 @@ class Routing(RuleBasedStateMachine):
             self.peers.append(self.network.connect(at, incoming_window=window))
 
     @precondition(lambda self: self.peers)
-    @rule(number=numbers, address=st.sampled_from((*ADDRESSES, None)), own=st.booleans())
-    def open_sender(self, number: int, address: str | None, own: bool) -> None:
-        peer = self.some(self.peers, number)
-        sender = peer.sender(address, session=peer.begin() if own else None)
+    @rule(number=numbers, address=st.sampled_from((*ADDRESSES, None)), own_session=st.booleans())
+    def open_sender(self, number: int, address: str | None, own_session: bool) -> None:
+        peer = self.pick(self.peers, number)
+        sender = peer.sender(address, session=peer.begin() if own_session else None)
         self.senders.append(sender)
         self.addresses[sender] = address
 
     @precondition(lambda self: self.peers)
-    @rule(number=numbers, address=st.sampled_from(ADDRESSES), credit=st.integers(0, 4), own=st.booleans())
-    def open_receiver(self, number: int, address: str, credit: int, own: bool) -> None:
-        peer = self.some(self.peers, number)
-        receiver = peer.receiver(address, credit=credit, session=peer.begin() if own else None)
+    @rule(number=numbers, address=st.sampled_from(ADDRESSES), credit=st.integers(0, 4), own_session=st.booleans())
+    def open_receiver(self, number: int, address: str, credit: int, own_session: bool) -> None:
+        peer = self.pick(self.peers, number)
+        receiver = peer.receiver(address, credit=credit, session=peer.begin() if own_session else None)
         self.receivers.append(receiver)
         self.addresses[receiver] = address
 
@@ -121,18 +117,18 @@ class Routing(RuleBasedStateMachine):
         run=st.booleans(),
     )
     def send(self, number: int, address: str, size: int, settled: bool, abort: bool, run: bool) -> None:
-        sender = self.some(self.senders, number)
+        sender = self.pick(self.senders, number)
         if sender.link.credit <= 0 or sender.link.local_closed or sender.peer.closed or sender.peer.cut_off:
             return
         address = self.addresses[sender] or address
         identity = len(self.sent)
-        told: list[Any] = []
+        outcomes: list[Any] = []
         payload = properties_to(address) + long_message(f"{identity}:" + "x" * size)
-        delivery = sender.link.send(payload, settled=settled, context=told)
-        sent = self.sent[identity] = Sent(identity, sender, address, told, settled)
-        if abort and size > 500_000 and sender.peer not in self.deaf:
+        delivery = sender.link.send(payload, settled=settled, context=outcomes)
+        sent = self.sent[identity] = Sent(identity, sender, address, outcomes, settled)
+        if abort and size > 500_000 and sender.peer not in self.stalled:
             sender.peer.flush()
-            self.network.named.update(self.network.nodes[sender.peer.connection.node.name].step())
+            self.network.ready.update(self.network.nodes[sender.peer.connection.node.name].step())
             if any(item.delivery is delivery for item in (*sender.link.session.backlog, *sender.link.held)):
                 sender.link.abort(delivery)
                 sent.aborted = True
@@ -148,21 +144,21 @@ class Routing(RuleBasedStateMachine):
     @precondition(lambda self: self.receivers)
     @rule(number=numbers, credit=st.integers(0, 5), drain=st.booleans())
     def flow(self, number: int, credit: int, drain: bool) -> None:
-        receiver = self.some(self.receivers, number)
+        receiver = self.pick(self.receivers, number)
         if not (receiver.link.local_closed or receiver.peer.cut_off or receiver.peer.closed):
             receiver.flow(credit, drain=drain)
 
     @precondition(lambda self: self.receivers)
     @rule(number=numbers, which=numbers, state=st.sampled_from(STATES), settled=st.booleans())
     def dispose(self, number: int, which: int, state: Any, settled: bool) -> None:
-        receiver = self.some(self.receivers, number)
-        self.look(receiver)
+        receiver = self.pick(self.receivers, number)
+        self.check_deliveries(receiver)
         open_ = [each for each in receiver.arrived if not (each.settled or each.remote_settled)]
         if not open_ or receiver.peer.cut_off or receiver.peer.closed or receiver.detached:
             return
         if receiver.link.local_closed:
             return
-        delivery = self.some(open_, which)
+        delivery = self.pick(open_, which)
         if state is ACCEPTED:
             self.accepted.add(identity_of(delivery))
         if not settled:
@@ -170,46 +166,46 @@ class Routing(RuleBasedStateMachine):
             self.network.run()
         receiver.dispose([delivery], state)
 
-    # --- trouble
+    # --- failures
 
     @precondition(lambda self: self.senders or self.receivers)
     @rule(number=numbers, closed=st.booleans())
     def detach(self, number: int, closed: bool) -> None:
-        end = self.some([*self.senders, *self.receivers], number)
+        end = self.pick([*self.senders, *self.receivers], number)
         if not (end.link.local_closed or end.detached or end.peer.cut_off or end.peer.closed):
-            self.leave(end)
+            self.forget(end)
             end.detach(closed)
 
-    def leave(self, end: Any) -> None:
-        """Nothing is asked of it any more."""
+    def forget(self, end: Any) -> None:
+        """Remove a link from the model."""
         for group in (self.senders, self.receivers):
             if end in group:
-                self.look(end)
+                self.check_deliveries(end)
                 group.remove(end)
 
     @precondition(lambda self: self.peers)
     @rule(number=numbers)
     def end_session(self, number: int) -> None:
-        peer = self.some(self.peers, number)
+        peer = self.pick(self.peers, number)
         for end in [each for each in (*self.senders, *self.receivers) if each.link.session is peer.session]:
-            self.leave(end)
+            self.forget(end)
             end.detached = True
         peer.session.end()
         self.network.run()
         peer.session = peer.begin()
 
     @precondition(lambda self: self.peers)
-    @rule(number=numbers, politely=st.booleans())
-    def lose_client(self, number: int, politely: bool) -> None:
-        peer = self.some(self.peers, number)
+    @rule(number=numbers, gracefully=st.booleans())
+    def lose_client(self, number: int, gracefully: bool) -> None:
+        peer = self.pick(self.peers, number)
         self.peers.remove(peer)
         for end in [each for each in (*self.senders, *self.receivers) if each.peer is peer]:
-            self.leave(end)
+            self.forget(end)
             end.detached = True
-        if peer in self.deaf:
-            self.deaf.remove(peer)
+        if peer in self.stalled:
+            self.stalled.remove(peer)
             self.network.peers.append(peer)
-        if politely:
+        if gracefully:
             peer.close()
         else:
             peer.cut()
@@ -217,36 +213,36 @@ class Routing(RuleBasedStateMachine):
     @precondition(lambda self: self.peers)
     @rule(number=numbers)
     def stop_reading(self, number: int) -> None:
-        peer = self.some(self.peers, number)
-        if peer not in self.deaf and len(self.network.peers) > 1:
-            self.deaf.append(peer)
+        peer = self.pick(self.peers, number)
+        if peer not in self.stalled and len(self.network.peers) > 1:
+            self.stalled.append(peer)
             self.network.peers.remove(peer)
 
-    @precondition(lambda self: self.deaf)
+    @precondition(lambda self: self.stalled)
     @rule()
     def read_again(self) -> None:
-        self.network.peers.extend(self.deaf)
-        for peer in self.deaf:
-            self.network.named.add(peer.connection)
-        self.deaf.clear()
+        self.network.peers.extend(self.stalled)
+        for peer in self.stalled:
+            self.network.ready.add(peer.connection)
+        self.stalled.clear()
         self.network.run()
 
     @rule(number=st.integers(0, 2))
     def cut(self, number: int) -> None:
         near, far = ROUTERS[number], ROUTERS[number + 1]
-        for wire in self.network.wires:
-            if wire.ends == {near, far} and not wire.near.ended:
-                wire.cut()
+        for bridge in self.network.bridges:
+            if bridge.ends == {near, far} and not bridge.near.ended:
+                bridge.cut()
         self.network.run()
 
     @rule(seconds=st.sampled_from([0.1, 2.0]))
     def advance(self, seconds: float) -> None:
         self.network.advance(seconds)
 
-    # --- what holds
+    # --- invariants
 
-    def look(self, receiver: Any) -> None:
-        """What has come to a receiver since."""
+    def check_deliveries(self, receiver: Any) -> None:
+        """Check a receiver's new deliveries."""
         if not isinstance(receiver, Receiver):
             return
         start = self.seen.get(receiver, 0)
@@ -264,16 +260,16 @@ class Routing(RuleBasedStateMachine):
             self.order[key] = sent.number
 
     @invariant()
-    def holds(self) -> None:
+    def check_invariants(self) -> None:
         if not hasattr(self, "sent"):
             return
         for receiver in self.receivers:
-            self.look(receiver)
+            self.check_deliveries(receiver)
         for sent in self.sent.values():
-            said = [state for state in sent.told if state is not None]
-            if ACCEPTED in said:
-                assert sent.number in self.accepted, f"{sent}: accepted by nobody"
-            assert len([state for state in said if state != ACCEPTED]) <= 2 and not sent.settled or not said
+            states = [state for state in sent.outcomes if state is not None]
+            if ACCEPTED in states:
+                assert sent.number in self.accepted, f"{sent}: no receiver accepted it"
+            assert len([state for state in states if state != ACCEPTED]) <= 2 and not sent.settled or not states
         for sender in self.senders:
             assert sender.link.credit <= 250
             assert not sender.peer.closed and not sender.detached and not sender.peer.failed, sender.error
@@ -284,18 +280,18 @@ class Routing(RuleBasedStateMachine):
     def teardown(self) -> None:
         if not hasattr(self, "sent"):
             return
-        if self.deaf:
+        if self.stalled:
             self.read_again()
         self.settle_all()
         for receiver in self.receivers[:]:
-            self.leave(receiver)
+            self.forget(receiver)
             receiver.detach()
         for _ in range(3):
             self.network.advance(2.5)
         for sent in self.sent.values():
-            if sent.is_owed:
-                assert sent.told, f"{sent} was never told"
-        self.holds()
+            if sent.expects_outcome:
+                assert sent.outcomes, f"{sent} has no outcome"
+        self.check_invariants()
         self.check_outcomes()
         for sender in self.senders:
             assert sender.link.credit <= 0 or self.addresses[sender] is None
@@ -303,23 +299,23 @@ class Routing(RuleBasedStateMachine):
             peer.close()
         for _ in range(3):
             self.network.advance(2.5)
-        self.check_nothing_stays()
+        self.check_no_leaks()
 
     def settle_all(self) -> None:
         for receiver in self.receivers:
-            self.look(receiver)
+            self.check_deliveries(receiver)
             for delivery in receiver.arrived:
                 if not (delivery.settled or delivery.remote_settled):
                     self.accepted.add(identity_of(delivery))
                     receiver.dispose([delivery], ACCEPTED)
 
     def check_outcomes(self) -> None:
-        """One outcome each, whatever states were said before it."""
+        """Check that no message has conflicting outcomes."""
         for sent in self.sent.values():
-            kinds = {type(state) for state in sent.told if state is not None}
+            kinds = {type(state) for state in sent.outcomes if state is not None}
             assert len(kinds) <= 1, sent
 
-    def check_nothing_stays(self) -> None:
+    def check_no_leaks(self) -> None:
         for node in self.network.nodes.values():
             left = {
                 name: [(len(branch.waiting), branch.in_flight, branch.ingress) for branch in address.branches]

@@ -1,8 +1,7 @@
-"""Mutated conversations with one router of a network: as a client, an edge, an interior, and a broker that it dials.
+"""Fuzz a router with mutated conversations from a client, edge, interior router or broker.
 
-``python -m tests.support.router.fuzzing SECONDS [SEED]`` plays until the time is over. A fault is an exception out of
-the
-router, a neighbour or a client beside that is not served, or something that stays when the attacker is gone.
+Usage: ``python -m tests.support.router.fuzzing SECONDS [SEED]``. An exception, a disrupted bystander or leaked state
+fails the run.
 """
 
 from __future__ import annotations
@@ -22,17 +21,17 @@ from tests.fuzz.conversations import ConversationGenerator
 from tests.fuzz.frame_specs import Composite, FrameSpec, IssuedIds, encode_frame, frame_spec
 from tests.fuzz.mutation import Mutator, chunks, corrupt
 from tests.support.protocol.frames import AMQP_HEADER
-from tests.support.router.world import Network
+from tests.support.router.network import Network
 
-LINE = "EA1-INT.A-INT.B"
+TOPOLOGY = "EA1-INT.A-INT.B"
 ROLES = ("client", "edge", "interior", "broker")
-HOMES = ("INT.B/broker", "INT.A/broker", "EX/c", "nowhere", "")
+BROKERS = ("INT.B/broker", "INT.A/broker", "EX/c", "nowhere", "")
 KEYS = ("Aq0", "Aq1", "REX", "RINT.X", "RINT.B", "REA1", "Lq\nEX/c", "Lorders\nINT.B/broker", "CEX/c",
         "Jedge\nEX\nINT.A", "Z", "Zfuture", "A" + "x" * 3000, "A\n", "A$management", "L\n\n\n")  # fmt: skip
 
 
 class Neighbour(ConversationGenerator):
-    """What a neighbour might say: updates, links with an address, links by a route."""
+    """Generates a neighbour's frames: routing updates, mobile links and routed links."""
 
     def __init__(self, rng: Random, mode: str) -> None:
         super().__init__(rng)
@@ -72,43 +71,43 @@ class Neighbour(ConversationGenerator):
         self.close()
         for frame in self.frames:
             if frame.name == "attach" and frame.body is not None and self.chance(0.4):
-                route = [self.rng.choice(HOMES), self.rng.choice(("EX/1", "EA1/1", "x")), "link", "container"]
+                route = [self.rng.choice(BROKERS), self.rng.choice(("EX/1", "EA1/1", "x")), "link", "container"]
                 frame.body.fields["properties"] = {Symbol(ROUTE): route}
         return self.frames
 
 
-class Arena:
-    """A network whose INT.A is attacked, and clients beside who go on."""
+class Harness:
+    """An in-memory network in which INT.A is fuzzed while other clients keep working."""
 
     def __init__(self) -> None:
         routes = {"q1": ("INT.B", "broker"), "evil": ("INT.A", "evil")}
-        self.network = Network(LINE, routes=routes, multicast=("news",))
+        self.network = Network(TOPOLOGY, routes=routes, multicast=("news",))
         self.network.brokers.pop("evil")
         self.take_dials = self.network["INT.A"].take_dials
         self.network["INT.A"].take_dials = self.dial  # type: ignore[method-assign]
         self.rng = Random(0)
-        self.is_evil = False
-        """The broker that INT.A dials speaks; else it is away."""
+        self.broker_is_up = False
+        """Whether the fuzzed broker accepts connections."""
         self.receiver = self.network.connect("INT.B").receiver("others", credit=1)
         self.sender = self.network.connect("EA1").sender("others")
         self.post = self.network.connect("EA1").sender("q1.x")
 
     def dial(self) -> list[Any]:
-        """What INT.A wants dialled, but for the broker that is not one."""
+        """Answer connection attempts to the fuzzed broker, and return the other attempts."""
         others = []
         for dial in self.take_dials():
             if dial.url != "vm://evil":
                 others.append(dial)
-            elif not self.is_evil:
+            elif not self.broker_is_up:
                 dial.connector.failed("away")
             else:
                 connection = dial.connector.dialled("evil")
                 if connection is not None:
-                    self.talk(connection, self.said("client"))
+                    self.feed(connection, self.generate("client"))
         return others
 
-    def said(self, role: str) -> list[bytes]:
-        """The pieces of a conversation."""
+    def generate(self, role: str) -> list[bytes]:
+        """Generate a conversation as chunks of bytes."""
         rng = self.rng
         frames = (ConversationGenerator(rng) if role == "client" else Neighbour(rng, role)).generate()
         mutator = Mutator(rng)
@@ -120,18 +119,18 @@ class Arena:
             data = [corrupt(rng, item) if rng.random() < 0.2 else item for item in data]
         return chunks(rng, data)
 
-    def talk(self, connection: Any, chunks: list[bytes]) -> None:
-        """Say it, whatever is answered, and go."""
+    def feed(self, connection: Any, chunks: list[bytes]) -> None:
+        """Send the chunks, ignore the responses and disconnect."""
         for chunk in chunks:
             if connection.closed:
                 break
             connection.take_output()
             connection.receive(chunk)
-            self.network.named.update(self.network["INT.A"].step())
+            self.network.ready.update(self.network["INT.A"].step())
         connection.receive_eof()
 
     def check(self) -> None:
-        """Others are served as ever."""
+        """Check that the other clients still work."""
         (reported,) = self.sender.send("on")
         assert len(self.receiver.arrived) == 1, "a message did not come through"
         self.receiver.accept(self.receiver.take())
@@ -139,60 +138,60 @@ class Arena:
         assert reported == [ACCEPTED]
         assert self.post.send("at the broker") == [[ACCEPTED]]
 
-    def play(self, rng: Random, role: str) -> None:
-        """One conversation, and that nothing of it stays."""
+    def run_conversation(self, rng: Random, role: str) -> None:
+        """Run one conversation and check for leaks."""
         self.rng = rng
         if role == "broker":
-            self.is_evil = True
+            self.broker_is_up = True
             peer = self.network.connect(rng.choice(["EA1", "INT.A"]))
             for _ in range(3):
                 self.network.advance(1.1)
                 ends = [peer.sender("evil.q", session=peer.begin()), peer.receiver("evil.q", session=peer.begin())]
                 assert all(end.link.remote_attached or end.detached for end in ends), "an attach was not answered"
-            self.is_evil = False
+            self.broker_is_up = False
             peer.close()
             connection = None
         else:
             connection = self.network["INT.A"].accept(trusted=True, peer="fuzz")
-            for chunk in self.said(role):
+            for chunk in self.generate(role):
                 if connection.closed:
                     break
                 connection.receive(chunk)
                 self.network.run()
                 connection.take_output()
-                self.network.named.discard(connection)
+                self.network.ready.discard(connection)
             if rng.random() < 0.3:
                 self.check()
             connection.receive_eof()
         self.network.run()
         self.network.advance(0.5)
         self.check()
-        self.check_nothing_stays(connection)
+        self.check_no_leaks(connection)
 
-    def check_nothing_stays(self, connection: Any) -> None:
+    def check_no_leaks(self, connection: Any) -> None:
         for _ in range(2):
             self.network.advance(1.5)
         for node in self.network.nodes.values():
             assert connection not in node._connections and connection not in node.neighbours
-            kept = set(node._addresses) - {"others"}
-            assert not kept, f"{node.name} keeps {kept}"
+            retained = set(node._addresses) - {"others"}
+            assert not retained, f"{node.name} keeps {retained}"
             assert set(node.routing_table.keys("R")) == {"EA1", "INT.A", "INT.B"}, node.routing_table.keys("R")
-            assert {method.origin.partition("/")[0] for method in node.link_routes._paths.values()} == {"EA1"}
+            assert {path.origin.partition("/")[0] for path in node.link_routes._paths.values()} == {"EA1"}
             for neighbour in node.neighbours:
-                # those of the control links, that of the mobile link, and that of the link route
+                # Two control links, the mobile link and the link route.
                 assert len(neighbour.sessions) <= 4, f"{node.name}: {len(neighbour.sessions)} sessions"
         assert len(self.network["INT.A"].neighbours) == 2
 
 
 def campaign(seed: int, conversations: int) -> None:
-    """So many, in one network after the other."""
-    arena = Arena()
+    """Run conversations, replacing the network after every 50."""
+    harness = Harness()
     for number in range(conversations):
         rng = Random(f"{seed} {number}")
         if number % 50 == 49:
-            arena = Arena()
+            harness = Harness()
         try:
-            arena.play(rng, ROLES[number % len(ROLES)])
+            harness.run_conversation(rng, ROLES[number % len(ROLES)])
         except BaseException:
             print(f"seed {seed}, conversation {number}, as {ROLES[number % len(ROLES)]}", file=sys.stderr)
             raise
@@ -200,12 +199,12 @@ def campaign(seed: int, conversations: int) -> None:
 
 def main(seconds: float, seed: int) -> None:
     logging.disable(logging.CRITICAL)
-    end, played = monotonic() + seconds, 0
+    end, total = monotonic() + seconds, 0
     while monotonic() < end:
         campaign(seed, 150)
-        played += 150
+        total += 150
         seed += 1
-    print(f"{played} conversations, the next seed is {seed}")
+    print(f"{total} conversations, the next seed is {seed}")
 
 
 if __name__ == "__main__":

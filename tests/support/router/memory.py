@@ -1,9 +1,7 @@
-"""What two routers, an edge and its interior, grow by when one message of very many octets comes to the edge.
+"""Measure memory growth while one huge message crosses an edge and an interior router.
 
-``python -m tests.support.router.memory TRANSPORT LIMIT OCTETS`` prints it, and what the sender heard. The interior
-takes
-``LIMIT`` octets of a message, the edge any. The sender keeps to the window that it is given and goes on after it was
-refused, so all the octets arrive; with 0 as the limit they go through, to a receiver that counts them.
+Usage: ``python -m tests.support.router.memory TRANSPORT LIMIT BYTES``. LIMIT is the interior router's maximum message
+size, or 0 for none. The sender respects its window and keeps sending after a rejection.
 """
 
 from __future__ import annotations
@@ -13,109 +11,109 @@ from threading import Condition, Thread
 
 from jmsish.testing import RouterNetwork
 from tests.support.protocol.frames import read, write
-from tests.support.router.raw import PATIENCE, RawClient, head
+from tests.support.router.raw import TIMEOUT, RawClient, head
 
 FRAME = 4000
 
 
 def memory(field: str) -> int:
-    """A line of the status of this process, in octets."""
+    """Read a field of /proc/self/status, in bytes."""
     with open("/proc/self/status") as status:
         return next(int(line.split()[1]) * 1024 for line in status if line.startswith(field))
 
 
-class Pouring(RawClient):
-    """Sends as many frames as its window holds, and reads only what opens it, and what is said of the message."""
+class BulkSender(RawClient):
+    """Sends frames as fast as the session window allows."""
 
     closed = False
     arrived = b""
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
-        self.heard: dict[int, str] = {}
-        """What was said of each message."""
+        self.outcomes: dict[int, str] = {}
+        """Outcome by delivery ID."""
         self.sent = 0
-        self.room = 0
-        """Frames that may be sent beside the first and the last of a message."""
+        self.window = 0
+        """Remaining window, excluding the first and last frames of the message."""
 
-    def wait_for_room(self) -> None:
-        """Until a flow opens the window."""
-        while self.room <= 0 and not self.closed:
+    def wait_for_window(self) -> None:
+        """Read until a flow frame opens the window."""
+        while self.window <= 0 and not self.closed:
             data = self.transport.read()
-            assert data, "the line ended, or no window was opened"
+            assert data, "the connection ended or the window stayed closed"
             self.arrived += data
-            whole = self._whole()
-            for frame in read(whole):
+            complete = self._take_complete_frames()
+            for frame in read(complete):
                 if frame.name == "flow":
                     window = frame.fields["next_incoming_id"] + frame.fields["incoming_window"]
-                    self.room = window - self.sent - 2
+                    self.window = window - self.sent - 2
                 elif frame.name == "disposition":
-                    self.heard[frame.fields["first"]] = frame.fields["state"].name
+                    self.outcomes[frame.fields["first"]] = frame.fields["state"].name
                 elif frame.name == "close":
                     self.closed = True
 
-    def _whole(self) -> bytes:
+    def _take_complete_frames(self) -> bytes:
         end = 0
         while end + 8 <= len(self.arrived) and end + int.from_bytes(self.arrived[end : end + 4], "big") <= len(
             self.arrived
         ):
             end += int.from_bytes(self.arrived[end : end + 4], "big")
-        whole, self.arrived = self.arrived[:end], self.arrived[end:]
-        return whole
+        complete, self.arrived = self.arrived[:end], self.arrived[end:]
+        return complete
 
-    def pour(self, octets: int) -> int:
-        """One message of so many; how many were sent."""
-        self.room = self._room - 2
-        self.begin_message(head(octets))
+    def send_large(self, size: int) -> int:
+        """Send a message of about `size` bytes and return the number of bytes sent."""
+        self.window = self._window - 2
+        self.begin_message(head(size))
         frame = write("transfer", 0, bytes(FRAME), handle=0, more=True)
-        left = total = -(-octets // FRAME)
-        self.sent = self._sent + 1  # with the last one
+        left = total = -(-size // FRAME)
+        self.sent = self._sent + 1  # includes the final frame
         while left:
-            self.wait_for_room()
-            count = min(self.room, left)
+            self.wait_for_window()
+            count = min(self.window, left)
             self.transport.write(frame * count)
             self.sent += count
-            self.room -= count
+            self.window -= count
             left -= count
-        self._sent, self._room = self.sent - 1, self.room + 2
-        self.go_on(bytes(8), last=True)
+        self._sent, self._window = self.sent - 1, self.window + 2
+        self.continue_message(bytes(8), last=True)
         return total * FRAME
 
 
-class Counting(Thread):
-    """Reads whatever comes, and counts it."""
+class CountingReceiver(Thread):
+    """Counts the bytes it receives."""
 
     def __init__(self, url: str) -> None:
         super().__init__(daemon=True)
         self.client = RawClient(url)
-        self.octets = 0
-        self.heard = Condition()
+        self.size = 0
+        self.condition = Condition()
 
     def run(self) -> None:
         while data := self.client.transport.read():
-            with self.heard:
-                self.octets += len(data)
-                self.heard.notify_all()
+            with self.condition:
+                self.size += len(data)
+                self.condition.notify_all()
 
-    def wait_for(self, octets: int) -> None:
-        with self.heard:
-            assert self.heard.wait_for(lambda: self.octets >= octets, PATIENCE)
+    def wait_for(self, size: int) -> None:
+        with self.condition:
+            assert self.condition.wait_for(lambda: self.size >= size, TIMEOUT)
 
 
-def main(transport: str, limit: int, octets: int) -> None:
+def main(transport: str, limit: int, size: int) -> None:
     with RouterNetwork("EA1-INT.A", limits={"INT.A": limit} if limit else {}, transport=transport) as network:
-        receiving = Counting(network["INT.A"].url)
+        receiving = CountingReceiver(network["INT.A"].url)
         receiving.client.receiver("orders", 10)
         receiving.start()
         network.wait_for_address("orders", at="EA1")
-        sender = Pouring(network["EA1"].url)
+        sender = BulkSender(network["EA1"].url)
         sender.sender("orders")
-        sender.pour(100_000)
+        sender.send_large(100_000)
         before = memory("VmRSS")
-        sent = sender.pour(octets)
+        sent = sender.send_large(size)
         if not limit:
-            receiving.wait_for(octets)
-        print(memory("VmHWM") - before, sent, sender.heard.get(1, "nothing"), sender.closed, receiving.octets)
+            receiving.wait_for(size)
+        print(memory("VmHWM") - before, sent, sender.outcomes.get(1, "nothing"), sender.closed, receiving.size)
 
 
 if __name__ == "__main__":

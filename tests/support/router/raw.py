@@ -1,7 +1,9 @@
-"""Clients of a real network that are nothing but frames, in memory and over TCP: what no client of ours would send."""
+"""Frame-level router clients, for input that the jmsish client would never send."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from itertools import count
 from typing import Any
 from urllib.parse import urlsplit
@@ -11,25 +13,25 @@ from jmsish.errors import ConnectionLostError
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, composite, write
 from tests.support.protocol.raw import RawPeer, SocketTransport
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 _names = count(1)
 
 
-class PipeLine:
-    """A connection inside the process."""
+class PipeTransport:
+    """An in-process transport."""
 
     def __init__(self, url: str) -> None:
         self._pipe = connect_vm(url.removeprefix("vm://"))
 
-    def write(self, octets: bytes) -> None:
+    def write(self, data: bytes) -> None:
         try:
-            self._pipe.send(octets)
+            self._pipe.send(data)
         except ConnectionLostError:
-            pass  # whoever expects an answer sees the end of the line
+            pass  # the next read reports EOF
 
     def read(self, *, wait: bool = True) -> bytes | None:
         try:
-            return self._pipe.recv(PATIENCE) if wait else self._pipe.recv_nowait()
+            return self._pipe.recv(TIMEOUT) if wait else self._pipe.recv_nowait()
         except TimeoutError:
             return None
         except ConnectionLostError:
@@ -39,35 +41,35 @@ class PipeLine:
         self._pipe.close()
 
     def advance(self, seconds: float) -> None:
-        """It passes by itself."""
+        """Do nothing: this transport uses the real clock."""
 
 
 class RawClient(RawPeer):
-    """A connection with one session and, as a rule, one link."""
+    """A connection with one session."""
 
     def __init__(self, url: str, *, max_frame_size: int | None = None, window: int = 1 << 30) -> None:
         parts = urlsplit(url)
         if parts.scheme == "vm":
-            line: Any = PipeLine(url)
+            transport: Any = PipeTransport(url)
         else:
             assert parts.hostname is not None and parts.port is not None
-            line = SocketTransport(parts.hostname, parts.port, PATIENCE)
-        super().__init__(line, url)
+            transport = SocketTransport(parts.hostname, parts.port, TIMEOUT)
+        super().__init__(transport, url)
         opened: dict[str, Any] = {} if max_frame_size is None else {"max_frame_size": max_frame_size}
         self.send(AMQP_HEADER, write("open", container_id=f"raw-{next(_names)}", **opened))
         self.send_frame("begin", next_outgoing_id=0, incoming_window=window, outgoing_window=1 << 30)
         self.expect("header")
         self.expect("open")
-        self._room = self.expect("begin").fields["incoming_window"]
-        """Transfers that may be sent before a flow says that there may be more."""
+        self._window = self.expect("begin").fields["incoming_window"]
+        """Remaining session window, in transfers."""
         self._sent = 0
         self._deliveries = count()
 
     def sender(self, address: str | None, handle: int = 0, **fields: Any) -> Frame:
-        """Attach one; the answer, once there is credit."""
+        """Attach a sender, wait for credit and return the router's attach frame."""
         attached = self.attach(address, handle, SENDER, **fields)
-        theirs = attached.fields["handle"]
-        self.expect("flow", handle=theirs, link_credit=lambda credit: bool(credit))
+        remote_handle = attached.fields["handle"]
+        self.expect("flow", handle=remote_handle, link_credit=lambda credit: bool(credit))
         return attached
 
     def receiver(self, address: str, credit: int, handle: int = 0) -> Frame:
@@ -76,9 +78,9 @@ class RawClient(RawPeer):
         return attached
 
     def attach(self, address: str | None, handle: int, role: bool, **fields: Any) -> Frame:
-        there = {} if address is None else {"address": address}
-        source = composite("source", **(there if role == RECEIVER else {}))
-        target = composite("target", **(there if role == SENDER else {}))
+        terminus = {} if address is None else {"address": address}
+        source = composite("source", **(terminus if role == RECEIVER else {}))
+        target = composite("target", **(terminus if role == SENDER else {}))
         if role == SENDER:
             fields["initial_delivery_count"] = 0
         self.send_frame(
@@ -93,7 +95,7 @@ class RawClient(RawPeer):
         )  # fmt: skip
 
     def begin_message(self, *parts: bytes, handle: int = 0, settled: bool = False) -> int:
-        """The first parts of a large message; its delivery-id."""
+        """Send the first parts of a message and return its delivery ID."""
         number = next(self._deliveries)
         first, *rest = parts
         self._transfer(
@@ -101,53 +103,53 @@ class RawClient(RawPeer):
                   settled=settled, more=True),
         )  # fmt: skip
         if rest:
-            self.go_on(*rest, handle=handle)
+            self.continue_message(*rest, handle=handle)
         return number
 
-    def go_on(self, *parts: bytes, handle: int = 0, last: bool = False) -> None:
+    def continue_message(self, *parts: bytes, handle: int = 0, last: bool = False) -> None:
         for number, part in enumerate(parts, 1):
             self._transfer(write("transfer", 0, part, handle=handle, more=not (last and number == len(parts))))
 
     def _transfer(self, frame: bytes) -> None:
-        """Send one when the session's window is open; what is heard meanwhile is kept."""
-        kept = []
-        while not self._room:
-            heard = self.read_frame()
-            if heard is None:
+        """Wait for window space and send a transfer. Frames read meanwhile are put back."""
+        retained = []
+        while not self._window:
+            received = self.read_frame()
+            if received is None:
                 break
-            kept.append(heard)
-        self._frames.extendleft(reversed(kept))
-        self._room -= 1
+            retained.append(received)
+        self._frames.extendleft(reversed(retained))
+        self._window -= 1
         self._sent += 1
         self.send(frame)
 
     def read_frame(self, *, wait: bool = True) -> Frame | None:
         frame = super().read_frame(wait=wait)
         if frame is not None and frame.name == "flow" and frame.fields.get("next_incoming_id") is not None:
-            self._room = max(frame.fields["next_incoming_id"] + frame.fields["incoming_window"] - self._sent, 0)
+            self._window = max(frame.fields["next_incoming_id"] + frame.fields["incoming_window"] - self._sent, 0)
         return frame
 
     def abort(self, handle: int = 0) -> None:
         self._transfer(write("transfer", handle=handle, aborted=True))
 
     def post(self, payload: bytes, handle: int = 0) -> int:
-        """A message that fits a frame."""
+        """Send a single-frame message and return its delivery ID."""
         number = next(self._deliveries)
         self._transfer(write("transfer", 0, payload, handle=handle, delivery_id=number, delivery_tag=b"%d" % number))
         return number
 
-    def hear_transfer(self, **pattern: Any) -> Frame:
+    def read_transfer(self, **pattern: Any) -> Frame:
         return self.expect("transfer", skip=("flow", "disposition"), **pattern)
 
-    def hear_message(self) -> bytes:
-        """The octets of the next message; its last transfer was there."""
-        octets = b""
+    def read_message(self) -> bytes:
+        """Read the next complete message."""
+        data = b""
         while True:
-            frame = self.hear_transfer()
-            octets += frame.payload
+            frame = self.read_transfer()
+            data += frame.payload
             assert not frame.fields.get("aborted"), f"{self.name}: it was aborted"
             if not frame.fields.get("more"):
-                return octets
+                return data
 
     def accept(self, first: int, last: int | None = None) -> None:
         self.send_frame("disposition", role=RECEIVER, first=first, last=last, settled=True, state=composite("accepted"))
@@ -158,10 +160,32 @@ class RawClient(RawPeer):
 
 
 def text(body: str) -> bytes:
-    """A small message."""
+    """Encode a short text message."""
     return b"\x00\x53\x77\xa1" + bytes([len(body)]) + body.encode()
 
 
 def head(size: int) -> bytes:
-    """The first octets of a message that claims to have a body of so many."""
+    """Encode the start of a data section of the given size."""
     return b"\x00\x53\x75\xb0" + size.to_bytes(4, "big")
+
+
+@contextmanager
+def raw_clients(*urls: str, window: int = 1 << 30) -> Iterator[list[RawClient]]:
+    created: list[RawClient] = []
+    try:
+        for url in urls:
+            created.append(RawClient(url, window=window))
+        yield created
+    finally:
+        for each in created:
+            with suppress(OSError):
+                each.transport.drop()
+
+
+def expect_abort(receiver: RawClient) -> None:
+    """Read transfers until the delivery is aborted."""
+    while True:
+        frame = receiver.read_transfer()
+        if frame.fields.get("aborted"):
+            return
+        assert frame.fields.get("more")

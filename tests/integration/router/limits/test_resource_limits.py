@@ -1,4 +1,4 @@
-"""The section ``[limits]`` holds at a router, too: at its doors for clients, and for neighbours as far as it can."""
+"""The ``[limits]`` section applied to a router's clients and neighbours."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ import pytest
 
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, NORMAL
 from jmsish.codec.transactions import ACCEPTED, Source, Target
-from tests.integration.router.test_partial import in_pieces
 from tests.support.broker.world import End, Receiver
 from tests.support.protocol.frames import AMQP_HEADER, read
-from tests.support.router.stranger import Stranger
-from tests.support.router.world import Network
+from tests.support.router.messages import deliver_split
+from tests.support.router.neighbour import FakeNeighbour
+from tests.support.router.network import Network
 
 LIMIT = "amqp:resource-limit-exceeded"
-DOORS = pytest.mark.parametrize("door", [NORMAL, EDGE, INTER_ROUTER])
+ROLES = pytest.mark.parametrize("role", [NORMAL, EDGE, INTER_ROUTER])
 
 
-def network(line: str = "INT.A", **caps: Any) -> Network:
-    return Network(line, caps=caps)
+def network(topology: str = "INT.A", **resource_limits: Any) -> Network:
+    return Network(topology, resource_limits=resource_limits)
 
 
-@DOORS
-def test_who_does_not_open_in_time_is_turned_away(door: str) -> None:
-    connection = network(opening_timeout=3)["INT.A"].accept(trusted=False, role=door)
+@ROLES
+def test_opening_timeout(role: str) -> None:
+    connection = network(opening_timeout=3)["INT.A"].accept(trusted=False, role=role)
     assert connection.tick(100.0) == 103.0
     connection.receive(b"AMQP\x03\x01\x00\x00")
     connection.tick(103.0)
@@ -32,15 +32,15 @@ def test_who_does_not_open_in_time_is_turned_away(door: str) -> None:
     assert connection.closed and "within 3 s" in str(connection.engine.error)
 
 
-@DOORS
-def test_a_frame_before_open_is_small(door: str) -> None:
-    connection = network()["INT.A"].accept(trusted=True, role=door)
+@ROLES
+def test_frame_size_limit_before_open(role: str) -> None:
+    connection = network()["INT.A"].accept(trusted=True, role=role)
     connection.receive(AMQP_HEADER + (513).to_bytes(4, "big") + b"\x02\x00\x00\x00")
     connection.take_output()
     assert connection.closed and "512 before open" in str(connection.engine.error)
 
 
-def test_a_begun_frame_has_its_time() -> None:
+def test_frame_timeout_for_client() -> None:
     routers = network(frame_timeout=5, idle_timeout=0)
     peer = routers.connect("INT.A")
     peer.connection.receive(b"\x00\x00\x10\x00\x02")
@@ -50,31 +50,31 @@ def test_a_begun_frame_has_its_time() -> None:
     assert closing.condition == LIMIT and "not completed within 5 s" in closing.description
 
 
-def test_a_begun_frame_of_a_neighbour_has_its_time() -> None:
+def test_frame_timeout_for_neighbour() -> None:
     routers = network(frame_timeout=5, idle_timeout=0)
-    stranger = Stranger(routers, "INT.A")
-    stranger.connection.receive(b"\x00\x00\x10\x00\x02")
-    stranger.connection.tick(1000.0)
-    stranger.connection.tick(1005.0)
-    assert "not completed within 5 s" in str(stranger.connection.engine.error)
+    fake = FakeNeighbour(routers, "INT.A")
+    fake.connection.receive(b"\x00\x00\x10\x00\x02")
+    fake.connection.tick(1000.0)
+    fake.connection.tick(1005.0)
+    assert "not completed within 5 s" in str(fake.connection.engine.error)
 
 
-def test_what_the_open_says() -> None:
+def test_open_announces_limits() -> None:
     peer = network(idle_timeout=30, max_sessions=10, max_frame_size=4096).connect("INT.A")
     remote = peer.engine.remote
     assert remote is not None
     assert (remote.idle_time_out, remote.channel_max, remote.max_frame_size) == (15_000, 9, 4096)
 
 
-def test_without_the_section_an_attach_fits_a_frame_and_a_neighbour_has_all_channels() -> None:
+def test_default_frame_and_channel_limits() -> None:
     routers = network("INT.A-INT.B")
     remote = routers.connect("INT.A").engine.remote
     assert remote is not None and (remote.max_frame_size, remote.channel_max) == (1 << 14, 4095)
-    (wire,) = routers.wires
-    assert {end.engine.remote.channel_max for end in (wire.near, wire.far)} == {65535}
+    (bridge,) = routers.bridges
+    assert {end.engine.remote.channel_max for end in (bridge.near, bridge.far)} == {65535}
 
 
-def test_a_client_that_attaches_on_and_on_and_detaches_nothing_is_closed() -> None:
+def test_link_flood_closes_connection() -> None:
     routers = network(max_links=5)
     peer = routers.connect("INT.A")
     for number in range(5):
@@ -88,8 +88,7 @@ def test_a_client_that_attaches_on_and_on_and_detaches_nothing_is_closed() -> No
     assert error is not None and error.condition == LIMIT and "more than 10 links" in str(error)
 
 
-def test_links_of_all_who_are_behind_a_neighbour_are_no_flood() -> None:
-    """Each client has its limit at its own door: three with as many as they may have do not part the routers."""
+def test_link_limit_does_not_apply_to_neighbours() -> None:
     routers = network("INT.A-INT.B", max_links=5)
     receivers, senders = [], []
     for client in range(3):
@@ -97,13 +96,13 @@ def test_links_of_all_who_are_behind_a_neighbour_are_no_flood() -> None:
         for number in range(5):
             receivers.append(far.receiver(f"a{client}.{number}", credit=1))
             senders.append(near.sender(f"a{client}.{number}"))
-    told = [sender.send("m")[0] for sender in senders]
+    outcomes = [sender.send("m")[0] for sender in senders]
     for receiver in receivers:
         receiver.accept(receiver.take())
-    assert told == [[ACCEPTED]] * 15 and len(routers["INT.A"].neighbours) == 1
+    assert outcomes == [[ACCEPTED]] * 15 and len(routers["INT.A"].neighbours) == 1
 
 
-def test_the_name_of_a_link() -> None:
+def test_link_name_length_limit() -> None:
     peer = network(max_name_length=64).connect("INT.A")
     for length, refused in ((64, False), (65, True)):
         peer.session.sender("n" * length, source=Source(), target=Target(address="q"), context=(end := End(peer)))
@@ -118,9 +117,9 @@ def body_count(receiver: Receiver) -> int:
 
 @pytest.mark.parametrize("address", ["a", "many.a"])
 @pytest.mark.parametrize("at", ["INT.A", "INT.B"])
-def test_a_session_that_settles_nothing_gets_no_more(address: str, at: str) -> None:
-    """On one link or on several, of one sender or of many, until it settles some."""
-    routers = Network("INT.A-INT.B", caps={"max_unsettled": 5}, multicast=("many.",))
+def test_unsettled_limit_pauses_session(address: str, at: str) -> None:
+    """The limit covers all links of the session."""
+    routers = Network("INT.A-INT.B", resource_limits={"max_unsettled": 5}, multicast=("many.",))
     peer = routers.connect("INT.A")
     receivers = [peer.receiver(name, credit=100) for name in (address, f"{address}.2")]
     for receiver in receivers:
@@ -141,7 +140,7 @@ def test_a_session_that_settles_nothing_gets_no_more(address: str, at: str) -> N
     assert not any(map(body_count, receivers)) and not peer.session.incoming
 
 
-def test_others_go_on_beside_one_that_settles_nothing() -> None:
+def test_unsettled_limit_spares_other_receivers() -> None:
     routers = network(max_unsettled=5)
     hoarder, other = (routers.connect("INT.A").receiver("a", credit=100) for _ in range(2))
     sender = routers.connect("INT.A").sender("a")
@@ -153,15 +152,15 @@ def test_others_go_on_beside_one_that_settles_nothing() -> None:
 
 @pytest.mark.parametrize("size", [1, 80_000], ids=["small", "large"])
 @pytest.mark.parametrize("route", [False, True], ids=["mobile", "link route"])
-def test_a_sender_that_is_to_settle_and_does_not(route: bool, size: int) -> None:
-    routers = Network("INT.A", caps={"max_unsettled": 5}, routes={"work.": ("INT.A", "broker")})
+def test_sender_that_never_settles_loses_session(route: bool, size: int) -> None:
+    routers = Network("INT.A", resource_limits={"max_unsettled": 5}, routes={"work.": ("INT.A", "broker")})
     receiver = None if route else routers.connect("INT.A").receiver("a", credit=100, rcv_settle_mode=1)
     peer = routers.connect("INT.A")
     sender = peer.sender("work.a" if route else "a", rcv_settle_mode=1)
     sent = 0
     while not peer.ended and sent < 20:
         sender.send("x" * size, run=False)
-        in_pieces(routers, sender, 60_000)
+        deliver_split(routers, sender, 60_000)
         sent += 1
         if receiver is not None:
             receiver.dispose(receiver.take(), ACCEPTED, settled=False)
@@ -169,7 +168,7 @@ def test_a_sender_that_is_to_settle_and_does_not(route: bool, size: int) -> None
     assert error is not None and error.condition == LIMIT and sent == 6
 
 
-def test_a_neighbour_has_what_all_its_clients_have() -> None:
+def test_unsettled_limit_does_not_apply_to_neighbours() -> None:
     routers = network("EA1-INT.A", max_unsettled=5)
     receivers = [routers.connect("INT.A").receiver("a", credit=100) for _ in range(4)]
     routers.connect("EA1").sender("a").send(*["m"] * 20)

@@ -1,4 +1,4 @@
-"""Routers by configuration: what is made of it, and a link route whose connector comes later."""
+"""EmbeddedBroker in router mode."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 import jmsish
 
 
-def test_a_link_route_may_wait_for_a_connector_that_a_program_makes() -> None:
+def test_link_route_waits_for_later_connector() -> None:
     config = {
         "router": {"id": "INT.A", "mode": "interior"},
         "link_routes": [{"prefix": "orders", "connector": "broker"}],
@@ -24,14 +24,14 @@ def test_a_link_route_may_wait_for_a_connector_that_a_program_makes() -> None:
         assert broker.queue("orders.new").depth == 1
 
 
-def test_queues_in_the_configuration_of_a_router_are_told_to_be_of_no_use(caplog: pytest.LogCaptureFixture) -> None:
+def test_configured_queues_cause_warning(caplog: pytest.LogCaptureFixture) -> None:
     config = {"router": {"id": "INT.A", "mode": "interior"}, "queues": {"orders": {}}}
     with caplog.at_level(logging.WARNING):
         jmsish.EmbeddedBroker(config=config)
     assert "ignores the configured queues" in caplog.text
 
 
-def test_a_link_route_leads_to_no_router() -> None:
+def test_link_route_cannot_target_router() -> None:
     config = {
         "router": {"id": "EA1", "mode": "edge"},
         "connectors": [{"url": "vm://somewhere", "role": "edge", "name": "uplink"}],
@@ -44,9 +44,9 @@ def test_a_link_route_leads_to_no_router() -> None:
     assert "[[link_routes]] 2 connector is missing" in str(raised.value)
 
 
-def test_a_broker_is_no_router() -> None:
+def test_operations_require_matching_mode() -> None:
     broker = jmsish.EmbeddedBroker()
-    with pytest.raises(jmsish.UnsupportedFeatureError, match="no router"):
+    with pytest.raises(jmsish.UnsupportedFeatureError, match="not a router"):
         broker.connector("vm://other")
     router = jmsish.EmbeddedBroker(config={"router": {"id": "INT.A", "mode": "interior"}})
     with pytest.raises(jmsish.UnsupportedFeatureError, match="holds no queues"):

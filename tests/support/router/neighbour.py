@@ -1,4 +1,4 @@
-"""A router that is none: an engine that comes in by a door for routers, and says and does what a test wants."""
+"""A scripted peer that joins the network as a router."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from jmsish.broker.router.roles import CAPABILITIES, identity_properties
 from jmsish.codec.transactions import AmqpError, Source, Target
 from jmsish.engine import events
 from tests.support.broker.world import Peer
-from tests.support.router.world import Network, Site
+from tests.support.router.network import Network, RouterAdapter
 
 
-class Stranger(Peer):
-    """Comes as a neighbour of a router; ``answers`` is what it does with each link that the router attaches."""
+class FakeNeighbour(Peer):
+    """A fake neighbouring router. `on_attach` handles each link that the real router attaches."""
 
     def __init__(
         self,
@@ -23,20 +23,20 @@ class Stranger(Peer):
         *,
         router: str = "INT.X",
         mode: str | None = None,
-        answers: Callable[[Any], None] | None = None,
-        speaks: bool = True,
+        on_attach: Callable[[Any], None] | None = None,
+        with_control: bool = True,
     ) -> None:
         mode = mode or ("edge" if router.startswith("E") else "interior")
         role = "edge" if mode == "edge" else "inter-router"
-        self.answers = answers or (lambda link: link.attach())
+        self.on_attach = on_attach or (lambda link: link.attach())
         self.attached: list[Any] = []
-        """The links that the router has attached to send on."""
-        self.told: list[bytes] = []
-        """The updates of the router."""
+        """Sender links attached by the router."""
+        self.updates: list[bytes] = []
+        """Routing updates received."""
         self.arrived: list[Any] = []
-        """The messages of the router."""
+        """Messages received."""
         super().__init__(
-            Site(network, network[at]),  # type: ignore[arg-type]
+            RouterAdapter(network, network[at]),  # type: ignore[arg-type]
             router,
             offered_capabilities=(CAPABILITIES[role],),
             properties=identity_properties(router, mode),
@@ -46,7 +46,7 @@ class Stranger(Peer):
         self.control: Any = None
         self.number = 0
         network.run()
-        if speaks:
+        if with_control:
             self.attach_control()
 
     def attach_control(self, name: str = "control") -> Any:
@@ -56,25 +56,23 @@ class Stranger(Peer):
         self.network.run()
         return self.control
 
-    def tell(
+    def advertise(
         self, add: Mapping[str, int] | None = None, remove: Sequence[str] = (), *, number: int | None = None
     ) -> None:
-        """An update, the next one unless a number is given."""
-        self.say(encode_update(Update(self.number if number is None else number, dict(add or {}), list(remove))))
+        """Send a routing update, by default with the next sequence number."""
+        self.send_control(
+            encode_update(Update(self.number if number is None else number, dict(add or {}), list(remove)))
+        )
         self.number += 1
 
-    def say(self, octets: bytes) -> None:
-        """Whatever, on the control link."""
-        self.control.send(octets, settled=True)
+    def send_control(self, data: bytes) -> None:
+        """Send arbitrary bytes on the control link."""
+        self.control.send(data, settled=True)
         self.network.run()
 
     @property
-    def is_let_go(self) -> bool:
-        return bool(self.closed)
-
-    @property
-    def why(self) -> str:
-        """What the router said when it let us go."""
+    def close_reason(self) -> str:
+        """The error with which the router closed the connection."""
         (error,) = self.closed
         return str(error)
 
@@ -90,11 +88,11 @@ class Stranger(Peer):
                 link.flow(1000)
             else:
                 self.attached.append(link)
-                self.answers(link)
+                self.on_attach(link)
         elif kind == events.DELIVERED and event[1].context is self:
             event[2].context = []
             address = getattr(event[1].remote_target, "address", None)
-            (self.told if address == CONTROL else self.arrived).append(event[2])
+            (self.updates if address == CONTROL else self.arrived).append(event[2])
         elif kind == events.DETACHED and event[1].context is self:
             event[1].detach()
         elif kind == events.DETACHED:
@@ -107,15 +105,15 @@ class Stranger(Peer):
 
 
 def refusing(condition: str = "test:no", text: str = "not here") -> Callable[[Any], None]:
-    """Each link is refused."""
+    """Return an attach handler that refuses each link."""
     return lambda link: link.refuse(AmqpError(condition, text))
 
 
-def taking(credit: int = 100) -> Callable[[Any], None]:
-    """Each link is attached, and given credit."""
+def accepting(credit: int = 100) -> Callable[[Any], None]:
+    """Return an attach handler that accepts each link and grants credit."""
 
-    def answer(link: Any) -> None:
+    def accept(link: Any) -> None:
         link.attach()
         link.flow(credit)
 
-    return answer
+    return accept

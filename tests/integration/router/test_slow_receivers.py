@@ -1,4 +1,4 @@
-"""A slow receiver slows only its own senders: nothing else waits for it between the same two routers."""
+"""A slow receiver causes no head-of-topology blocking between routers."""
 
 from __future__ import annotations
 
@@ -9,143 +9,142 @@ import pytest
 from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.transactions import ACCEPTED
 from jmsish.engine.native.transfers import SHARED_WINDOWS
-from tests.integration.router.test_mobile import bodies
 from tests.support.broker.world import Receiver, Sender
-from tests.support.router.world import Network
+from tests.support.router.messages import bodies
+from tests.support.router.network import Network
 
 MANY = 1_000
-"""Messages by which every window and every credit between two routers is used up several times."""
+"""Enough messages to exhaust every window and credit grant several times."""
 LARGE = "x" * 3_000_000
 SHARES = {"properties": {SHARED_WINDOWS: True}}
-LINE = "INT.A-INT.B"
+TOPOLOGY = "INT.A-INT.B"
 
 
 def without_credit(network: Network) -> None:
-    """It has taken none: its sender waits with all that it may have under way."""
+    """Stall a sender behind a receiver that grants no credit."""
     network.connect("INT.B").receiver("slow", credit=0)
     sender = network.connect("INT.A").sender("slow")
     sender.send(*(str(number) for number in range(sender.link.credit)))
     assert sender.link.credit == 0
 
 
-def amid_a_message(network: Network) -> None:
-    """It has begun to take a large one, and takes no more: its window is full, and so is every one on the way."""
+def mid_message(network: Network) -> None:
+    """Stall a receiver partway through a large message, filling every window on the path."""
     receiver = network.connect("INT.B", incoming_window=2).receiver("slow", credit=10)
     receiver.session.window_paused = True
     sender = network.connect("INT.A").sender("slow")
-    told = sender.send(LARGE)
-    assert receiver.link.current is not None and told == [[]]
+    outcomes = sender.send(LARGE)
+    assert receiver.link.current is not None and outcomes == [[]]
     assert sender.link.session.remote_left == 0
 
 
-STALLS = [without_credit, amid_a_message]
+STALLS = [without_credit, mid_message]
 
 
 def stream(sender: Sender, receiver: Receiver, count: int = MANY) -> None:
-    """Send so many, and see each come and be accepted."""
-    came: list[str] = []
-    told: list[Any] = []
-    while len(came) < count:
-        some = min(sender.link.credit, 100, count - len(came))
-        assert some, f"{len(came)} came, and no more may be sent"
-        told += sender.send(*(str(len(came) + number) for number in range(some)))
+    """Send messages and check that all arrive and are accepted."""
+    received: list[str] = []
+    outcomes: list[Any] = []
+    while len(received) < count:
+        batch = min(sender.link.credit, 100, count - len(received))
+        assert batch, f"{len(received)} received, then credit ran out"
+        outcomes += sender.send(*(str(len(received) + number) for number in range(batch)))
         arrived = receiver.take()
-        assert arrived, f"after {len(came)} nothing comes"
-        came += bodies(arrived)
+        assert arrived, f"after {len(received)} messages, delivery stalled"
+        received += bodies(arrived)
         receiver.accept(arrived)
         receiver.flow(200)
-    assert came == [str(number) for number in range(count)]
-    assert told == [[ACCEPTED]] * count
+    assert received == [str(number) for number in range(count)]
+    assert outcomes == [[ACCEPTED]] * count
 
 
 @pytest.mark.parametrize("stall", STALLS)
-def test_a_stalled_receiver_holds_up_no_other_address(stall: Any) -> None:
-    network = Network(LINE)
+def test_other_address_is_unaffected(stall: Any) -> None:
+    network = Network(TOPOLOGY)
     stall(network)
     stream(network.connect("INT.A").sender("quick"), network.connect("INT.B").receiver("quick", credit=200))
 
 
-def test_nor_another_sender_to_another_receiver_of_the_same_address() -> None:
-    """The one that stands still has what it has; what comes then goes to who takes it."""
-    network = Network(LINE)
-    amid_a_message(network)
+def test_other_receiver_of_same_address_is_unaffected() -> None:
+    network = Network(TOPOLOGY)
+    mid_message(network)
     stream(network.connect("INT.A").sender("slow"), network.connect("INT.B").receiver("slow", credit=200), 200)
 
 
 @pytest.mark.parametrize("stall", STALLS)
 @pytest.mark.parametrize("size", [10, 100_000])
-def test_nor_what_comes_the_other_way(stall: Any, size: int) -> None:
-    network = Network(LINE)
+def test_reverse_direction_is_unaffected(stall: Any, size: int) -> None:
+    network = Network(TOPOLOGY)
     stall(network)
     receiver = network.connect("INT.A").receiver("back", credit=10)
-    told = network.connect("INT.B").sender("back").send("y" * size, "z")
+    outcomes = network.connect("INT.B").sender("back").send("y" * size, "z")
     assert bodies(receiver.arrived) == ["y" * size, "z"]
     receiver.accept(receiver.take())
-    assert told == [[ACCEPTED]] * 2
+    assert outcomes == [[ACCEPTED]] * 2
 
 
 @pytest.mark.parametrize("stall", STALLS)
-def test_nor_what_the_routers_tell_each_other(stall: Any) -> None:
-    network = Network(LINE)
+def test_routing_updates_are_unaffected(stall: Any) -> None:
+    network = Network(TOPOLOGY)
     stall(network)
     network.connect("INT.B").receiver("new", credit=1)
     assert network["INT.A"].reaches("new")
 
 
-def test_a_session_shared_with_a_stalled_large_message_goes_on() -> None:
-    """Of one client, that shares windows as those of this library do: one link stands still, the other does not."""
+def test_other_link_in_session_is_unaffected() -> None:
+    """The client uses shared windows, as the jmsish client does."""
     network = Network("EA1-INT.A-INT.B-EB1")
     slow = network.connect("EB1", incoming_window=2).receiver("slow", credit=10)
     slow.session.window_paused = True
     near = network.connect("EA1", **SHARES)
     far = network.connect("EB1")
-    told = near.sender("slow").send(LARGE)
+    outcomes = near.sender("slow").send(LARGE)
     stream(near.sender("quick"), far.receiver("quick", credit=200))
     slow.session.window_paused = False
     slow.session.write_flow()
     network.run()
     slow.accept(slow.take())
-    assert told == [[ACCEPTED]]
+    assert outcomes == [[ACCEPTED]]
 
 
-def test_an_anonymous_link_goes_on_beside_a_receiver_without_credit() -> None:
-    """It has one credit for all its addresses, so what waits for one is what others cannot have; they have the rest."""
-    network = Network(LINE)
+def test_anonymous_link_is_not_blocked() -> None:
+    """All addresses share the link's credit, so stalled messages use up only part of it."""
+    network = Network(TOPOLOGY)
     network.connect("INT.B").receiver("slow", credit=0)
     receiver = network.connect("INT.B").receiver("quick", credit=200)
     sender = network.connect("INT.A").sender(None)
-    sender.send(*"abc", properties=to("slow"))
+    sender.send(*"abc", properties=properties_to("slow"))
     for number in range(300):
-        assert sender.send(str(number), properties=to("quick")) is not None
+        assert sender.send(str(number), properties=properties_to("quick")) is not None
         receiver.accept(receiver.take())
         receiver.flow(200)
     assert sender.link.credit > 0
 
 
-def to(address: str) -> bytes:
-    """The properties of a message that says where it goes."""
+def properties_to(address: str) -> bytes:
+    """Encode a properties section with `to`."""
     return encode_described(0x73, encode_list((b"\x40", b"\x40", encode_string(address))))
 
 
-@pytest.mark.parametrize("reads", ["no credit", "amid"])
-def test_over_a_link_route_a_stalled_receiver_holds_up_no_other_client(reads: str) -> None:
-    """Each session of a client has one of its own between the routers."""
-    network = Network(LINE, routes={"work.": ("INT.B", "store")})
+@pytest.mark.parametrize("reads", ["no credit", "mid-message"])
+def test_other_link_route_client_is_unaffected(reads: str) -> None:
+    """Each client session gets its own session between the routers."""
+    network = Network(TOPOLOGY, routes={"work.": ("INT.B", "store")})
     slow = network.connect("INT.A", incoming_window=2).receiver("work.slow", credit=0 if reads == "no credit" else 10)
     slow.session.window_paused = True
     network.connect("INT.A").sender("work.slow").send(LARGE)
-    assert (slow.link.current is not None) is (reads == "amid")
+    assert (slow.link.current is not None) is (reads == "mid-message")
     client = network.connect("INT.A")
     stream(client.sender("work.quick"), client.receiver("work.quick", credit=200))
 
 
-def test_over_a_link_route_a_stalled_large_message_holds_up_no_other_link_of_its_session() -> None:
-    """Of a client that shares windows; they are shared all the way to the broker."""
-    network = Network(LINE, routes={"work.": ("INT.B", "store")})
+def test_other_routed_link_in_session_is_unaffected() -> None:
+    """Shared windows extend all the way to the broker."""
+    network = Network(TOPOLOGY, routes={"work.": ("INT.B", "store")})
     client = network.connect("INT.A", **SHARES, incoming_window=64)
     client.engine.unread_limit = 1 << 16
     slow = client.receiver("work.slow", credit=10)
-    slow.session.unread = 1 << 16  # as if it had come, and nobody had read it
+    slow.session.unread = 1 << 16  # simulate unread data
     slow.session.window_paused = True
     network.connect("INT.A").sender("work.slow").send(LARGE)
     assert slow.link.current is not None

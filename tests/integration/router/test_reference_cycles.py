@@ -1,4 +1,4 @@
-"""What has crossed a router, or gone from it, leaves nothing that only the collector of garbage could find."""
+"""Routers free messages and connections without the cyclic garbage collector."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from collections import Counter
 
 import pytest
 
-from tests.support.router.world import Network
+from tests.support.router.network import Network
 
-FEW = 20
+COUNT = 20
 LARGE = "x" * 40_000
 
 
 @pytest.mark.usefixtures("uncollected")
 @pytest.mark.parametrize("body", ["small", LARGE])
 @pytest.mark.parametrize("settled", [False, True])
-@pytest.mark.parametrize("credit", [FEW, 0])
-def test_a_message_leaves_no_garbage(body: str, settled: bool, credit: int) -> None:
+@pytest.mark.parametrize("credit", [COUNT, 0])
+def test_message_leaves_no_garbage(body: str, settled: bool, credit: int) -> None:
     network = Network("INT.A-INT.B")
     receiver = network.connect("INT.B").receiver("orders", credit=credit)
     sender = network.connect("INT.A").sender("orders")
     gc.collect()
-    for _ in range(FEW):
+    for _ in range(COUNT):
         sender.send(body, settled=settled)
-    receiver.flow(FEW)
+    receiver.flow(COUNT)
     arrived = receiver.take()
-    assert len(arrived) == FEW
+    assert len(arrived) == COUNT
     if not settled:
         receiver.accept(arrived)
     del arrived
@@ -34,25 +34,25 @@ def test_a_message_leaves_no_garbage(body: str, settled: bool, credit: int) -> N
 
 
 @pytest.mark.usefixtures("uncollected")
-def test_a_message_over_a_link_route_leaves_no_garbage() -> None:
+def test_link_route_leaves_no_garbage() -> None:
     network = Network("INT.A-INT.B", routes={"work.": ("INT.B", "store")})
     peer = network.connect("INT.A")
-    receiver = peer.receiver("work.orders", credit=FEW)
+    receiver = peer.receiver("work.orders", credit=COUNT)
     sender = peer.sender("work.orders")
     sender.send("one")
     receiver.accept(receiver.take())
     gc.collect()
-    for _ in range(FEW):
+    for _ in range(COUNT):
         sender.send("small")
     arrived = receiver.take()
     receiver.accept(arrived)
-    assert len(arrived) == FEW - 1
+    assert len(arrived) == COUNT - 1
     del arrived
     assert gc.collect() == 0
 
 
-def living() -> Counter[str]:
-    """What there is of routers and brokers, by kind, garbage that was not collected included."""
+def live_objects() -> Counter[str]:
+    """Count broker and router objects by class, including uncollected garbage."""
     kinds = (type(each) for each in gc.get_objects())
     return Counter(kind.__qualname__ for kind in kinds if kind.__module__.startswith("jmsish.broker"))
 
@@ -60,14 +60,13 @@ def living() -> Counter[str]:
 @pytest.mark.usefixtures("uncollected")
 @pytest.mark.parametrize("end", ["close", "cut", "killed by the router"])
 @pytest.mark.parametrize("settles", [True, False])
-@pytest.mark.parametrize("where", ["orders", "work.orders"])
-def test_a_client_that_has_gone_leaves_nothing_at_any_router(where: str, settles: bool, end: str) -> None:
-    """Neither its connection, nor its links, nor those made for it on the way, nor what was under way."""
+@pytest.mark.parametrize("address", ["orders", "work.orders"])
+def test_disconnected_client_leaks_nothing(address: str, settles: bool, end: str) -> None:
     network = Network("INT.A-INT.B", routes={"work.": ("INT.B", "store")})
 
-    def happen() -> None:
+    def scenario() -> None:
         peers = [network.connect("INT.A"), network.connect("INT.B")]
-        sender, receiver = peers[0].sender(where), peers[1].receiver(where, credit=FEW)
+        sender, receiver = peers[0].sender(address), peers[1].receiver(address, credit=COUNT)
         for body in ("small", LARGE):
             sender.send(body, run=False)
         sender.send("settled", settled=True)
@@ -84,34 +83,34 @@ def test_a_client_that_has_gone_leaves_nothing_at_any_router(where: str, settles
             peer.connection.receive_eof()
             network.run()
         for peer in peers:
-            del peer.connection  # of the test's own rings nobody is to ask
+            del peer.connection  # the test's own cycles must not keep it alive
         network.peers.clear()
-        network.wires = [wire for wire in network.wires if not wire.near.ended]
-        network.named.clear()
+        network.bridges = [bridge for bridge in network.bridges if not bridge.near.ended]
+        network.ready.clear()
         for broker in network.brokers.values():
             for view in broker.queues():
                 view.purge()
         network.advance(3)
 
-    happen()
+    scenario()
     gc.collect()
-    before = living()
-    happen()
-    assert living() - before == Counter()
+    before = live_objects()
+    scenario()
+    assert live_objects() - before == Counter()
 
 
 @pytest.mark.usefixtures("uncollected")
-def test_a_neighbour_that_comes_and_goes_leaves_nothing() -> None:
+def test_reconnecting_neighbour_leaks_nothing() -> None:
     network = Network("INT.A-INT.B")
 
-    def happen() -> None:
-        network.wire("INT.A", "INT.B").cut()
+    def scenario() -> None:
+        network.bridge("INT.A", "INT.B").cut()
         network.run()
         network.advance(3)
-        network.wires = [wire for wire in network.wires if not wire.near.ended]
+        network.bridges = [bridge for bridge in network.bridges if not bridge.near.ended]
 
-    happen()
+    scenario()
     gc.collect()
-    before = living()
-    happen()
-    assert living() - before == Counter()
+    before = live_objects()
+    scenario()
+    assert live_objects() - before == Counter()

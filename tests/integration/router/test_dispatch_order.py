@@ -1,12 +1,12 @@
-"""What waits for nobody leaves as it comes, and what waits has its turn before it."""
+"""Immediate forwarding must not overtake queued messages."""
 
 from __future__ import annotations
 
-from tests.integration.router.test_mobile import bodies
-from tests.support.router.world import Network
+from tests.support.router.messages import bodies
+from tests.support.router.network import Network
 
 
-def test_what_waits_for_credit_goes_before_what_comes_with_it() -> None:
+def test_queued_messages_precede_new_ones() -> None:
     network = Network("INT.A-INT.B")
     receiver = network.connect("INT.B").receiver("orders", credit=1)
     sender = network.connect("INT.A").sender("orders")
@@ -25,7 +25,7 @@ def test_senders_take_turns_for_scarce_credit() -> None:
     assert sorted(bodies(receiver.arrived)) == ["a0", "a1", "b0", "b1"]
 
 
-def test_the_next_message_goes_where_it_is_nearest_by_then() -> None:
+def test_each_message_goes_to_current_nearest_receiver() -> None:
     network = Network("INT.A-INT.B, INT.A-INT.C-INT.D")
     far = network.connect("INT.D").receiver("orders", credit=10)
     sender = network.connect("INT.A").sender("orders")

@@ -1,4 +1,4 @@
-"""What policy grants a client of a router: frames, sessions, windows and links, as at a broker."""
+"""Policy limits on a router client's frames, sessions, windows and links."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Any
 
 from jmsish.codec.transactions import ACCEPTED
 from tests.support.broker.policies import config
-from tests.support.router.world import Network
+from tests.support.router.network import Network
 
 
-class Granting(Network):
-    """Routers whose policy has one group for everybody."""
+class GroupNetwork(Network):
+    """Routers whose policy puts all users in one group."""
 
     group: dict[str, Any]
 
@@ -19,12 +19,12 @@ class Granting(Network):
         return {**super()._config(name, mode), **config(**self.group)}
 
 
-def network(line: str = "EA1-INT.A", **group: Any) -> Network:
-    made = type("Granted", (Granting,), {"group": group})
-    return made(line)  # type: ignore[no-any-return]
+def network(topology: str = "EA1-INT.A", **group: Any) -> Network:
+    network_class = type("Granted", (GroupNetwork,), {"group": group})
+    return network_class(topology)  # type: ignore[no-any-return]
 
 
-def test_so_many_links_and_no_more() -> None:
+def test_link_limit() -> None:
     net = network(max_senders=1, max_receivers=2)
     peer = net.connect("EA1")
     first, second = peer.sender("a"), peer.sender("b")
@@ -35,54 +35,53 @@ def test_so_many_links_and_no_more() -> None:
     assert net["EA1"].denials.links_denied == 2
 
 
-def test_so_many_sessions_and_no_more() -> None:
+def test_session_limit() -> None:
     net = network(max_sessions=2)
     peer = net.connect("EA1")
     assert peer.engine.remote is not None and peer.engine.remote.channel_max == 1
     peer.begin()
     assert peer.ended == []
-    peer.engine.remote = replace(peer.engine.remote, channel_max=7)  # a client that does not look
+    peer.engine.remote = replace(peer.engine.remote, channel_max=7)  # ignore the announced limit
     peer.begin()
     (error,) = peer.ended
     assert error is not None and error.condition == "amqp:resource-limit-exceeded"
-    assert not net["INT.A"].denials.total_denials  # an edge has as many as its clients need
+    assert not net["INT.A"].denials.total_denials  # the limit does not apply to the uplink
 
 
-def test_frames_are_as_small_as_was_granted() -> None:
+def test_frame_size_limit() -> None:
     net = network(max_frame_size=1024)
     receiver = net.connect("INT.A").receiver("a", credit=5)
     peer = net.connect("EA1")
     assert peer.engine.remote is not None and peer.engine.remote.max_frame_size == 1024
-    (told,) = peer.sender("a").send("x" * 50_000)
+    (outcomes,) = peer.sender("a").send("x" * 50_000)
     receiver.accept(receiver.take())
-    assert told == [ACCEPTED]
+    assert outcomes == [ACCEPTED]
 
 
-def test_a_window_is_as_narrow_as_was_granted() -> None:
+def test_session_window_limit() -> None:
     net = network(max_session_window=4096, max_frame_size=1024)
     peer = net.connect("EA1")
     receiver = net.connect("INT.A").receiver("a", credit=5)
     sender = peer.sender("a")
     (session,) = peer.connection.sessions
     assert session.incoming_window == 4
-    (told,) = sender.send("x" * 50_000)
+    (outcomes,) = sender.send("x" * 50_000)
     receiver.accept(receiver.take())
-    assert told == [ACCEPTED]
+    assert outcomes == [ACCEPTED]
 
 
-def test_addresses_are_decided_at_the_door_of_the_client_and_not_again() -> None:
-    """What an edge has let in its interior does not refuse: its messages would have nowhere to go."""
+def test_addresses_are_authorized_only_at_ingress() -> None:
     net = network("EA1-INT.A")
-    door = net["INT.A"]
-    (uplink,) = door.neighbours
+    interior = net["INT.A"]
+    (uplink,) = interior.neighbours
     uplink.grant = replace(uplink.grant, targets=lambda address: False)
     receiver = net.connect("INT.A").receiver("a", credit=5)
-    (told,) = net.connect("EA1").sender("a").send("x")
+    (outcomes,) = net.connect("EA1").sender("a").send("x")
     receiver.accept(receiver.take())
-    assert told == [ACCEPTED]
+    assert outcomes == [ACCEPTED]
 
 
-def test_an_address_that_is_not_granted_is_refused_and_counted() -> None:
+def test_unauthorized_address_is_refused_and_counted() -> None:
     net = network(targets=["b"])
     refused = net.connect("EA1").sender("a")
     assert refused.error is not None and refused.error.condition == "amqp:unauthorized-access"

@@ -1,4 +1,4 @@
-"""A network of routers in one memory, and clients at them: engines joined by hand, a clock that stands still."""
+"""A deterministic router network with a manual clock and no threads or sockets."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from jmsish.broker.server.connection import ServerConnection
 from tests.support.broker.world import Clock, Peer
 
 
-class Site:
-    """One router, in the shape in which `tests.support.broker.world.Peer` wants its world."""
+class RouterAdapter:
+    """Adapts one router to the interface that `Peer` expects."""
 
     def __init__(self, network: Network, node: RouterNode) -> None:
         self.network = network
@@ -23,8 +23,8 @@ class Site:
         self.network.run()
 
 
-class Wire:
-    """A dialled connection: its two ends, and whether it is cut."""
+class Bridge:
+    """Both ends of a connection opened by a connector."""
 
     def __init__(self, near: RouterConnection, far: RouterConnection | ServerConnection) -> None:
         self.near = near
@@ -36,10 +36,10 @@ class Wire:
     def ends(self) -> set[str]:
         return {self.near.broker.name, self.far.broker.name}
 
-    def carry(self, named: set[Any]) -> bool:
-        """Only what a step has named, and only once, as a driver does."""
-        out, back = (end.take_output() if end in named else b"" for end in (self.near, self.far))
-        named -= {self.near, self.far}
+    def carry(self, ready: set[Any]) -> bool:
+        """Transfer output only from the ends that a step reported as ready, as a driver does."""
+        out, back = (end.take_output() if end in ready else b"" for end in (self.near, self.far))
+        ready -= {self.near, self.far}
         if self.is_cut:
             return False
         for is_out, data, end in ((True, out, self.far), (False, back, self.near)):
@@ -55,36 +55,35 @@ class Wire:
 
 
 class Network:
-    """Routers by a line like ``EA1-INT.A-INT.B-EB1``, joined when this is made, and their clients.
-
-    ``routes`` are prefixes of link routes, each with the router that has the connector and the name of the broker.
+    """Routers connected by a topology such as ``EA1-INT.A-INT.B-EB1``, and their clients. `routes` maps each link
+    route prefix to a router name and a broker name.
     """
 
     def __init__(
         self,
-        line: str = "",
+        topology: str = "",
         *,
         limits: dict[str, int] | None = None,
         multicast: tuple[str, ...] = (),
         routes: dict[str, tuple[str, str]] | None = None,
         vhosts: dict[str, Any] | None = None,
-        caps: dict[str, Any] | None = None,
+        resource_limits: dict[str, Any] | None = None,
     ) -> None:
         self.clock = Clock()
         self.monotonic = 1000.0
         self.nodes: dict[str, RouterNode] = {}
-        self.wires: list[Wire] = []
-        self.named: set[Any] = set()
-        """Connections that a step said to have output."""
+        self.bridges: list[Bridge] = []
+        self.ready: set[Any] = set()
+        """Connections with output, as reported by a step."""
         self.peers: list[Peer] = []
         self.multicast = multicast
         self.limits = limits or {}
         self.vhosts = vhosts or {}
-        self.caps = caps or {}
+        self.resource_limits = resource_limits or {}
         self.link_routes = routes or {}
         self.joined: list[tuple[str, str, str | None]] = []
         self.brokers = {broker: Broker(broker, None, clock=self.clock) for _, broker in self.link_routes.values()}
-        for part in filter(None, (part.strip() for part in line.split(","))):
+        for part in filter(None, (part.strip() for part in topology.split(","))):
             names = part.split("-")
             for name in names:
                 self.router(name)
@@ -101,19 +100,19 @@ class Network:
         return self.nodes[name]
 
     def _config(self, name: str, mode: str | None) -> dict[str, Any]:
-        mine = {prefix: broker for prefix, (router, broker) in self.link_routes.items() if router == name}
+        routes = {prefix: broker for prefix, (router, broker) in self.link_routes.items() if router == name}
         return {
             "router": {"id": name, "mode": mode or ("edge" if name.startswith("E") else "interior")},
             "addresses": {"multicast": list(self.multicast)},
-            "connectors": [{"url": f"vm://{broker}", "name": broker} for broker in sorted(set(mine.values()))],
-            "link_routes": [{"prefix": prefix, "connector": broker} for prefix, broker in mine.items()],
+            "connectors": [{"url": f"vm://{broker}", "name": broker} for broker in sorted(set(routes.values()))],
+            "link_routes": [{"prefix": prefix, "connector": broker} for prefix, broker in routes.items()],
             "policy": {"max_message_size": self.limits.get(name, 0)},
             "vhosts": self.vhosts,
-            "limits": self.caps,
+            "limits": self.resource_limits,
         }
 
     def join(self, near: str, far: str, role: str | None = None) -> None:
-        """Who dials: an edge its interior, and of two interiors the first."""
+        """Add a connector from the edge to the interior, or from the first interior to the second."""
         if far.startswith("E"):
             near, far = far, near
         if (near, far, role) not in self.joined:
@@ -122,19 +121,19 @@ class Network:
         self.nodes[near].connector(f"to-{far}", f"vm://{far}", role)
 
     def kill(self, name: str) -> None:
-        """A router is gone, and what was connected to it is cut off."""
+        """Remove a router and cut its connections."""
         node = self.nodes.pop(name)
-        for wire in self.wires:
-            if node in (wire.near.broker, wire.far.broker) and not wire.is_cut:
-                wire.cut()
+        for bridge in self.bridges:
+            if node in (bridge.near.broker, bridge.far.broker) and not bridge.is_cut:
+                bridge.cut()
         for peer in self.peers:
             if peer.world.broker is node and not peer.cut_off:
                 peer.cut_off = True
-        self.named = {each for each in self.named if each.broker is not node}
+        self.ready = {each for each in self.ready if each.broker is not node}
         self.run()
 
     def revive(self, name: str) -> None:
-        """It is there again, and knows nothing."""
+        """Restart a router with empty state."""
         self.router(name)
         for near, far, role in self.joined:
             if near == name:
@@ -145,38 +144,38 @@ class Network:
         return self.nodes[name]
 
     def connect(self, name: str, **options: Any) -> Peer:
-        peer = Peer(Site(self, self.nodes[name]), f"peer-{len(self.peers)}", **options)  # type: ignore[arg-type]
+        peer = Peer(RouterAdapter(self, self.nodes[name]), f"peer-{len(self.peers)}", **options)  # type: ignore[arg-type]
         self.peers.append(peer)
         self.run()
         return peer
 
-    def wire(self, one: str, other: str) -> Wire:
-        """The first live connection between two routers, or a router and a broker."""
-        return next(wire for wire in self.wires if wire.ends == {one, other} and not wire.near.ended)
+    def bridge(self, one: str, other: str) -> Bridge:
+        """Return the first live connection between two nodes."""
+        return next(bridge for bridge in self.bridges if bridge.ends == {one, other} and not bridge.near.ended)
 
     def run(self) -> None:
-        """Carry bytes to and fro until nobody has anything to say."""
+        """Exchange data until the network is idle."""
         moved = True
         while moved:
             moved = self._dial()
             for peer in self.peers:
                 moved = peer.flush() or moved
             self._step()
-            for wire in self.wires:
-                moved = wire.carry(self.named) or moved
+            for bridge in self.bridges:
+                moved = bridge.carry(self.ready) or moved
             self._step()
             for peer in self.peers:
-                if peer.connection in self.named:
-                    self.named.discard(peer.connection)
+                if peer.connection in self.ready:
+                    self.ready.discard(peer.connection)
                     moved = peer.poll() or moved
-            moved = moved or bool(self.named)
+            moved = moved or bool(self.ready)
             moved = moved or any(node.unfinished for node in (*self.nodes.values(), *self.brokers.values()))
 
     def _step(self) -> None:
         for node in (*self.nodes.values(), *self.brokers.values()):
-            self.named.update(node.step())
-        alive = {end for wire in self.wires if not wire.is_cut for end in (wire.near, wire.far)}
-        self.named &= alive | {peer.connection for peer in self.peers}
+            self.ready.update(node.step())
+        alive = {end for bridge in self.bridges if not bridge.is_cut for end in (bridge.near, bridge.far)}
+        self.ready &= alive | {peer.connection for peer in self.peers}
 
     def _dial(self) -> bool:
         dialled = False
@@ -190,11 +189,11 @@ class Network:
                     continue
                 near = dial.connector.dialled(dial.url)
                 if near is not None:
-                    self.wires.append(Wire(near, target.accept(trusted=True, peer=node.name)))
+                    self.bridges.append(Bridge(near, target.accept(trusted=True, peer=node.name)))
         return dialled
 
     def advance(self, seconds: float) -> None:
-        """Let time pass; what asks to be called learns first what time it is now."""
+        """Advance the clocks. Ticking first lets new timers start from the current time."""
         self._tick()
         self.clock.now += seconds
         self.monotonic += seconds
@@ -202,10 +201,10 @@ class Network:
         self.run()
 
     def wait_for_next(self) -> None:
-        """Let time pass until something is due."""
-        dues = [due for node in self.nodes.values() if (due := node.tick(self.clock.now)) is not None]
-        if dues:
-            self.advance(max(min(dues) - self.clock.now, 0))
+        """Advance to the next deadline."""
+        deadlines = [due for node in self.nodes.values() if (due := node.tick(self.clock.now)) is not None]
+        if deadlines:
+            self.advance(max(min(deadlines) - self.clock.now, 0))
 
     def _tick(self) -> None:
         for node in (*self.nodes.values(), *self.brokers.values()):
