@@ -13,8 +13,8 @@ from __future__ import annotations
 import argparse
 import time
 
-from tests.integration.router import test_chaos, test_chaos_routes
-from tests.integration.router.test_memory import BOUND, LIMIT, grown
+from tests.support.router import chaos, chaos_routes
+from tests.support.router.memory_probe import BOUND, LIMIT, measure_growth
 
 
 def seeds_of(text: str) -> range:
@@ -24,7 +24,7 @@ def seeds_of(text: str) -> range:
 
 
 def send_gigabyte(transport: str) -> None:
-    growth, sent, outcome, closed, _ = grown(transport, LIMIT, 1 << 30)
+    growth, sent, outcome, closed, _ = measure_growth(transport, LIMIT, 1 << 30)
     print(f"{transport}: {sent >> 20} MB sent, {outcome}, grew by {growth >> 10} kB", flush=True)
     assert outcome == "rejected" and closed == "False" and growth < BOUND
 
@@ -41,10 +41,10 @@ def main() -> None:
     if args.gigabyte:
         send_gigabyte(args.at)
         return
-    play = test_chaos_routes.play if args.routes else test_chaos.play
+    run_campaign = chaos_routes.run_campaign if args.routes else chaos.run_campaign
     for seed in args.seeds:
         started = time.monotonic()
-        play(args.at, seed, args.kills, args.heals_within)
+        run_campaign(args.at, seed, args.kills, args.heals_within)
         print(f"seed {seed} at {args.at}: {args.kills} kills, {time.monotonic() - started:.1f} s", flush=True)
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.router.chaos import play
+from tests.support.router.chaos import run_campaign
 
 
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_router_crashes_cause_no_silent_loss(transport: str) -> None:
-    play(transport, seed=9, kills=6)
+    run_campaign(transport, seed=9, kills=6)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.router.chaos_routes import play
+from tests.support.router.chaos_routes import run_campaign
 
 
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_transactions_survive_router_crashes(transport: str) -> None:
-    play(transport, seed=9, kills=5)
+    run_campaign(transport, seed=9, kills=5)

@@ -75,7 +75,7 @@ class SentMessage:
         self.acknowledged = NO
 
     def __repr__(self) -> str:
-        return f"<SentMessage {self.number} to {self.address!r}{' settled' * self.settled} {self.outcomes} {self.enqueued}>"
+        return f"<Sent {self.number} to {self.address!r}{' settled' * self.settled} {self.outcomes} {self.enqueued}>"
 
     @property
     def enqueued(self) -> str:

@@ -357,8 +357,13 @@ def test_subscription_lookup_sends_no_flow(net: Network) -> None:
         "subscription", source=None, target=Target(address="there"), context=(end := LinkState())
     )
     net.run()
-    frames = [frame for bridge, start in zip(bridges, before, strict=True) for is_out, data in bridge.carried[start:] if is_out
-            for frame in read(data)]  # fmt: skip
+    frames = [
+        frame
+        for bridge, start in zip(bridges, before, strict=True)
+        for is_out, data in bridge.carried[start:]
+        if is_out
+        for frame in read(data)
+    ]
     assert [frame.name for frame in frames if frame.name in ("attach", "flow")] == ["attach"]
     assert end.error is None and not end.detached
     lookup.detach()

@@ -29,9 +29,9 @@ class ManagementClient:
         self.requests = peer.sender("$management")
         self.replies = peer.receiver(source=Source(address="$management"), target=Target(address="back"), credit=1000)
 
-    def call(self, operation: str, kind: str, body: Any = None, **properties: Any) -> tuple[int, Any]:
+    def call(self, operation: str, kind: str, body: Any = None, **fields: Any) -> tuple[int, Any]:
         """Return the response's status and body, or its description on failure."""
-        assert self.requests.send_payload(request(operation, kind, body, **properties)) == [ACCEPTED]
+        assert self.requests.send_payload(request(operation, kind, body, **fields)) == [ACCEPTED]
         (delivery,) = self.replies.take()
         self.replies.accept([delivery])
         reply = ReceivedMessage(delivery.payload)

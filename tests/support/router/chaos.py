@@ -83,7 +83,7 @@ class ReceiverThread(Thread):
                     message.acknowledge()
 
 
-def play(transport: str, seed: int, kills: int, heals_within: float = HEALS_WITHIN) -> None:
+def run_campaign(transport: str, seed: int, kills: int, heals_within: float = HEALS_WITHIN) -> None:
     """Kill and restart random routers under load, then check for lost messages."""
     random, progress = Random(seed), Semaphore(0)
     with RouterNetwork(TOPOLOGY, transport=transport) as network:

@@ -86,7 +86,7 @@ class ReceiverThread(Worker):
             self.progress.release()
 
 
-def play(transport: str, seed: int, kills: int, heals_within: float = HEALS_WITHIN) -> None:
+def run_campaign(transport: str, seed: int, kills: int, heals_within: float = HEALS_WITHIN) -> None:
     random, progress = Random(seed), Semaphore(0)
     with EmbeddedBroker() as broker:
         url = broker.url if transport == "vm" else broker.listen().url

@@ -13,7 +13,7 @@ BOUND = 8 << 20
 """Allows for two 512 KiB windows, socket buffers and interpreter overhead."""
 
 
-def grown(transport: str, limit: int, size: int) -> tuple[int, int, str, str, int]:
+def measure_growth(transport: str, limit: int, size: int) -> tuple[int, int, str, str, int]:
     """Return memory growth, bytes sent, the outcome, whether the connection closed, and bytes received."""
     command = (sys.executable, "-m", "tests.support.router.memory", transport, str(limit), str(size))
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}

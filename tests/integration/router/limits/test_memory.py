@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.router.memory_probe import BOUND, LIMIT, grown
+from tests.support.router.memory_probe import BOUND, LIMIT, measure_growth
 
 MESSAGE_SIZE = 100 << 20
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="
 
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_rejected_message_uses_bounded_memory(transport: str) -> None:
-    growth, sent, outcome, closed, arrived = grown(transport, LIMIT, MESSAGE_SIZE)
+    growth, sent, outcome, closed, arrived = measure_growth(transport, LIMIT, MESSAGE_SIZE)
     assert outcome == "rejected" and closed == "False" and sent >= MESSAGE_SIZE
     assert arrived < 3 * LIMIT  # forwarding was aborted
     assert growth < BOUND, f"grew by {growth >> 10} kB over {sent >> 20} MB"
@@ -23,6 +23,6 @@ def test_rejected_message_uses_bounded_memory(transport: str) -> None:
 
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_forwarded_message_uses_bounded_memory(transport: str) -> None:
-    growth, sent, outcome, closed, arrived = grown(transport, 0, MESSAGE_SIZE)
+    growth, sent, outcome, closed, arrived = measure_growth(transport, 0, MESSAGE_SIZE)
     assert closed == "False" and arrived >= MESSAGE_SIZE
     assert growth < BOUND, f"grew by {growth >> 10} kB over {sent >> 20} MB"

@@ -84,8 +84,7 @@ def test_port_in_use(tcp: ToyServer) -> None:
         tcp.reactor.listen("127.0.0.1", tcp.port)
 
 
-@pytest.mark.usefixtures("failing_resolver")
-def test_unresolvable_host(tcp: ToyServer) -> None:
+def test_unresolvable_host(tcp: ToyServer, failing_resolver: None) -> None:
     with pytest.raises(ResourceAllocationError, match="cannot listen on no.such.host.invalid:0"):
         tcp.reactor.listen("no.such.host.invalid", 0)
 

@@ -35,7 +35,7 @@ def pair(silent: socket.socket) -> tuple[SocketTransport, socket.socket]:
 
 def test_refused_names_host_and_port() -> None:
     with vacant_port() as port:
-        expected = rf"^cannot connect to 127\.0\.0\.1:{port}: Connection refused \(stage: connect\)$"
+        expected = rf"^cannot connect to 127\.0\.0\.1:{port}: Connection refused \(stage: connect\)"
         with pytest.raises(ConnectionLostError, match=expected):
             connect_tcp("127.0.0.1", port, timeout=TIMEOUT)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.router.fuzzing import campaign
+from tests.fuzz.router import campaign
 
 
 @pytest.mark.parametrize("seed", range(3))

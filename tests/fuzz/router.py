@@ -1,6 +1,6 @@
 """Fuzz a router with mutated conversations from a client, edge, interior router or broker.
 
-Usage: ``python -m tests.support.router.fuzzing SECONDS [SEED]``. An exception, a disrupted bystander or leaked state
+Usage: ``python -m tests.fuzz.router SECONDS [SEED]``. An exception, a disrupted bystander or leaked state
 fails the run.
 """
 
