@@ -1,10 +1,8 @@
-"""What all tests share: how much hypothesis may do, what the garbage collector looks at, and who runs which.
+"""Shared Hypothesis profiles, garbage collector settings and xdist scheduling.
 
-The gate is reproducible: with the profile ``default`` every run of one state of the tests tries the same examples, so a
-change is judged by what it changed and never by luck (``derandomize``; nothing is read from ``.hypothesis`` either).
-New counterexamples are looked for with the profile ``explore``, twenty times as many examples and new ones in each run:
-``tox -e explore``, or ``pytest --hypothesis-profile explore`` or ``JMSISH_HYPOTHESIS=explore``. What it finds is mended
-and stays as a named test.
+The ``default`` profile is deterministic. The ``explore`` profile tries twenty times as many examples, with new ones in
+each run: use ``tox -e explore``, ``--hypothesis-profile explore`` or ``JMSISH_HYPOTHESIS=explore``. Keep each
+counterexample it finds as a named test.
 """
 
 from __future__ import annotations
@@ -17,21 +15,20 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, settings
 
-SLOW_IS_FINE = [HealthCheck.too_slow, HealthCheck.data_too_large]
+SUPPRESSED = [HealthCheck.too_slow, HealthCheck.data_too_large]
 
 settings.register_profile(
-    "default", max_examples=150, deadline=None, print_blob=True, suppress_health_check=SLOW_IS_FINE, derandomize=True
+    "default", max_examples=150, deadline=None, print_blob=True, suppress_health_check=SUPPRESSED, derandomize=True
 )
 settings.register_profile(
-    "explore", max_examples=3000, deadline=timedelta(seconds=30), print_blob=True, suppress_health_check=SLOW_IS_FINE
+    "explore", max_examples=3000, deadline=timedelta(seconds=30), print_blob=True, suppress_health_check=SUPPRESSED
 )
 settings.load_profile(os.environ.get("JMSISH_HYPOTHESIS", "default"))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """What is collected stays to the end, so the garbage collector never looks at it: a million objects, of which each
-    look would cost half a second, and tests of what is let go look often."""
+    """Freeze the objects created during collection, which would add half a second to every gc.collect()."""
     gc.disable()
     try:
         return (yield)
@@ -42,15 +39,15 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.fixture(scope="module")
-def _put_aside() -> None:
-    """What earlier tests have left, so that a module that looks again and again looks at what it makes itself."""
+def _frozen_heap() -> None:
+    """Freeze objects left by earlier modules, to keep repeated collections fast."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.fixture
-def uncollected(_put_aside: None) -> Iterator[None]:
-    """The collector of garbage does nothing unless it is asked."""
+def uncollected(_frozen_heap: None) -> Iterator[None]:
+    """Disable automatic garbage collection during the test."""
     gc.collect()
     gc.disable()
     yield
@@ -59,7 +56,7 @@ def uncollected(_put_aside: None) -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True, optionalhook=True)
 def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
-    """With ``-n auto`` one process more than there are processors: a third of their time tests wait for time-outs."""
+    """Use one extra worker with ``-n auto``, since tests spend about a third of their time waiting."""
     return (yield) + 1
 
 

@@ -1,4 +1,4 @@
-"""What has no effect is not taken: attributes that the objects of an application do not have."""
+"""Assigning an unknown attribute raises an error instead of being silently ignored."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import jmsish
 from jmsish import aio
 
 
-def refused(thing: Any, name: str) -> str:
-    with pytest.raises(AttributeError) as refusal:
-        setattr(thing, name, print)
-    assert not hasattr(thing, name)
-    return str(refusal.value)
+def assignment_error(obj: Any, name: str) -> str:
+    with pytest.raises(AttributeError) as caught:
+        setattr(obj, name, print)
+    assert not hasattr(obj, name)
+    return str(caught.value)
 
 
 NAMES = {
@@ -36,38 +36,38 @@ NAMES = {
 }
 
 
-def test_unknown_names_are_refused_with_the_near_one() -> None:
+def test_unknown_attribute_gets_suggestion() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         with jmsish.create_context(broker.url) as context:
             session = connection.create_session()
             queue = session.create_queue("q")
-            things = [
+            objects = [
                 connection, session, session.create_consumer(queue), session.create_producer(queue),
                 session.create_browser(queue), context, context.create_producer(), context.create_consumer(queue),
             ]  # fmt: skip
-            said = {type(thing).__name__: refused(thing, NAMES[type(thing).__name__][0]) for thing in things}
-    assert said == {kind: sentence for kind, (_, sentence) in NAMES.items()}
+            messages = {type(obj).__name__: assignment_error(obj, NAMES[type(obj).__name__][0]) for obj in objects}
+    assert messages == {kind: message for kind, (_, message) in NAMES.items()}
 
 
-def test_the_same_with_asyncio() -> None:
+def test_unknown_attribute_gets_suggestion_in_asyncio() -> None:
     async def main(url: str) -> list[str]:
         async with aio.connect(url) as connection, aio.create_context(url) as context:
             session = await connection.create_session()
             queue = session.create_queue("q")
-            things = [
+            objects = [
                 connection, session, await session.create_consumer(queue), await session.create_producer(queue),
                 await session.create_browser(queue), context, await context.create_producer(),
                 await context.create_consumer(queue),
             ]  # fmt: skip
-            return [refused(thing, NAMES[type(thing).__name__][0]) for thing in things]
+            return [assignment_error(obj, NAMES[type(obj).__name__][0]) for obj in objects]
 
     with jmsish.EmbeddedBroker() as broker:
-        said = asyncio.run(main(broker.url))
-    assert sorted(said) == sorted(sentence for _, sentence in NAMES.values())
+        messages = asyncio.run(main(broker.url))
+    assert sorted(messages) == sorted(message for _, message in NAMES.values())
 
 
-def test_a_method_can_be_replaced_on_one_object(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tests of applications do so; and what an application hangs on its own subclass is its own affair."""
+def test_method_can_be_replaced_on_one_object(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Applications rely on this for mocking."""
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         session = connection.create_session(transacted=True)
         calls: list[str] = []

@@ -1,4 +1,4 @@
-"""What `import jmsish` gives."""
+"""Names exported by the top-level package."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import pytest
 import jmsish
 
 
-def test_every_name_of_all_is_there() -> None:
+def test_all_names_exist_and_are_unique() -> None:
     assert all(hasattr(jmsish, name) for name in jmsish.__all__)
     assert len(set(jmsish.__all__)) == len(jmsish.__all__)
 
 
-def test_aio_and_testing_come_by_name_and_only_then() -> None:
+def test_aio_and_testing_are_imported_lazily() -> None:
     program = (
         "import sys, jmsish; assert 'jmsish.aio' not in sys.modules and 'asyncio' not in sys.modules, 'a light import';"
         "jmsish.aio.connect, jmsish.testing.VirtualClock"
@@ -23,6 +23,6 @@ def test_aio_and_testing_come_by_name_and_only_then() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_other_names_are_errors() -> None:
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="no attribute 'conect'"):
         jmsish.conect  # noqa: B018

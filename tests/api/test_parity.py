@@ -1,4 +1,4 @@
-"""Both faces are one API: the same names, parameters, defaults and words, awaitable where the blocking one waits."""
+"""The sync and asyncio APIs have the same names, signatures and docstrings."""
 
 from __future__ import annotations
 
@@ -79,15 +79,15 @@ PLAIN = {
     "JMSProducer": {"set_priority", "set_property", "set_async", "clear_properties", "property_exists"},
 }
 ONLY_BLOCKING = {"EmbeddedBroker"}
-"""Started and looked at without waiting: one class serves both faces."""
+"""These classes do not block, so both APIs use them."""
 
 
-def public(thing: Any) -> set[str]:
-    return {name for name in dir(thing) if not name.startswith("_")}
+def public(obj: Any) -> set[str]:
+    return {name for name in dir(obj) if not name.startswith("_")}
 
 
-def faces() -> list[str]:
-    """The classes of which each face has its own."""
+def paired_classes() -> list[str]:
+    """Return the names of classes that each API defines separately."""
     return [
         name
         for name in sorted(set(jmsish.__all__) & set(aio.__all__))
@@ -96,7 +96,7 @@ def faces() -> list[str]:
 
 
 def members() -> list[tuple[str, str]]:
-    return [(name, member) for name in faces() for member in sorted(public(getattr(jmsish, name)))]
+    return [(name, member) for name in paired_classes() for member in sorted(public(getattr(jmsish, name)))]
 
 
 def parameters(function: Any) -> list[tuple[str, Any, Any]]:
@@ -104,41 +104,36 @@ def parameters(function: Any) -> list[tuple[str, Any, Any]]:
     return [(each.name, each.kind, each.default) for each in found]
 
 
-def test_the_same_names() -> None:
-    """Whatever `jmsish` exports has its twin, or is itself, in `jmsish.aio`."""
+def test_same_names() -> None:
     assert set(jmsish.__all__) - set(aio.__all__) <= ONLY_BLOCKING | {"aio"}
     assert set(aio.__all__) <= set(jmsish.__all__)
 
 
-def test_every_kind_of_object_has_two_faces() -> None:
-    """Every class that waits is there twice."""
-    assert set(AWAITED) <= set(faces())
+def test_blocking_classes_have_asyncio_versions() -> None:
+    assert set(AWAITED) <= set(paired_classes())
 
 
-@pytest.mark.parametrize("name", faces())
-def test_the_same_members(name: str) -> None:
-    """The twin of a class has the same public members."""
+@pytest.mark.parametrize("name", paired_classes())
+def test_same_members(name: str) -> None:
     assert public(getattr(jmsish, name)) == public(getattr(aio, name))
     assert inspect.getdoc(getattr(jmsish, name)) == inspect.getdoc(getattr(aio, name))
 
 
 @pytest.mark.parametrize(("name", "member"), members())
-def test_the_same_member(name: str, member: str) -> None:
-    """The twin of a method has the same parameters, defaults and docstring; of a property, the same docstring."""
+def test_same_signature_and_docstring(name: str, member: str) -> None:
     blocking = inspect.getattr_static(getattr(jmsish, name), member)
-    waiting = inspect.getattr_static(getattr(aio, name), member)
-    assert isinstance(blocking, property) == isinstance(waiting, property)
+    asynchronous = inspect.getattr_static(getattr(aio, name), member)
+    assert isinstance(blocking, property) == isinstance(asynchronous, property)
     if isinstance(blocking, property):
-        assert (blocking.fset is None) == (waiting.fset is None)
+        assert (blocking.fset is None) == (asynchronous.fset is None)
     elif callable(blocking):
-        assert parameters(blocking) == parameters(waiting)
-    assert inspect.getdoc(blocking) == inspect.getdoc(waiting)
-    assert inspect.getdoc(blocking) or not callable(blocking), "a docstring"
+        assert parameters(blocking) == parameters(asynchronous)
+    assert inspect.getdoc(blocking) == inspect.getdoc(asynchronous)
+    assert inspect.getdoc(blocking) or not callable(blocking), "missing docstring"
 
 
 @pytest.mark.parametrize("name", AWAITED)
-def test_awaited_where_the_blocking_one_waits(name: str) -> None:
-    """What waits is a coroutine function in `jmsish.aio`, and what does not is none; `jmsish` has no coroutine."""
+def test_blocking_methods_become_coroutines(name: str) -> None:
     for member in AWAITED[name]:
         assert inspect.iscoroutinefunction(getattr(getattr(aio, name), member)), member
     for member in PLAIN.get(name, set()):
@@ -148,8 +143,7 @@ def test_awaited_where_the_blocking_one_waits(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["connect", "create_context"])
-def test_the_same_functions(name: str) -> None:
-    """`connect` and its kin take the same arguments."""
+def test_same_functions(name: str) -> None:
     assert parameters(getattr(jmsish, name)) == parameters(getattr(aio, name))
     assert inspect.getdoc(getattr(jmsish, name)) == inspect.getdoc(getattr(aio, name))
 
@@ -167,14 +161,12 @@ def test_the_same_functions(name: str) -> None:
     ],
 )
 def test_context_managers_and_iterators(name: str) -> None:
-    """`with` here is `async with` there, and `for` is `async for`."""
-    blocking, waiting = getattr(jmsish, name), getattr(aio, name)
-    assert hasattr(blocking, "__enter__") and hasattr(waiting, "__aenter__")
-    assert hasattr(blocking, "__iter__") == hasattr(waiting, "__aiter__")
+    blocking, asynchronous = getattr(jmsish, name), getattr(aio, name)
+    assert hasattr(blocking, "__enter__") and hasattr(asynchronous, "__aenter__")
+    assert hasattr(blocking, "__iter__") == hasattr(asynchronous, "__aiter__")
     assert hasattr(blocking, "__iter__") == (name in ("JMSConsumer", "MessageConsumer", "QueueBrowser"))
 
 
-def test_errors_and_messages_are_one_family() -> None:
-    """Errors, destinations and modes are the same objects in both faces: one `except` serves both."""
+def test_errors_destinations_and_modes_are_shared() -> None:
     for name in ("JMSError", "IllegalStateError", "Queue", "Topic", "AcknowledgeMode", "DeliveryMode"):
         assert getattr(jmsish, name) is getattr(aio, name)

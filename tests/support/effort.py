@@ -1,18 +1,18 @@
-"""How many examples a property is tried with that needs more or fewer than the others."""
+"""Scale Hypothesis example counts with the active profile."""
 
 from __future__ import annotations
 
 from hypothesis import settings
 
-USUAL = 150
-"""What the profile ``default`` of ``tests/conftest.py`` tries."""
+DEFAULT_EXAMPLES = 150
+"""`max_examples` of the default profile in tests/conftest.py."""
 
 
 def examples(number: int) -> int:
-    """So many in the gate, and as many times more as the profile at hand tries more."""
-    return number * settings.default.max_examples // USUAL
+    """Return `number` for the default profile, scaled proportionally for others."""
+    return number * settings.default.max_examples // DEFAULT_EXAMPLES
 
 
 def in_the_gate(number: int) -> int:
-    """So many in the gate, where each takes long; with another profile as many as of any other property."""
-    return number if settings.default.max_examples == USUAL else settings.default.max_examples
+    """Return `number` for the default profile, and the profile's own count for others."""
+    return number if settings.default.max_examples == DEFAULT_EXAMPLES else settings.default.max_examples

@@ -1,4 +1,4 @@
-"""Timeouts for what is meant to run out of time, and for nothing before or after it."""
+"""Shorten a connection's timeouts only where a test expects them to expire."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 @contextlib.contextmanager
 def hurried(connection: Any, **timeouts: float) -> Iterator[None]:
-    """Inside the block these options of the connection hold; outside of it a busy machine has its time."""
+    """Override the connection's timeout options for the duration of the block."""
     core = getattr(connection, "raw", connection)._core
     before = core.options
     core.options = replace(before, **timeouts)
@@ -21,6 +21,7 @@ def hurried(connection: Any, **timeouts: float) -> Iterator[None]:
 
 
 def give_up_after(connection: Any, seconds: float) -> None:
-    """From now on a peer that says nothing for so long is given up; before, a busy one had its time."""
+    """Set the idle timeout of an open connection."""
     heartbeat = connection._core.engine._heartbeat
+    assert hasattr(heartbeat, "_idle_timeout") and hasattr(heartbeat, "_idle_deadline")
     heartbeat._idle_timeout, heartbeat._idle_deadline = seconds, None

@@ -1,4 +1,4 @@
-"""For relays between a client and a broker, to cut, mute and refuse by, and for peers made of bare sockets."""
+"""A TCP relay for fault injection, and socket helpers."""
 
 from __future__ import annotations
 
@@ -9,14 +9,11 @@ import threading
 from collections.abc import Iterable, Iterator
 
 UP, DOWN = "up", "down"
-"""From the client to the broker, and back."""
+"""Directions: client to broker, and broker to client."""
 
 
 class Relay:
-    """Relays any number of connections to a broker's port, octet for octet, until it is closed.
-
-    It keeps every socket from the moment it has it: whoever connects while it is closed or cut leaves none behind.
-    """
+    """Relays connections to a target. Sockets are tracked at once, so that closing never leaks one."""
 
     def __init__(self, target: tuple[str, int] | None = None) -> None:
         self.target = target
@@ -31,26 +28,26 @@ class Relay:
     def url(self) -> str:
         return f"amqp://127.0.0.1:{self.port}"
 
-    # -- what may differ
+    # Hooks for subclasses.
 
     def reach(self, near: socket.socket) -> socket.socket | None:
-        """The other end for one that has connected; none, and it is cut off at once."""
+        """Return the upstream socket for a new client, or None to drop the client."""
         assert self.target is not None
         return onward(near, self.target)
 
-    def relay(self, source: socket.socket, sink: socket.socket, way: str) -> None:
-        """Passes on what comes, to its end."""
-        while octets := source.recv(65536):
-            sink.sendall(octets)
+    def relay(self, source: socket.socket, sink: socket.socket, direction: str) -> None:
+        """Forward data until EOF."""
+        while data := source.recv(65536):
+            sink.sendall(data)
         sink.shutdown(socket.SHUT_WR)
 
-    # -- the wires
+    # Connections.
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
                 near, _ = self._listener.accept()
-                if self._keeps(near):
+                if self._track(near):
                     self._join(near)
 
     def _join(self, near: socket.socket) -> None:
@@ -59,11 +56,11 @@ class Relay:
             far = self.reach(near)
         if far is None:
             self._drop(near)
-        elif self._keeps(far):
-            for source, sink, way in ((near, far, UP), (far, near, DOWN)):
-                threading.Thread(target=self._run, args=(source, sink, way), daemon=True).start()
+        elif self._track(far):
+            for source, sink, direction in ((near, far, UP), (far, near, DOWN)):
+                threading.Thread(target=self._run, args=(source, sink, direction), daemon=True).start()
 
-    def _keeps(self, end: socket.socket) -> bool:
+    def _track(self, end: socket.socket) -> bool:
         with self._lock:
             if not self._closed:
                 self._ends.append(end)
@@ -77,49 +74,44 @@ class Relay:
                 self._ends.remove(end)
         end.close()
 
-    def _run(self, source: socket.socket, sink: socket.socket, way: str) -> None:
+    def _run(self, source: socket.socket, sink: socket.socket, direction: str) -> None:
         with contextlib.suppress(OSError):
-            self.relay(source, sink, way)
+            self.relay(source, sink, direction)
 
-    # -- the end
+    # Shutdown.
 
     def cut(self) -> None:
-        """Resets all connections: what is on its way is lost, nobody says goodbye. Whoever comes next is taken."""
+        """Reset all connections, discarding data in flight. New connections are still accepted."""
         with self._lock:
             ends, self._ends = self._ends, []
         reset(ends)
 
     def close(self) -> None:
-        """Takes nobody any more, and cuts."""
+        """Stop accepting and reset all connections."""
         with self._lock:
             self._closed = True
         with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)  # which wakes who accepts; a close alone leaves it accepting
+            self._listener.shutdown(socket.SHUT_RDWR)  # close() alone does not wake accept()
         self._listener.close()
         self.cut()
 
 
 @contextlib.contextmanager
 def vacant_port() -> Iterator[int]:
-    """A port of this host at which nobody listens, and nobody else can while the block lasts: who connects is refused.
-
-    A port that was merely free a moment ago is given to the next who wants any: to a test beside this one, or to the
-    very socket that dials it, which then has itself for a peer.
-    """
+    """Reserve a port that refuses connections. A merely free port could be taken by another test or the client."""
     with socket.socket() as holder:
         holder.bind(("127.0.0.1", 0))
         yield holder.getsockname()[1]
 
 
 def undelayed(end: socket.socket) -> socket.socket:
-    """Has small pieces sent at once, as clients and brokers do: else each may wait 40 ms for the peer to acknowledge
-    the one before (the algorithm of Nagle against the delayed acknowledgement)."""
+    """Set TCP_NODELAY, to avoid 40 ms stalls between Nagle's algorithm and delayed ACKs."""
     end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return end
 
 
 def onward(near: socket.socket, target: tuple[str, int]) -> socket.socket:
-    """The other end of what a relay passes on. Where there is none, the one that was accepted is closed: `OSError`."""
+    """Connect to the target for an accepted socket, closing that socket on failure."""
     try:
         undelayed(near)
         return undelayed(socket.create_connection(target))

@@ -1,4 +1,4 @@
-"""Messages for the tests of selectors: one with given headers and properties, made here and as its receiver has it."""
+"""Messages and assertions for selector tests."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from jmsish.types import Long
 NOW = 1_700_000_000_000
 
 
-def made(properties: dict[str, Any] | None = None, **headers: Any) -> Message:
-    """A message of this program; ``headers`` are attributes of it, as ``jms_type``."""
+def new_message(properties: dict[str, Any] | None = None, **headers: Any) -> Message:
+    """Create a message with the given properties and header attributes."""
     message = TextMessage("body")
     message.properties.update(properties or {})
     for name, value in headers.items():
@@ -26,26 +26,26 @@ def made(properties: dict[str, Any] | None = None, **headers: Any) -> Message:
     return message
 
 
-def octets_of(message: Message, **terms: Any) -> bytes:
-    """The message as it is sent."""
-    given: dict[str, Any] = {
+def encode_sent(message: Message, **options: Any) -> bytes:
+    """Encode a message as a producer would."""
+    defaults: dict[str, Any] = {
         "message_id": "ID:1", "timestamp": NOW, "now": NOW, "destination": Queue("q"), "delivery_mode": 2,
         "priority": 4, "ttl": 0,
     }  # fmt: skip
-    return encode_for_send(message, **{**given, **terms})
+    return encode_for_send(message, **{**defaults, **options})
 
 
-def foreign_octets(
+def encode_foreign(
     properties: dict[str, Any] | None = None, fields: dict[int, Any] | None = None, header: Header | None = None
 ) -> bytes:
-    """A message of another program: application properties of any type, fields of the properties by position."""
+    """Encode arbitrary application properties, and properties fields by position."""
     positions = [(fields or {}).get(index) for index in range(13)] if fields else ()
     return encode_message(header=header, properties=positions, application_properties=properties)
 
 
-def received(octets: bytes) -> Message:
-    """The message as its receiver has it."""
-    return message_from(ReceivedMessage(octets))
+def received(data: bytes) -> Message:
+    """Decode a message as a consumer would."""
+    return message_from(ReceivedMessage(data))
 
 
 PROPERTIES: dict[str, Any] = {
@@ -55,25 +55,25 @@ PROPERTIES: dict[str, Any] = {
 
 
 def selects(text: str, properties: dict[str, Any] | None = None) -> bool:
-    """What the selector says of a message; the three ways to ask it must agree."""
-    message = made(PROPERTIES if properties is None else properties)
+    """Evaluate a selector, checking that new, received and encoded messages agree."""
+    message = new_message(PROPERTIES if properties is None else properties)
     selector = Selector(text)
-    octets = octets_of(message)
-    answers = {
+    data = encode_sent(message)
+    results = {
         selector.matches(message),
-        selector.matches(received(octets)),
-        predicate(selector)(octets, 0),
+        selector.matches(received(data)),
+        predicate(selector)(data, 0),
     }
-    assert len(answers) == 1, text
-    return answers.pop()
+    assert len(results) == 1, text
+    return results.pop()
 
 
 def unknown(condition: str, properties: dict[str, Any] | None = None) -> bool:
-    """Whether a condition is neither true nor false."""
+    """Return whether a condition is neither true nor false."""
     return not selects(condition, properties) and not selects(f"NOT ({condition})", properties)
 
 
-def refused(text: str, *parts: str) -> InvalidSelectorError:
+def assert_invalid(text: str, *parts: str) -> InvalidSelectorError:
     with pytest.raises(InvalidSelectorError) as found:
         Selector(text)
     for part in parts:

@@ -1,4 +1,4 @@
-"""Destinations: equality, kinds, texts and names on the wire."""
+"""Destination types, equality, parsing and addresses."""
 
 from __future__ import annotations
 
@@ -28,45 +28,45 @@ KINDS = [
 
 
 @pytest.mark.parametrize(("kind", "number", "capability", "text", "is_topic", "is_temporary"), KINDS)
-def test_m23_m45_each_kind_has_its_number_capability_and_text(
+def test_type_code_capability_and_string_form(
     kind: Any, number: int, capability: str, text: str, is_topic: bool, is_temporary: bool
 ) -> None:
-    place = kind("x")
-    assert (place.kind_byte, place.capability, str(place)) == (number, capability, text)
-    assert (place.is_topic, place.is_temporary) == (is_topic, is_temporary)
-    assert destination_of_kind(number, "x") == place == parse_destination(text)
-    assert type(parse_destination(text)) is kind and repr(place) == f"{kind.__name__}('x')"
+    destination = kind("x")
+    assert (destination.kind_byte, destination.capability, str(destination)) == (number, capability, text)
+    assert (destination.is_topic, destination.is_temporary) == (is_topic, is_temporary)
+    assert destination_of_kind(number, "x") == destination == parse_destination(text)
+    assert type(parse_destination(text)) is kind and repr(destination) == f"{kind.__name__}('x')"
 
 
 def test_destinations_are_equal_by_kind_and_name() -> None:
-    places = [Queue("x"), Topic("x"), TemporaryQueue("x"), TemporaryTopic("x"), Queue("y")]
-    assert len({*places, *places, Queue("x"), TemporaryQueue("x", owner=object())}) == 5
+    destinations = [Queue("x"), Topic("x"), TemporaryQueue("x"), TemporaryTopic("x"), Queue("y")]
+    assert len({*destinations, *destinations, Queue("x"), TemporaryQueue("x", owner=object())}) == 5
     assert Queue("x") != "x" and TemporaryQueue("x", owner=1) == TemporaryQueue("x", owner=2)
 
 
-def test_temporary_destinations_are_destinations_of_their_sort() -> None:
+def test_temporary_destination_hierarchy() -> None:
     assert isinstance(TemporaryQueue("x"), Queue) and isinstance(TemporaryTopic("x"), Topic)
     assert all(isinstance(kind[0]("x"), Destination) for kind in KINDS)
 
 
 @pytest.mark.parametrize("kind", [Queue, TemporaryTopic])
-def test_a_destination_cannot_be_changed(kind: Any) -> None:
-    place = kind("x")
+def test_destination_cannot_be_changed(kind: Any) -> None:
+    destination = kind("x")
     with pytest.raises(AttributeError):
-        place.name = "y"
+        destination.name = "y"
     with pytest.raises(AttributeError):
-        del place.name
+        del destination.name
 
 
-def test_a_pickled_destination_is_equal_and_has_no_owner() -> None:
-    place = pickle.loads(pickle.dumps(TemporaryQueue("x", owner=1)))
-    assert place == TemporaryQueue("x")
+def test_pickled_destination_is_equal_and_has_no_owner() -> None:
+    destination = pickle.loads(pickle.dumps(TemporaryQueue("x", owner=1)))
+    assert destination == TemporaryQueue("x")
     with pytest.raises(IllegalStateError):
-        place.delete()
+        destination.delete()
 
 
 @pytest.mark.parametrize("kind", [TemporaryQueue, TemporaryTopic])
-def test_delete_asks_the_owner_and_passes_its_answer_on(kind: Any) -> None:
+def test_delete_delegates_to_owner(kind: Any) -> None:
     class Owner:
         def delete_temporary(self, destination: Destination) -> Any:
             return ["deleted", destination]
@@ -77,35 +77,35 @@ def test_delete_asks_the_owner_and_passes_its_answer_on(kind: Any) -> None:
 
 
 @pytest.mark.parametrize(("name", "error"), [("", ValueError), (None, TypeError), (5, TypeError), (b"x", TypeError)])
-def test_a_name_is_a_text_that_is_not_empty(name: Any, error: type[Exception]) -> None:
+def test_name_must_be_non_empty_string(name: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         Queue(name)
 
 
-def test_a_bare_name_is_a_queue_whatever_is_in_it() -> None:
+def test_bare_name_parses_as_queue() -> None:
     for name in ("orders", "a/b?c=d", "exchange/key.#", "http://example.org", "ä ö"):
         assert parse_destination(name) == Queue(name)
 
 
 @pytest.mark.parametrize("text", ["queues://x", "Queue://x", "topc://x", "temp_queue://x"])
-def test_a_kind_that_is_nearly_one_is_refused_with_the_near_one(text: str) -> None:
+def test_misspelled_scheme_gets_suggestion(text: str) -> None:
     with pytest.raises(ValueError, match="did you mean"):
         parse_destination(text)
 
 
 @pytest.mark.parametrize(("text", "error"), [("queue://", ValueError), ("", ValueError), (None, TypeError)])
-def test_a_text_without_name_is_refused(text: Any, error: type[Exception]) -> None:
+def test_missing_name_is_rejected(text: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         parse_destination(text)
 
 
 @pytest.mark.parametrize("number", [-1, 4])
-def test_there_are_four_kinds(number: int) -> None:
+def test_unknown_type_code_is_rejected(number: int) -> None:
     with pytest.raises(ValueError, match="0 to 3"):
         destination_of_kind(number, "x")
 
 
-def test_m25_prefixes_are_added_on_the_wire_unless_there_already() -> None:
+def test_prefix_is_added_once() -> None:
     prefixes = ("q.", "t.")
     assert [wire_name(kind[0]("x"), prefixes) for kind in KINDS] == ["q.x", "t.x", "x", "x"]
     assert wire_name(Queue("q.x"), prefixes) == "q.x" and wire_name(Queue("t.x"), prefixes) == "q.t.x"

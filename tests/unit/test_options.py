@@ -1,4 +1,4 @@
-"""Options and URLs: what is understood, what is refused, and what the refusal says."""
+"""Parsing and validation of connection options and URLs."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ def test_defaults() -> None:
 
 
 @pytest.mark.parametrize("kind", [ConnectionOptions, FailoverOptions])
-def test_defaults_are_as_their_checks_leave_them(kind: type) -> None:
-    """A default is not checked when options are made."""
+def test_defaults_pass_validation(kind: type) -> None:
+    """Defaults are not validated at run time."""
     for field in dataclasses.fields(kind):
-        kept = field.metadata["validator"].check(field.name, field.default)
-        assert isinstance(field.default, type(kept)) and kept == field.default
+        validated = field.metadata["validator"].check(field.name, field.default)
+        assert isinstance(field.default, type(validated)) and validated == field.default
 
 
 def test_options_are_frozen_and_keywords_only() -> None:
@@ -59,7 +59,7 @@ def test_options_are_frozen_and_keywords_only() -> None:
         ConnectionOptions(5)  # type: ignore[call-arg]
 
 
-GIVEN = [
+EQUIVALENT = [
     ("prefetch", 5, "jms.prefetch=5", 5),
     ("prefetch", 5, "jms.prefetchPolicy.all=5", 5),
     ("queue_prefetch", 5, "jms.prefetchPolicy.queuePrefetch=5", 5),
@@ -94,30 +94,30 @@ GIVEN = [
 ]
 
 
-@pytest.mark.parametrize(("option", "keyword", "parameter", "value"), GIVEN)
+@pytest.mark.parametrize(("option", "keyword", "parameter", "value"), EQUIVALENT)
 def test_keyword_and_url_mean_the_same(option: str, keyword: Any, parameter: str, value: Any) -> None:
     assert getattr(make_options({option: keyword}), option) == value
     assert getattr(parse_url(f"amqp://h?{parameter}").options, option) == value
 
 
 @pytest.mark.parametrize("name", sorted([*QPID_NAMES, *WITHOUT_EFFECT]))
-def test_every_name_of_qpid_jms_is_documented_by_the_table(name: str) -> None:
+def test_qpid_names_map_to_known_options(name: str) -> None:
     known = {field.name for kind in (ConnectionOptions, FailoverOptions) for field in dataclasses.fields(kind)}
     assert name in WITHOUT_EFFECT or QPID_NAMES[name][0] in known | {"username", "password", "client_id"}
 
 
-def test_names_that_tune_other_machinery_have_no_effect() -> None:
+def test_inapplicable_qpid_options_are_ignored() -> None:
     assert parse_url("amqp://h?transport.tcpNoDelay=true&amqp.traceFrames=x") == parse_url("amqp://h")
 
 
-def test_a_keyword_wins_over_the_url() -> None:
+def test_keyword_wins_over_the_url() -> None:
     target = parse_url(
         "amqp://u:p@h?jms.prefetch=1&jms.clientID=a", prefetch=2, username="v", password="q", client_id="b"
     )
     assert (target.options.prefetch, target.username, target.password, target.client_id) == (2, "v", "q", "b")
 
 
-WRONG = [
+INVALID = [
     ({"prefetch": -1}, ValueError, "prefetch=-1 is out of range"),
     ({"prefetch": 65536}, ValueError, "out of range"),
     ({"prefetch": "5"}, TypeError, "prefetch .*integer"),
@@ -143,15 +143,15 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize(("options", "error", "text"), WRONG)
-def test_a_wrong_value_is_refused_by_name(options: dict[str, Any], error: type[Exception], text: str) -> None:
+@pytest.mark.parametrize(("options", "error", "text"), INVALID)
+def test_invalid_keyword_value_is_rejected(options: dict[str, Any], error: type[Exception], text: str) -> None:
     with pytest.raises(error, match=text):
         make_options(options)
     with pytest.raises(error, match=text):
         parse_url("vm://x", **options)
 
 
-WRONG_PARAMETERS = [
+INVALID_PARAMETERS = [
     ("jms.prefetc=1", "did you mean 'jms.prefetch'"),
     ("prefetch=1", "did you mean 'jms.prefetch'"),
     ("jms.prefetchPolicy.quePrefetch=1", "did you mean 'jms.prefetchPolicy.queuePrefetch'"),
@@ -167,13 +167,13 @@ WRONG_PARAMETERS = [
 ]
 
 
-@pytest.mark.parametrize(("parameter", "text"), WRONG_PARAMETERS)
-def test_a_wrong_parameter_is_refused_by_name(parameter: str, text: str) -> None:
+@pytest.mark.parametrize(("parameter", "text"), INVALID_PARAMETERS)
+def test_invalid_url_parameter_is_rejected(parameter: str, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         parse_url(f"amqp://h?{parameter}")
 
 
-PLACES = [
+URLS = [
     ("vm://Some-Name", ("vm", None, None, "Some-Name"), "vm://Some-Name"),
     ("amqp://h", ("amqp", "h", 5672, None), "amqp://h:5672"),
     ("amqps://h", ("amqps", "h", 5671, None), "amqps://h:5671"),
@@ -189,8 +189,8 @@ PLACES = [
 ]
 
 
-@pytest.mark.parametrize(("url", "parts", "shown"), PLACES)
-def test_where_a_url_leads(url: str, parts: tuple[Any, ...], shown: str) -> None:
+@pytest.mark.parametrize(("url", "parts", "shown"), URLS)
+def test_url_components(url: str, parts: tuple[Any, ...], shown: str) -> None:
     target = parse_url(url)
     assert (target.scheme, target.host, target.port, target.name) == parts
     assert target.url == shown and target.alternatives == (target,)
@@ -205,7 +205,7 @@ def test_credentials_are_decoded_and_not_shown() -> None:
     assert (by_query.username, by_query.password) == ("a", "b+c")
 
 
-WRONG_URLS = [
+INVALID_URLS = [
     ("ampq://h", "ampq.*did you mean 'amqp'.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
     ("ampqs://h", "did you mean 'amqps'"),
     ("http://h", r"http.*unknown scheme.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
@@ -233,13 +233,13 @@ WRONG_URLS = [
 ]
 
 
-@pytest.mark.parametrize(("url", "text"), WRONG_URLS)
-def test_a_wrong_url_is_refused(url: str, text: str) -> None:
+@pytest.mark.parametrize(("url", "text"), INVALID_URLS)
+def test_invalid_url_is_rejected(url: str, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         parse_url(url)
 
 
-def test_a_url_is_a_text() -> None:
+def test_url_must_be_string() -> None:
     with pytest.raises(TypeError, match="a URL must be a str"):
         parse_url(b"amqp://h")  # type: ignore[arg-type]
 
@@ -248,12 +248,12 @@ def test_a_url_is_a_text() -> None:
     "url", ["amqp://u:secret@h:x?jms.password=secret", "ampq://u:secret@h", "failover:(amqp://u:secret@h:x)"]
 )
 def test_no_error_shows_a_password(url: str) -> None:
-    with pytest.raises(ValueError) as caught:  # noqa: PT011  # any refusal will do: it is the text that counts
+    with pytest.raises(ValueError) as caught:  # noqa: PT011  # only the absence of the secret matters
         parse_url(url)
     assert "secret" not in str(caught.value)
 
 
-def test_m111_failover_keeps_the_brokers_in_order() -> None:
+def test_failover_keeps_the_brokers_in_order() -> None:
     target = parse_url(
         "failover:(amqp://u:p@a:1?amqp.saslMechanisms=PLAIN,ANONYMOUS&jms.prefetch=7, amqps://b)"
         "?jms.prefetch=5&jms.clientID=c&failover.maxReconnectAttempts=3&failover.reconnectDelay=20"
@@ -268,7 +268,7 @@ def test_m111_failover_keeps_the_brokers_in_order() -> None:
     assert target.failover == FailoverOptions(max_reconnect_attempts=3, reconnect_delay=0.02)
 
 
-def test_prefetch_by_sort_of_consumer() -> None:
+def test_prefetch_by_consumer_type() -> None:
     options = ConnectionOptions(prefetch=1, topic_prefetch=2, durable_topic_prefetch=3, browser_prefetch=4)
     assert (
         options.prefetch_for(),
@@ -280,10 +280,10 @@ def test_prefetch_by_sort_of_consumer() -> None:
     assert ConnectionOptions(prefetch=6).prefetch_for(browser=True) == 6
 
 
-# TLS, and what is secret.
+# TLS and secrets.
 
 
-def test_tls_options_are_options_like_others() -> None:
+def test_tls_options() -> None:
     url = "amqps://h?transport.verifyHost=false&jms.tls_ca=ca.pem&jms.tls_certificate=me.pem&jms.tls_key=me.key"
     options = parse_url(url, tls_key_password="opens-it", tls_server_name="other").options
     assert (options.tls_verify, options.tls_verify_host, options.tls_server_name) == (True, False, "other")
@@ -296,7 +296,7 @@ def test_tls_options_are_options_like_others() -> None:
     "url",
     ["amqp://h?jms.tls_ca=x", "vm://b?jms.tls_ca=x", "amqpws://h?jms.tls_ca=x", "failover:(amqp://h)?jms.tls_ca=x"],
 )
-def test_options_of_tls_without_tls_are_an_error_and_not_passed_over(url: str) -> None:
+def test_tls_options_require_tls_scheme(url: str) -> None:
     with pytest.raises(ValueError, match="tls_ca requires TLS.*amqps://"):
         parse_url(url)
     assert parse_url("failover:(amqp://h,amqps://h)?jms.tls_ca=x").targets[1].options.tls_ca == "x"
@@ -306,8 +306,8 @@ def test_options_of_tls_without_tls_are_an_error_and_not_passed_over(url: str) -
 
 
 @pytest.mark.parametrize("name", ["tls_ca", "tls_certificate", "tls_key", "tls_server_name"])
-def test_an_empty_file_or_name_is_none_and_not_the_default(name: str) -> None:
-    """As of a variable of the environment that is not set: an empty tls_ca trusted the system's authorities."""
+def test_empty_tls_option_is_rejected(name: str) -> None:
+    """An unset environment variable must not silently select the system's CAs."""
     with pytest.raises(ValueError, match=f"{name} is empty"):
         parse_url("amqps://h", **{name: ""})
     with pytest.raises(ValueError, match=f"{name} is empty"):
@@ -317,8 +317,8 @@ def test_an_empty_file_or_name_is_none_and_not_the_default(name: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["good\0.evil", "a\x1bb", "a\x7f", "a\udc80"])
-def test_what_no_name_of_a_host_has_in_it(host: str) -> None:
-    """A NUL ended it early for the resolver, and was a fault inside the asyncio client that connects again."""
+def test_control_characters_in_host_are_rejected(host: str) -> None:
+    """The resolver would truncate the name at a NUL."""
     with pytest.raises(ValueError, match="invalid host"):
         parse_url(f"amqp://{host}:5672")
 
@@ -330,7 +330,7 @@ def test_what_no_name_of_a_host_has_in_it(host: str) -> None:
         ("amqp://h", "", True), ("amqps://h", "http://p:1", False), ("amqpws://127.0.0.1", "", False),
     ],
 )  # fmt: skip
-def test_where_others_can_read_a_password(url: str, proxy: str | None, exposed: bool) -> None:
+def test_cleartext_exposure_is_detected(url: str, proxy: str | None, exposed: bool) -> None:
     sasl = sasl_client(parse_url(url, username="u", password="p", proxy=proxy), None, None)
     assert sasl is not None and sasl.exposed is exposed
 
@@ -349,8 +349,8 @@ SECRETS = ("hunter2", "hun/ter2", "hun?ter2", "hun@ter2", "hun,ter2", "hun#ter2"
         "amqps://h?proxy=http://u:{}@", "amqps://h?jms.proxy=http://u:{}@p:x", "amqps://h?jms.proxy=http://u:{}",
     ],
 )  # fmt: skip
-def test_no_error_of_a_url_shows_the_password_in_it(url: str, secret: str) -> None:
-    """Quoted or not, with its ``@`` or without; but what is read as a host or path is shown as one."""
+def test_url_errors_hide_password(url: str, secret: str) -> None:
+    """Text that parses as a host or path is exempt."""
     if "@" in secret and url == "amqp://user:{}":
         return
     try:
@@ -374,27 +374,26 @@ def test_no_error_of_a_url_shows_the_password_in_it(url: str, secret: str) -> No
         "http://(h)",
     ],
 )
-def test_a_proxy_has_the_name_of_a_host(proxy: str) -> None:
-    """As the broker has: what is none is told as what it is, and not looked up."""
+def test_invalid_proxy_host_is_rejected(proxy: str) -> None:
     with pytest.raises(ValueError, match="proxy .*http://host:port"):
         parse_url("amqp://h", proxy=proxy)
 
 
 @pytest.mark.parametrize("name", ["vhost", "tls_key_password"])
-def test_a_text_has_no_half_characters(name: str) -> None:
+def test_unpaired_surrogate_is_rejected(name: str) -> None:
     with pytest.raises(ValueError, match=f"{name} .*surrogate"):
         parse_url("amqps://h", **{name: "a\ud800"})
 
 
-def test_a_virtual_host_is_no_longer_than_the_name_of_a_host() -> None:
-    """It is said in frames of 512 octets."""
+def test_vhost_length_limit() -> None:
+    """The name must fit the 512-byte frames that precede open."""
     assert parse_url("amqp://h", vhost="é" * 127).options.vhost == "é" * 127
     with pytest.raises(ValueError, match="vhost .*256.*255"):
         parse_url("amqp://h", vhost="é" * 128)
 
 
 def chain(error: BaseException | None) -> str:
-    """An error and all that it came from, as a debugger shows them."""
+    """Render an exception with its causes and contexts."""
     return "" if error is None else f"{error} {error!r} {chain(error.__cause__)} {chain(error.__context__)}"
 
 
@@ -406,7 +405,7 @@ def chain(error: BaseException | None) -> str:
         {"proxy": "http://u:hunter2/@h:1"}, {"proxy": "http://u:hunter2\udc80@h:1"}, {"tls_ca": b"hunter2"},
     ],
 )  # fmt: skip
-def test_no_error_of_an_option_shows_a_value_that_may_be_secret(given: dict[str, Any]) -> None:
+def test_option_errors_hide_secrets(given: dict[str, Any]) -> None:
     with pytest.raises((TypeError, ValueError)) as caught:
         parse_url("amqps://h", **given)
     assert next(iter(given)) in str(caught.value) and "hunter2" not in chain(caught.value)
@@ -421,8 +420,8 @@ def test_no_repr_shows_a_secret() -> None:
     "given", [{"username": "a\0b"}, {"username": "a\x01auth=x"}, {"password": "\0"}, {"password": "\udc80"}]
 )
 @pytest.mark.parametrize("url", ["amqp://h", "failover:(amqp://h)"])
-def test_credentials_that_no_login_can_carry(url: str, given: dict[str, str]) -> None:
-    """A NUL would end a field of PLAIN early (RFC 4616), \\x01 one of XOAUTH2: another name, or a part of it."""
+def test_control_characters_in_credentials_are_rejected(url: str, given: dict[str, str]) -> None:
+    """NUL separates fields in PLAIN (RFC 4616), and 0x01 does in XOAUTH2."""
     with pytest.raises(ValueError, match=r"control character") as caught:
         parse_url(url, **given)  # type: ignore[arg-type]
     assert not [value for value in given.values() if value in str(caught.value)]
@@ -430,7 +429,7 @@ def test_credentials_that_no_login_can_carry(url: str, given: dict[str, str]) ->
         parse_url(url, username="a", password=b"hunter2")  # type: ignore[arg-type]
 
 
-def test_no_delay_of_failover_is_without_end() -> None:
+def test_reconnect_delay_must_be_finite() -> None:
     with pytest.raises(ValueError, match="max_reconnect_delay=.* is out of range"):
         parse_url("failover:(amqp://h)?failover.maxReconnectDelay=-1")
 

@@ -1,4 +1,4 @@
-"""Which broker it is, what its destinations are called, and what it does not do."""
+"""Broker profiles: detection, address formats and unsupported features."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ from jmsish.profiles.profile import DELAY, FEATURES, SHARED, TRANSACTIONS
         ("", "", "unknown"),
     ],
 )
-def test_found_by_the_product_of_the_open(product: str, version: str, name: str) -> None:
+def test_detected_by_product(product: str, version: str, name: str) -> None:
     assert recognise({"product": product, "version": version}).name == name
 
 
 @pytest.mark.parametrize("properties", [None, {}, {"product": None}, {"product": 7}])
-def test_who_says_nothing_is_unknown(properties: Any) -> None:
+def test_missing_product_gives_unknown_profile(properties: Any) -> None:
     assert recognise(properties) is UNKNOWN
 
 
@@ -64,16 +64,15 @@ def test_version(text: str | None, numbers: tuple[int, ...]) -> None:
 
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=NAMES)
 def test_each_profile_is_sound(profile: Profile) -> None:
-    """Its lacks are features, each said in a sentence that names who lacks it; all that it says is a known word."""
     assert set(profile.lacks) <= set(FEATURES)
-    for sentence in profile.lacks.values():
-        assert sentence[0].isupper() or sentence.startswith(("qpidd", "a "))
-        assert not sentence.endswith(".")
+    for reason in profile.lacks.values():
+        assert reason[0].isupper() or reason.startswith(("qpidd", "a "))
+        assert not reason.endswith(".")
     assert profile.rejected in ("dead letter", "requeued", "dropped", "unknown")
     assert set(profile.outcomes_in_transaction) <= set(profile.outcomes) | {"modified"}
 
 
-def names_for(profile: str) -> Any:
+def prefixes_for(profile: str) -> Any:
     found = PROFILES[profile]
     return (found.queue_prefix, found.topic_prefix, *((found.encoded,) if found.encoded else ()))
 
@@ -102,7 +101,7 @@ def names_for(profile: str) -> Any:
     ],
 )
 def test_addresses(profile: str, destination: Any, address: str) -> None:
-    assert wire_name(destination, names_for(profile)) == address
+    assert wire_name(destination, prefixes_for(profile)) == address
 
 
 @pytest.mark.parametrize(
@@ -116,33 +115,33 @@ def test_addresses(profile: str, destination: Any, address: str) -> None:
         ("activemq", "queue://a", 2, "queue://a"),
     ],
 )
-def test_names_of_addresses_that_come_back(profile: str, address: str, kind: int, name: str) -> None:
-    assert name_on_wire(address, kind, names_for(profile)) == name
+def test_address_maps_back_to_name(profile: str, address: str, kind: int, name: str) -> None:
+    assert name_on_wire(address, kind, prefixes_for(profile)) == name
 
 
 @given(st.text(min_size=1), st.sampled_from(NAMES), st.sampled_from([Queue, Topic]))
-def test_a_name_comes_back_as_it_went(name: str, profile: str, kind: Any) -> None:
-    names = names_for(profile)
+def test_name_round_trip(name: str, profile: str, kind: Any) -> None:
+    names = prefixes_for(profile)
     plain = kind(name)
-    whole = name.startswith(tuple(PROFILES[profile].encoded) or (names[plain.is_topic] or "\0",))
-    if not whole and name.isprintable():
+    is_full_address = name.startswith(tuple(PROFILES[profile].encoded) or (names[plain.is_topic] or "\0",))
+    if not is_full_address and name.isprintable():
         assert name_on_wire(wire_name(plain, names), plain.kind_byte, names) == name
 
 
-def test_require_says_a_plain_sentence() -> None:
+def test_require_explains_missing_feature() -> None:
     with pytest.raises(UnsupportedFeatureError, match=r"^RabbitMQ has no transactions over AMQP 1\.0: use an"):
         PROFILES["rabbitmq"].require(TRANSACTIONS)
     PROFILES["artemis"].require(TRANSACTIONS)
     UNKNOWN.require(TRANSACTIONS)
 
 
-def test_missing_is_what_the_profile_lacks_and_what_was_not_offered() -> None:
+def test_missing_combines_profile_and_capabilities() -> None:
     assert set(missing_at(UNKNOWN, ("ANONYMOUS-RELAY", "SHARED-SUBS"))) == {DELAY}
     assert SHARED in missing_at(PROFILES["activemq"], ("ANONYMOUS-RELAY", "DELAYED_DELIVERY", "SHARED-SUBS"))
-    assert DELAY not in missing_at(PROFILES["broker-j"], ()), "it says so on links"
+    assert DELAY not in missing_at(PROFILES["broker-j"], ()), "Broker-J offers this capability on links"
 
 
-# -- the option, and what a connection tells
+# The profile option and connection metadata.
 
 
 def test_option_by_keyword_and_in_a_url() -> None:
@@ -153,15 +152,17 @@ def test_option_by_keyword_and_in_a_url() -> None:
         make_options({"profile": "rabitmq"})
 
 
-def test_metadata_tells_what_was_found() -> None:
+def test_metadata_reports_detected_profile() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
-        told = connection.metadata
-        assert told.profile is PROFILES["jmsish"] and told.broker_product == "jmsish" and told.broker_version
-        assert not told.missing
-        assert told.remote_properties["product"] == "jmsish" and "SHARED-SUBS" in told.remote_capabilities
+        metadata = connection.metadata
+        assert (
+            metadata.profile is PROFILES["jmsish"] and metadata.broker_product == "jmsish" and metadata.broker_version
+        )
+        assert not metadata.missing
+        assert metadata.remote_properties["product"] == "jmsish" and "SHARED-SUBS" in metadata.remote_capabilities
 
 
-def test_the_option_goes_before_what_was_found() -> None:
+def test_option_overrides_detection() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, profile="solace") as connection:
         assert connection.metadata.profile is PROFILES["solace"]
         assert "transactions" in connection.metadata.missing

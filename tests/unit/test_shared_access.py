@@ -17,14 +17,14 @@ from jmsish.profiles.shared_access import AccessKey, expiry_of, read_connection_
 STRING = "Endpoint=sb://ns.servicebus.windows.net/;SharedAccessKeyName=root;SharedAccessKey=c2VjcmV0LWtleQ=="
 
 
-def test_a_connection_string_is_a_url_with_a_user_and_a_password() -> None:
+def test_connection_string_gives_host_and_credentials() -> None:
     target = parse_url(STRING)
     assert (target.scheme, target.host, target.port) == ("amqps", "ns.servicebus.windows.net", 5671)
     assert (target.username, target.password) == ("root", "c2VjcmV0LWtleQ==")
     assert "c2VjcmV0" not in repr(target)
 
 
-def test_its_order_and_spelling_do_not_matter_and_more_may_be_in_it() -> None:
+def test_field_order_case_and_extras_are_ignored() -> None:
     text = "SharedAccessKey=k=;EntityPath=q;endpoint=sb://h.servicebus.windows.net;SharedAccessKeyName=n"
     parsed = read_connection_string(text)
     assert (parsed.url, parsed.key_name, parsed.key) == ("amqps://h.servicebus.windows.net", "n", "k=")
@@ -39,18 +39,18 @@ def test_its_order_and_spelling_do_not_matter_and_more_may_be_in_it() -> None:
         ("Endpoint=h;SharedAccessKeyName=n;SharedAccessKey=sesame", "expected sb://HOST/"),
     ],
 )
-def test_what_is_missing_is_named_and_no_key_shown(text: str, missing: str) -> None:
-    with pytest.raises(ValueError, match=missing) as told:
+def test_missing_field_error_hides_key(text: str, missing: str) -> None:
+    with pytest.raises(ValueError, match=missing) as caught:
         parse_url(text)
-    assert "sesame" not in str(told.value)
+    assert "sesame" not in str(caught.value)
 
 
-def test_a_token_is_signed_with_the_key() -> None:
+def test_token_is_signed_with_the_key() -> None:
     token = AccessKey("root", "sesame").token("amqp://h/q", 1_700_000_000)
     fields = parse_qs(token.removeprefix("SharedAccessSignature "))
     assert fields["sr"] == ["amqp://h/q"] and fields["se"] == ["1700000000"] and fields["skn"] == ["root"]
-    wanted = hmac.new(b"sesame", f"{quote_plus('amqp://h/q')}\n1700000000".encode(), sha256).digest()
-    assert fields["sig"] == [base64.b64encode(wanted).decode()]
+    expected = hmac.new(b"sesame", f"{quote_plus('amqp://h/q')}\n1700000000".encode(), sha256).digest()
+    assert fields["sig"] == [base64.b64encode(expected).decode()]
     assert "sesame" not in repr(AccessKey("root", "sesame"))
 
 
@@ -73,23 +73,23 @@ def web_token(claims: object) -> str:
         ("SharedAccessSignature sr=a&se=x", "servicebus.windows.net:sastoken", None),
     ],
 )
-def test_a_token_says_what_it_is_and_how_long_it_holds(token: str, kind: str, expiry: int | None) -> None:
+def test_token_type_and_expiry(token: str, kind: str, expiry: int | None) -> None:
     assert (token_type(token), expiry_of(token)) == (kind, expiry)
 
 
-def test_the_option_cbs_logs_in_as_nobody() -> None:
+def test_cbs_is_opt_in() -> None:
     core = create_core(parse_url(STRING, cbs=True), None)
     assert core.cbs is not None
     assert create_core(parse_url(STRING), None).cbs is None
 
 
-def test_a_list_of_brokers_has_its_token_when_one_is_reached() -> None:
-    """A `failover:` connection asks for it at each attempt, so there is none before the first."""
+def test_failover_defers_token_creation() -> None:
+    """The token source is set on each connection attempt."""
     core = create_core(parse_url("failover:(amqps://h)", cbs=True, token=lambda: "t"), None)
     assert core.cbs is not None and core.cbs.create_token is None
 
 
-def test_cbs_needs_something_to_make_tokens_of() -> None:
+def test_cbs_requires_credentials() -> None:
     with pytest.raises(ValueError, match="cbs requires token"):
         create_core(parse_url("amqps://h", cbs=True), None)
 

@@ -1,4 +1,4 @@
-"""The short form of the soak in the benches: bindings swapped under four publishers, and every message counted."""
+"""A short run of the soak benchmark, which swaps bindings under four publishers."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import jmsish
 from tests.bench.soak import Soak
 
 
-@pytest.mark.parametrize("wire", ["vm", "tcp"])
+@pytest.mark.parametrize("transport", ["vm", "tcp"])
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout", "headers"])
-def test_no_message_is_lost_doubled_or_mixed_while_bindings_are_swapped(wire: str, type: str) -> None:
+def test_rebinding_loses_and_duplicates_nothing(transport: str, type: str) -> None:
     with jmsish.EmbeddedBroker() as broker:
-        soak = Soak(broker, broker.url if wire == "vm" else broker.listen().url, type)
+        soak = Soak(broker, broker.url if transport == "vm" else broker.listen().url, type)
         soak.run(50, between=5)
     assert soak.total >= 50 * 5

@@ -1,4 +1,4 @@
-"""Qpid Proton's client sends what is too large: what it hears, in which order, and that it is not stuck afterwards."""
+"""The events that Qpid Proton's client sees when it sends an oversized message."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ reactor: Any = pytest.importorskip("proton.reactor")
 
 LIMIT = 100_000
 EXCEEDED = "amqp:link:message-size-exceeded"
-PATIENCE = 20
-EXACTLY = LIMIT - 16
-"""A text of so many octets is a message of the limit: proton adds a header and the head of the body (3.3)."""
+TIMEOUT = 20
+MAX_TEXT = LIMIT - 16
+"""The longest text that fits the limit, after Proton's section overhead."""
 
 
 class Sender(handlers.MessagingHandler):  # type: ignore[misc]  # proton is not typed
-    """Two senders and a receiver in one session: one sends one message, the other small ones before and after."""
+    """Sends one large message on one link, and small messages around it on another."""
 
     def __init__(self, url: str, body: str, settled: bool) -> None:
         super().__init__()
@@ -32,10 +32,10 @@ class Sender(handlers.MessagingHandler):  # type: ignore[misc]  # proton is not 
         self.seen: list[str] = []
         self.received: list[int] = []
         self.advertised: list[int] = []
-        self.late: Any = None
+        self.timer: Any = None
 
     def on_start(self, event: Any) -> None:
-        self.late = event.container.schedule(PATIENCE, self)
+        self.timer = event.container.schedule(TIMEOUT, self)
         self.connection = event.container.connect(self.url, reconnect=False)
         options = [reactor.AtMostOnce()] if self.settled else []
         self.first = event.container.create_sender(self.connection, "large", options=options)
@@ -62,9 +62,9 @@ class Sender(handlers.MessagingHandler):  # type: ignore[misc]  # proton is not 
         self.finish(event)
 
     def finish(self, event: Any) -> None:
-        """Everything that can come in link mode has come."""
+        """Close once the last expected message has arrived."""
         if self.received[-1:] == ["after"]:
-            self.late.cancel()
+            self.timer.cancel()
             event.connection.close()
 
     def on_rejected(self, event: Any) -> None:
@@ -90,16 +90,16 @@ class Sender(handlers.MessagingHandler):  # type: ignore[misc]  # proton is not 
             self.second.send(proton.Message("after"))
 
     def on_connection_remote_close(self, event: Any) -> None:
-        """The raw event: proton's own handler makes nothing of amqp:connection:forced, but waits for the disconnect."""
+        """Use the raw event, because Proton's handler ignores amqp:connection:forced."""
         condition = event.connection.remote_condition
         if condition:
             self.seen.append(f"connection {condition.name}: {condition.description}")
-        self.late.cancel()
+        self.timer.cancel()
         event.connection.close()
 
     def on_transport_error(self, event: Any) -> None:
         self.seen.append(f"transport {event.transport.condition}")
-        self.late.cancel()
+        self.timer.cancel()
 
 
 @pytest.fixture(params=["connection", "link"])
@@ -116,23 +116,23 @@ def run(url: str, body: str, settled: bool = False) -> Sender:
 
 
 @pytest.mark.parametrize("settled", [False, True])
-@pytest.mark.parametrize("size", [EXACTLY + 1, 110_000, 1_000_000, 5_000_000])
+@pytest.mark.parametrize("size", [MAX_TEXT + 1, 110_000, 1_000_000, 5_000_000])
 def test_too_large(broker: tuple[EmbeddedBroker, str, str], size: int, settled: bool) -> None:
     broker_, url, mode = broker
     sender = run(url, "x" * size, settled)
     assert sender.advertised == [LIMIT, LIMIT]
-    answers = ["sent"] if settled else ["sent", f"rejected {EXCEEDED}", "settled"]
-    answers.append(f"link {EXCEEDED}: Message size exceeded")
+    expected = ["sent"] if settled else ["sent", f"rejected {EXCEEDED}", "settled"]
+    expected.append(f"link {EXCEEDED}: Message size exceeded")
     if mode == "connection":
-        answers.append("connection amqp:connection:forced: Message size exceeded")
+        expected.append("connection amqp:connection:forced: Message size exceeded")
     seen = [each for each in sender.seen if not (settled and each == "settled")]
-    assert seen == answers
+    assert seen == expected
     assert broker_.queue("large").depth == 0
     if mode == "link":
         assert sender.received == ["before", "behind", "after"] and broker_.queue("small").depth == 0
 
 
-@pytest.mark.parametrize("size", [100, EXACTLY])
+@pytest.mark.parametrize("size", [100, MAX_TEXT])
 def test_not_too_large(broker: tuple[EmbeddedBroker, str, str], size: int) -> None:
     broker_, url, _ = broker
     sender = run(url, "x" * size)

@@ -1,4 +1,4 @@
-"""The pytest plugin, run by pytest inside pytest."""
+"""The pytest plugin, tested with pytester."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ pytest_plugins = ["pytester"]
 
 @pytest.fixture
 def arguments() -> list[str]:
-    """Loads the plugin by hand where the product is not installed but only on the path."""
+    """Load the plugin explicitly if jmsish is on the path but not installed."""
     installed = any(point.value == "jmsish.pytest_plugin" for point in entry_points(group="pytest11"))
     return ["-q", "-W", "error"] if installed else ["-q", "-W", "error", "-p", "jmsish.pytest_plugin"]
 
 
-def test_the_fixtures_fit_together(pytester: pytest.Pytester, arguments: list[str]) -> None:
+def test_fixtures_fit_together(pytester: pytest.Pytester, arguments: list[str]) -> None:
     pytester.makepyfile(
         """
         import jmsish
@@ -34,7 +34,7 @@ def test_the_fixtures_fit_together(pytester: pytest.Pytester, arguments: list[st
     pytester.runpytest_inprocess(*arguments).assert_outcomes(passed=1)
 
 
-def test_every_test_has_a_broker_of_its_own(pytester: pytest.Pytester, arguments: list[str]) -> None:
+def test_each_test_gets_new_broker(pytester: pytest.Pytester, arguments: list[str]) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -49,9 +49,7 @@ def test_every_test_has_a_broker_of_its_own(pytester: pytest.Pytester, arguments
     pytester.runpytest_inprocess(*arguments).assert_outcomes(passed=3)
 
 
-def test_what_is_not_committed_is_rolled_back_and_closing_twice_is_silent(
-    pytester: pytest.Pytester, arguments: list[str]
-) -> None:
+def test_early_close_rolls_back_and_teardown_succeeds(pytester: pytest.Pytester, arguments: list[str]) -> None:
     pytester.makepyfile(
         """
         def test_closes(jms_broker, jms_transacted_session, jms_connection):
@@ -64,7 +62,7 @@ def test_what_is_not_committed_is_rolled_back_and_closing_twice_is_silent(
     pytester.runpytest_inprocess(*arguments).assert_outcomes(passed=1)
 
 
-def test_marks_give_settings(pytester: pytest.Pytester, arguments: list[str]) -> None:
+def test_markers_configure_fixtures(pytester: pytest.Pytester, arguments: list[str]) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -85,7 +83,7 @@ def test_marks_give_settings(pytester: pytest.Pytester, arguments: list[str]) ->
     result.assert_outcomes(passed=1)
 
 
-def test_the_asyncio_face_uses_the_url(pytester: pytest.Pytester, arguments: list[str]) -> None:
+def test_asyncio_api_uses_url_fixture(pytester: pytest.Pytester, arguments: list[str]) -> None:
     pytester.makepyfile(
         """
         import asyncio
@@ -105,7 +103,7 @@ def test_the_asyncio_face_uses_the_url(pytester: pytest.Pytester, arguments: lis
     pytester.runpytest_inprocess(*arguments).assert_outcomes(passed=1)
 
 
-def test_pytest_fixtures_explains_them(pytester: pytest.Pytester, arguments: list[str]) -> None:
+def test_fixtures_are_documented(pytester: pytest.Pytester, arguments: list[str]) -> None:
     output = pytester.runpytest_inprocess("--fixtures", *arguments).stdout.str()
     for name in ("jms_broker", "jms_url", "jms_connection", "jms_session", "jms_transacted_session"):
         assert name in output

@@ -1,4 +1,4 @@
-"""A redirect that begins and ends again and again under traffic: each message is received once, and in order."""
+"""Start and end a queue redirect repeatedly under traffic."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ import jmsish
 MESSAGES = 400
 
 
-@pytest.mark.parametrize("wire", ["vm", "tcp"])
+@pytest.mark.parametrize("transport", ["vm", "tcp"])
 @pytest.mark.parametrize("transacted", [False, True], ids=["each", "transacted"])
-def test_a_redirect_under_traffic_loses_doubles_and_reorders_nothing(wire: str, transacted: bool) -> None:
+def test_each_message_arrives_once_and_in_order(transport: str, transacted: bool) -> None:
     with jmsish.EmbeddedBroker() as broker:
-        url = broker.url if wire == "vm" else broker.listen().url
+        url = broker.url if transport == "vm" else broker.listen().url
         broker.declare_queue("a")
         broker.declare_queue("b")
         broker.redirect("a", "b")
         got: dict[str, list[int]] = {"a": [], "b": []}
-        arrived, over = threading.Semaphore(0), threading.Event()
+        arrived, done = threading.Semaphore(0), threading.Event()
 
         def consume(name: str) -> None:
             with jmsish.connect(url) as connection:
                 consumer = connection.create_session().create_consumer(jmsish.Queue(name))
-                while not over.is_set():
+                while not done.is_set():
                     message = consumer.receive(timeout=0.1)
                     if message is not None:
                         got[name].append(message.body["number"])
@@ -53,7 +53,7 @@ def test_a_redirect_under_traffic_loses_doubles_and_reorders_nothing(wire: str, 
                 elif number % 20 == 0 and number:
                     broker.redirect("a", "b")
         finally:
-            over.set()
+            done.set()
             for thread in threads:
                 thread.join(30)
         assert broker.queue("a").depth == broker.queue("b").depth == 0

@@ -1,4 +1,4 @@
-"""`jmsish.testing.cut`: what a program sees when its network fails."""
+"""Simulating a network failure with `jmsish.testing.cut`."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from jmsish import aio
 from jmsish.testing import cut
 
 
-@pytest.mark.parametrize("wire", ["vm", "tcp"])
-def test_a_cut_connection_fails_and_the_queue_has_its_messages_again(wire: str) -> None:
+@pytest.mark.parametrize("transport", ["vm", "tcp"])
+def test_cut_fails_connection_and_requeues_messages(transport: str) -> None:
     with jmsish.EmbeddedBroker() as broker:
-        url = broker.url if wire == "vm" else broker.listen().url
+        url = broker.url if transport == "vm" else broker.listen().url
         connection = jmsish.connect(url)
         session = connection.create_session(transacted=True)
         queue = session.create_queue("q")
@@ -31,11 +31,11 @@ def test_a_cut_connection_fails_and_the_queue_has_its_messages_again(wire: str) 
         connection.close()
 
 
-@pytest.mark.parametrize("wire", ["vm", "tcp"])
-def test_the_same_in_asyncio(wire: str) -> None:
-    async def play() -> None:
+@pytest.mark.parametrize("transport", ["vm", "tcp"])
+def test_cut_fails_asyncio_receive(transport: str) -> None:
+    async def scenario() -> None:
         with jmsish.EmbeddedBroker() as broker:
-            connection = await aio.connect(broker.url if wire == "vm" else broker.listen().url)
+            connection = await aio.connect(broker.url if transport == "vm" else broker.listen().url)
             session = await connection.create_session()
             consumer = await session.create_consumer(session.create_queue("q"))
             waiting = asyncio.create_task(consumer.receive())
@@ -45,4 +45,4 @@ def test_the_same_in_asyncio(wire: str) -> None:
                 await waiting
             await connection.close()
 
-    asyncio.run(play())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""States, errors, termini and transaction controls as octets and back."""
+"""Encoding and decoding of delivery states, errors, termini and transaction controls."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from jmsish.types import Described, Symbol, UInt, ULong
 from tests.support.protocol.frames import Raw, composite
 
 
-def test_the_octets_of_the_common_states() -> None:
+def test_common_state_encodings() -> None:
     assert ACCEPTED.encoded == b"\x00\x53\x24\x45"
     assert RELEASED.encoded == b"\x00\x53\x26\x45"
     assert MODIFIED_FAILED.encoded == b"\x00\x53\x27\xc0\x02\x01\x41"
@@ -43,20 +43,20 @@ def test_the_octets_of_the_common_states() -> None:
 
 @pytest.mark.parametrize("symbolic", [False, True])
 @pytest.mark.parametrize("wide", [False, True])
-def test_common_states_are_the_one_object(symbolic: bool, wide: bool) -> None:
+def test_common_states_decode_to_singletons(symbolic: bool, wide: bool) -> None:
     for name, fields, state in [
         ("accepted", {}, ACCEPTED),
         ("released", {}, RELEASED),
         ("modified", {"delivery_failed": True}, MODIFIED_FAILED),
         ("modified", {"delivery_failed": True, "undeliverable_here": True}, MODIFIED_FAILED_UNDELIVERABLE),
     ]:
-        octets = composite(name, symbolic=symbolic, wide=wide, **fields).data
-        found, end = decode_state(b"xx" + octets + b"yy", 2)
-        assert found is state and end == 2 + len(octets)
+        data = composite(name, symbolic=symbolic, wide=wide, **fields).data
+        found, end = decode_state(b"xx" + data + b"yy", 2)
+        assert found is state and end == 2 + len(data)
 
 
 @pytest.mark.parametrize(
-    "octets",
+    "data",
     [
         composite("rejected", error=5).data,
         composite("rejected", error=composite("accepted")).data,
@@ -68,12 +68,12 @@ def test_common_states_are_the_one_object(symbolic: bool, wide: bool) -> None:
         b"\x00\x53\x24\xc0\x05\x01",
     ],
 )
-def test_malformed_states(octets: bytes) -> None:
+def test_malformed_states(data: bytes) -> None:
     with pytest.raises((DecodeError, IndexError)):
-        decode_state(octets, 0)
+        decode_state(data, 0)
 
 
-def test_states_of_no_known_kind_travel_back_as_they_came() -> None:
+def test_unknown_state_round_trip() -> None:
     for value in (Described(ULong(1 << 40), [1, "x"]), Described(Symbol("a:b"), None), Described(ULong(0x28), [])):
         state, _ = decode_state(encode(value), 0)
         assert isinstance(state, UnknownState) and decode(state.encoded, 0)[0] == value
@@ -104,7 +104,7 @@ def test_values_are_frozen_and_compare() -> None:
 def test_termini_round_trip(terminus: Source | Target | Coordinator) -> None:
     found = to_terminus(decode(terminus.encoded, 0)[0])
     if isinstance(terminus, Source) and terminus.outcomes == ():
-        # An empty array of symbols travels as null: no outcomes are named either way.
+        # An empty symbol array is encoded as null, which means the same.
         assert isinstance(found, Source) and found.outcomes is None and found.filter == terminus.filter
     else:
         assert found == terminus
@@ -115,8 +115,8 @@ def test_controls_round_trip(command: Declare | Discharge) -> None:
     assert decode_control(encode_control(command)) == command
 
 
-def test_controls_of_other_peers() -> None:
-    """T2, T3, T4: symbolic descriptors, other sections, fail left out."""
+def test_alternative_control_encodings() -> None:
+    """Peers may use symbolic descriptors, add other sections and omit `fail`."""
     body = composite("discharge", symbolic=True, txn_id=b"id").data
     header = encode(Described(ULong(0x70), [True]))
     properties = encode(Described(Symbol("amqp:properties:list"), ["id"]))
@@ -142,6 +142,6 @@ def test_controls_of_other_peers() -> None:
         encode_control(Declare())[:-1],
     ],
 )
-def test_what_is_no_control(payload: bytes) -> None:
+def test_malformed_control_is_rejected(payload: bytes) -> None:
     with pytest.raises(DecodeError):
         decode_control(payload)

@@ -1,4 +1,4 @@
-"""Octets of AMQP values: the standard's own forms, round trips, and input that is broken or hostile."""
+"""Encoding and decoding of AMQP values, including malformed input."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ from jmsish.types import (
 
 IDENTITY = UUID("12345678-1234-5678-1234-567812345678")
 
-# value, its octets (Part 1, 1.6: format codes), what decoding gives where that is not the value itself
-OCTETS: list[tuple[Any, str]] = [
+# Values and their encodings (AMQP 1.6).
+ENCODINGS: list[tuple[Any, str]] = [
     (None, "40"),
     (True, "41"),
     (False, "42"),
@@ -100,24 +100,24 @@ OCTETS: list[tuple[Any, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("value", "octets"), OCTETS, ids=[octets[:16] for _, octets in OCTETS])
-def test_values_have_their_octets(value: Any, octets: str) -> None:
-    assert encode(value).hex() == octets
+@pytest.mark.parametrize(("value", "encoded"), ENCODINGS, ids=[encoded[:16] for _, encoded in ENCODINGS])
+def test_encode(value: Any, encoded: str) -> None:
+    assert encode(value).hex() == encoded
 
 
-@pytest.mark.parametrize(("value", "octets"), OCTETS, ids=[octets[:16] for _, octets in OCTETS])
-def test_octets_are_decoded_as_value_and_class(value: Any, octets: str) -> None:
-    decoded, end = decode(b"\xff" + bytes.fromhex(octets) + b"\xff", 1)
-    assert decoded == value and end == 1 + len(octets) // 2
+@pytest.mark.parametrize(("value", "encoded"), ENCODINGS, ids=[encoded[:16] for _, encoded in ENCODINGS])
+def test_decode_preserves_value_and_type(value: Any, encoded: str) -> None:
+    decoded, end = decode(b"\xff" + bytes.fromhex(encoded) + b"\xff", 1)
+    assert decoded == value and end == 1 + len(encoded) // 2
     if not isinstance(value, (Int, Double)):
-        # int and double need no class to be written as what they are; a long keeps its own.
-        assert type(decoded) is (Long if octets[:2] == "81" else type(value))
-    assert encode(decoded).hex() == octets
+        # int and double decode to built-in types, but long needs its wrapper.
+        assert type(decoded) is (Long if encoded[:2] == "81" else type(value))
+    assert encode(decoded).hex() == encoded
 
 
-@pytest.mark.parametrize(("value", "octets"), OCTETS, ids=[octets[:16] for _, octets in OCTETS])
-def test_any_shorter_octets_are_refused(value: Any, octets: str) -> None:
-    whole = bytes.fromhex(octets)
+@pytest.mark.parametrize(("value", "encoded"), ENCODINGS, ids=[encoded[:16] for _, encoded in ENCODINGS])
+def test_truncated_input_is_rejected(value: Any, encoded: str) -> None:
+    whole = bytes.fromhex(encoded)
     for size in range(min(len(whole), 40)):
         for read in (decode, decode_plain):
             with pytest.raises(DecodeError):
@@ -146,7 +146,7 @@ class Pair(NamedTuple):
     b: str
 
 
-KIN: list[tuple[Any, Any]] = [
+COMPATIBLE: list[tuple[Any, Any]] = [
     (Colour.RED, 7),
     (Name.A, "a"),
     (Pair(1, "x"), [1, "x"]),
@@ -159,18 +159,18 @@ KIN: list[tuple[Any, Any]] = [
 ]
 
 
-@pytest.mark.parametrize(("value", "plain"), KIN)
-def test_kin_of_plain_types_travel_as_these(value: Any, plain: Any) -> None:
+@pytest.mark.parametrize(("value", "plain"), COMPATIBLE)
+def test_compatible_types_encode_as_builtins(value: Any, plain: Any) -> None:
     assert encode(value) == encode(plain)
 
 
 @pytest.mark.parametrize("value", [object(), {1, 2}, 1j, iter([]), [object()], {"a": object()}, Ellipsis])
-def test_what_has_no_form_is_a_type_error(value: Any) -> None:
+def test_unsupported_type_raises_type_error(value: Any) -> None:
     with pytest.raises(TypeError, match="has no AMQP form"):
         encode(value)
 
 
-WRONG_VALUES: list[Any] = [
+INVALID_VALUES: list[Any] = [
     2**63,
     -(2**63) - 1,
     "\ud800",
@@ -183,20 +183,20 @@ WRONG_VALUES: list[Any] = [
 ]
 
 
-@pytest.mark.parametrize("value", WRONG_VALUES, ids=repr)
-def test_what_does_not_fit_is_a_value_error(value: Any) -> None:
-    with pytest.raises(ValueError):  # noqa: PT011  # several, each with its own text
+@pytest.mark.parametrize("value", INVALID_VALUES, ids=repr)
+def test_unencodable_value_raises_value_error(value: Any) -> None:
+    with pytest.raises(ValueError):  # noqa: PT011  # the messages differ
         encode(value)
 
 
-def test_a_value_that_contains_itself_is_refused() -> None:
-    ring: list[Any] = []
-    ring.append(ring)
+def test_value_that_contains_itself_is_refused() -> None:
+    cyclic: list[Any] = []
+    cyclic.append(cyclic)
     with pytest.raises(ValueError, match="contains itself"):
-        encode(ring)
+        encode(cyclic)
 
 
-WRONG_OCTETS = [
+MALFORMED = [
     ("", "truncated"),
     ("01", "format code 0x01"),
     ("3f", "unknown format code"),
@@ -229,11 +229,11 @@ WRONG_OCTETS = [
 ]
 
 
-@pytest.mark.parametrize(("octets", "text"), WRONG_OCTETS)
-def test_broken_octets_are_refused_with_a_reason(octets: str, text: str) -> None:
+@pytest.mark.parametrize(("encoded", "text"), MALFORMED)
+def test_malformed_input_reports_reason(encoded: str, text: str) -> None:
     for read in (decode, decode_plain):
         with pytest.raises(DecodeError, match=text) as caught:
-            read(bytes.fromhex(octets), 0)
+            read(bytes.fromhex(encoded), 0)
         assert caught.value.position >= 0 and "at byte" in str(caught.value)
 
 
@@ -243,19 +243,19 @@ def test_nesting_is_bounded(level: str) -> None:
         decode(bytes.fromhex(level) * 5000, 0)
 
 
-def test_nesting_goes_to_the_limit_and_no_further() -> None:
+def test_nesting_limit_is_exact() -> None:
     value: Any = None
     for _ in range(DEPTH_LIMIT):
         value = [value]
     assert decode(encode(value), 0)[0] == value
     with pytest.raises(ValueError, match="nested deeper"):
         encode([value])
-    octets = encode(value)
+    encoded = encode(value)
     with pytest.raises(DecodeError, match="nested deeper"):
-        decode(b"\xd0" + (len(octets) + 4).to_bytes(4, "big") + b"\x00\x00\x00\x01" + octets, 0)
+        decode(b"\xd0" + (len(encoded) + 4).to_bytes(4, "big") + b"\x00\x00\x00\x01" + encoded, 0)
 
 
-def test_the_position_of_a_fault_is_where_it_is() -> None:
+def test_error_reports_position() -> None:
     with pytest.raises(DecodeError) as caught:
         decode(bytes.fromhex("c0050240a102c3"), 0)
     assert caught.value.position == 7
@@ -285,7 +285,7 @@ SCALARS = (
     | st.binary(min_size=8, max_size=8).map(Decimal64)
 )
 
-# Keys that Python takes for one (1, True, 1.0) are two in AMQP; no dict can hold both.
+# Avoid keys that are distinct in AMQP but equal in Python, such as 1, True and 1.0.
 KEYS = st.text(max_size=20).filter(lambda text: text.isascii()) | st.integers(-(2**31), 2**31 - 1)
 
 SYMBOLS = st.text(st.characters(max_codepoint=127), max_size=300).map(Symbol)
@@ -315,7 +315,7 @@ VALUES = st.recursive(
 
 
 def same(a: Any, b: Any) -> bool:
-    """Equal in value and class, all the way down."""
+    """Compare values and types recursively."""
     if isinstance(a, list):
         return type(b) is list and len(a) == len(b) and all(map(same, a, b))
     if isinstance(a, dict):
@@ -331,41 +331,41 @@ def same(a: Any, b: Any) -> bool:
 
 @given(VALUES)
 def test_round_trip_keeps_value_and_class(value: Any) -> None:
-    octets = encode(value)
-    decoded, end = decode(octets, 0)
-    assert end == len(octets) and same(value, decoded)
-    assert encode(decoded) == octets
-    assert decode_plain(octets, 0)[1] == len(octets)
+    encoded = encode(value)
+    decoded, end = decode(encoded, 0)
+    assert end == len(encoded) and same(value, decoded)
+    assert encode(decoded) == encoded
+    assert decode_plain(encoded, 0)[1] == len(encoded)
 
 
 @given(st.binary(max_size=200))
 @example(b"\x00" * 200)
 @example(bytes.fromhex("f00000000500000100") + b"\x45")
-def test_any_octets_are_decoded_or_refused(octets: bytes) -> None:
+def test_arbitrary_bytes_raise_only_decode_error(encoded: bytes) -> None:
     for read in (decode, decode_plain):
         try:
-            _, end = read(octets, 0)
-        except DecodeError as fault:
-            assert 0 <= fault.position <= len(octets) + 1  # noqa: PT017  # nothing else may be raised
+            _, end = read(encoded, 0)
+        except DecodeError as error:
+            assert 0 <= error.position <= len(encoded) + 1  # noqa: PT017  # nothing else may be raised
         else:
-            assert 0 < end <= len(octets)
+            assert 0 < end <= len(encoded)
 
 
 @given(VALUES, st.data())
-def test_a_changed_octet_never_breaks_the_decoder(value: Any, data: st.DataObject) -> None:
-    octets = bytearray(encode(value))
-    octets[data.draw(st.integers(0, len(octets) - 1))] = data.draw(st.integers(0, 255))
+def test_mutated_byte_raises_only_decode_error(value: Any, data: st.DataObject) -> None:
+    encoded = bytearray(encode(value))
+    encoded[data.draw(st.integers(0, len(encoded) - 1))] = data.draw(st.integers(0, 255))
     try:
-        decode(bytes(octets), 0)
+        decode(bytes(encoded), 0)
     except DecodeError:
         pass
 
 
-def test_not_a_number_travels() -> None:
+def test_nan_round_trip() -> None:
     assert math.isnan(decode(encode(math.nan), 0)[0]) and math.isnan(decode(encode(Float(math.nan)), 0)[0])
 
 
-def test_forms_for_performatives() -> None:
+def test_performative_encoding_helpers() -> None:
     assert values.encode_list([encode(1), values.NULL]) == encode([1, None])
     assert values.encode_map([encode("a"), encode(1)]) == encode({"a": 1})
     assert values.encode_symbols(()) == b"\x40"
@@ -378,6 +378,6 @@ def test_forms_for_performatives() -> None:
     )
 
 
-def test_an_array_without_elements_has_elements_of_some_type_all_the_same() -> None:
+def test_empty_array_needs_valid_element_type() -> None:
     with pytest.raises(DecodeError, match="format code 0xff"):
         decode(b"\xe0\x02\x00\xff")

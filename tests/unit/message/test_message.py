@@ -1,4 +1,4 @@
-"""Messages as they come in: which type they are, and their headers. Facts M1 to M30 of the JMS mapping by number."""
+"""Types and headers of received messages, following the AMQP JMS mapping."""
 
 from __future__ import annotations
 
@@ -42,16 +42,16 @@ def incoming(
     prefixes: tuple[str, str] = ("", ""),
     arrival: int = 0,
 ) -> Message:
-    """A message made of these parts, as it comes in."""
+    """Build a received message from its parts."""
     positions = dict(fields or {})
     if content_type is not None:
         positions[CONTENT_TYPE] = Symbol(content_type)
-    marks = dict(annotations or {})
+    all_annotations = dict(annotations or {})
     if kind is not None:
-        marks[TYPE] = Byte(kind)
+        all_annotations[TYPE] = Byte(kind)
     payload = encode_message(
         header=header,
-        annotations=marks,
+        annotations=all_annotations,
         properties=[positions.get(index) for index in range(13)] if positions else (),
         application_properties=properties,
         body=body,
@@ -72,29 +72,29 @@ ANNOTATED = [
 
 
 @pytest.mark.parametrize(("number", "body", "kind", "value"), ANNOTATED)
-def test_m01_the_annotation_says_the_type(number: int, body: tuple[int, Any], kind: type, value: Any) -> None:
+def test_annotation_selects_type(number: int, body: tuple[int, Any], kind: type, value: Any) -> None:
     message = incoming(body, kind=number)
     assert type(message) is kind and message.body == value
 
 
 @pytest.mark.parametrize("number", [Byte(-1), Byte(6), "text", True, 99, 1.0])
-def test_m01_a_type_that_there_is_not_is_refused(number: Any) -> None:
+def test_unknown_type_annotation_is_rejected(number: Any) -> None:
     with pytest.raises(MessageFormatError, match="expected 0 to 5"):
         incoming((AMQP_VALUE, "x"), annotations={TYPE: number})
 
 
-def test_m02_the_annotation_is_not_a_property() -> None:
+def test_annotation_is_not_a_property() -> None:
     assert dict(incoming((AMQP_VALUE, "x"), kind=5).properties) == {"JMSXDeliveryCount": 1}
 
 
-def test_m03_the_annotation_wins_over_the_body() -> None:
+def test_annotation_wins_over_the_body() -> None:
     assert type(incoming((AMQP_VALUE, {"a": 1}), kind=2)) is MapMessage
     assert type(incoming((AMQP_VALUE, {"a": 1}))) is ObjectMessage
     assert type(incoming((DATA, b"x"), kind=5, content_type="application/octet-stream")) is TextMessage
 
 
 JAVA = "application/x-java-serialized-object"
-OCTETS = "application/octet-stream"
+OCTET_STREAM = "application/octet-stream"
 TEXTUAL = [
     "text/plain",
     "text/html; charset=utf-8",
@@ -110,7 +110,7 @@ TEXTUAL = [
 
 NO_BODY = [
     (None, BytesMessage, b""),
-    (OCTETS, BytesMessage, b""),
+    (OCTET_STREAM, BytesMessage, b""),
     (JAVA, ObjectMessage, None),
     *[(textual, TextMessage, None) for textual in TEXTUAL],
     ("image/png", Message, None),
@@ -120,14 +120,14 @@ NO_BODY = [
 
 
 @pytest.mark.parametrize(("content_type", "kind", "value"), NO_BODY)
-def test_m04_without_a_body_the_content_type_decides(content_type: str | None, kind: type, value: Any) -> None:
+def test_without_a_body_the_content_type_decides(content_type: str | None, kind: type, value: Any) -> None:
     message = incoming(content_type=content_type)
     assert type(message) is kind and message.body == value
 
 
 DATA_BODIES = [
     (None, b"\xe9", BytesMessage, b"\xe9"),
-    (OCTETS, b"\xe9", BytesMessage, b"\xe9"),
+    (OCTET_STREAM, b"\xe9", BytesMessage, b"\xe9"),
     (JAVA, b"\xac\xed\x00\x05", ObjectMessage, b"\xac\xed\x00\x05"),
     *[(textual, "é".encode(), TextMessage, "é") for textual in TEXTUAL],
     ("text/plain; charset=iso-8859-1", b"\xe9", TextMessage, "é"),
@@ -135,7 +135,7 @@ DATA_BODIES = [
     ("text/plain; charset=unheard-of", b"\xe9", BytesMessage, b"\xe9"),
     *[(f"text/plain; charset={none}", b"\xe9", BytesMessage, b"\xe9") for none in ("hex", "rot13", "undefined", "zip")],
     *[
-        (f"text/plain; charset={codec}", b"xn--a-b", BytesMessage, b"xn--a-b")  # hours for some megabytes
+        (f"text/plain; charset={codec}", b"xn--a-b", BytesMessage, b"xn--a-b")  # quadratic or unsafe codecs
         for codec in ("punycode", "IDNA", "unicode_escape", "raw-unicode-escape")
     ],
     ("text/plain; charset=a\0b", b"\xe9", BytesMessage, b"\xe9"),
@@ -145,9 +145,9 @@ DATA_BODIES = [
 ]
 
 
-@pytest.mark.parametrize(("content_type", "octets", "kind", "value"), DATA_BODIES)
-def test_m05_data_by_content_type(content_type: str | None, octets: bytes, kind: type, value: Any) -> None:
-    message = incoming((DATA, octets), content_type=content_type)
+@pytest.mark.parametrize(("content_type", "data", "kind", "value"), DATA_BODIES)
+def test_data_by_content_type(content_type: str | None, data: bytes, kind: type, value: Any) -> None:
+    message = incoming((DATA, data), content_type=content_type)
     assert type(message) is kind and message.body == value
 
 
@@ -169,12 +169,12 @@ VALUE_BODIES = [
 
 
 @pytest.mark.parametrize(("value", "kind"), VALUE_BODIES)
-def test_m06_m08_an_amqp_value_by_its_type(value: Any, kind: type) -> None:
+def test_amqp_value_type_selects_message_type(value: Any, kind: type) -> None:
     message = incoming((AMQP_VALUE, value))
     assert type(message) is kind and message.body == value and type(message.body) is type(value)
 
 
-def test_m07_a_sequence_is_an_object() -> None:
+def test_sequence_is_an_object() -> None:
     message = incoming((AMQP_SEQUENCE, [1, "b"]))
     assert type(message) is ObjectMessage and message.body == [1, "b"]
 
@@ -199,7 +199,7 @@ READABLE = [
 
 
 @pytest.mark.parametrize(("number", "body", "value"), READABLE)
-def test_m10_bodies_that_a_type_reads(number: int, body: tuple[int, Any], value: Any) -> None:
+def test_compatible_body_sections(number: int, body: tuple[int, Any], value: Any) -> None:
     assert incoming(body, kind=number).body == value
 
 
@@ -217,25 +217,25 @@ UNREADABLE = [
 
 
 @pytest.mark.parametrize(("number", "body"), UNREADABLE)
-def test_a_body_that_is_not_what_the_message_says_is_refused_when_read(number: int, body: tuple[int, Any]) -> None:
+def test_incompatible_body_fails_on_read(number: int, body: tuple[int, Any]) -> None:
     message = incoming(body, kind=number)
     with pytest.raises(MessageFormatError):
         _ = message.body
 
 
-def test_m12_several_data_sections_are_one_body() -> None:
+def test_several_data_sections_are_one_body() -> None:
     one = encode_message(body=(DATA, b"ab"))
     assert message_from(ReceivedMessage(one + one)).body == b"abab"
 
 
 @pytest.mark.parametrize("tail", [b"\x00Sw\xa1\x02\xc3\x28", b"\x00Sw\xa1\x05ab", b"\x00Sw\xff"])
-def test_octets_that_are_no_body_are_a_format_error(tail: bytes) -> None:
+def test_malformed_body_raises_format_error(tail: bytes) -> None:
     message = message_from(ReceivedMessage(encode_message(annotations={TYPE: Byte(5)}) + tail))
     with pytest.raises(MessageFormatError, match="the body of the message cannot be read"):
         _ = message.body
 
 
-def test_octets_that_are_no_properties_are_a_format_error() -> None:
+def test_malformed_properties_raise_format_error() -> None:
     message = message_from(
         ReceivedMessage(encode_message(annotations={TYPE: Byte(5)}) + b"\x00Ss\xc0\x05\x01\xa1\xff\x00\x00")
     )
@@ -262,13 +262,13 @@ HEADERS = [
 
 
 @pytest.mark.parametrize(("name", "fields", "value", "absent"), HEADERS)
-def test_m13_headers_of_the_properties_section(name: str, fields: dict[int, Any], value: Any, absent: Any) -> None:
+def test_headers_of_the_properties_section(name: str, fields: dict[int, Any], value: Any, absent: Any) -> None:
     assert getattr(incoming((AMQP_VALUE, "x"), fields=fields), name) == value
     for empty in (incoming((AMQP_VALUE, "x")), incoming((AMQP_VALUE, "x"), fields={6: None}), TextMessage("x")):
         assert getattr(empty, name) == absent
 
 
-def test_m13_properties_of_the_properties_section() -> None:
+def test_properties_of_the_properties_section() -> None:
     message = incoming(fields={1: b"ann", 10: "g", 11: UInt(2**32 - 1), 12: "rg"})
     assert dict(message.properties) == {
         "JMSXGroupID": "g",
@@ -280,7 +280,7 @@ def test_m13_properties_of_the_properties_section() -> None:
     assert incoming(fields={1: b"\xff"}).properties["JMSXUserID"] == "\ufffd"
 
 
-def test_m13_m30_mode_and_priority_of_the_header() -> None:
+def test_mode_and_priority_of_the_header() -> None:
     absent = incoming((AMQP_VALUE, "x"))
     assert (absent.jms_delivery_mode, absent.jms_priority) == (DeliveryMode.NON_PERSISTENT, 4)
     message = incoming((AMQP_VALUE, "x"), header=Header(durable=True, priority=7))
@@ -289,34 +289,34 @@ def test_m13_m30_mode_and_priority_of_the_header() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "count", "again"), [(0, 1, False), (1, 2, True), (6, 7, True), (2**32 - 1, 2**31 - 1, True)]
+    ("before", "count", "redelivered"), [(0, 1, False), (1, 2, True), (6, 7, True), (2**32 - 1, 2**31 - 1, True)]
 )
-def test_m14_delivery_count_and_redelivered(before: int, count: int, again: bool) -> None:
+def test_delivery_count_and_redelivered(before: int, count: int, redelivered: bool) -> None:
     message = incoming(header=Header(delivery_count=before))
-    assert (message.delivery_count, message.jms_redelivered) == (count, again)
+    assert (message.delivery_count, message.jms_redelivered) == (count, redelivered)
     assert message.properties["JMSXDeliveryCount"] == count
     assert incoming((AMQP_VALUE, "x")).delivery_count == 1 and not incoming((AMQP_VALUE, "x")).jms_redelivered
 
 
-def test_a_message_that_was_not_received_has_no_delivery_count() -> None:
+def test_new_message_has_no_delivery_count() -> None:
     message = TextMessage("x")
     assert message.delivery_count == 0 and "JMSXDeliveryCount" not in message.properties
 
 
-def test_m15_expiration_by_ttl_counts_from_the_arrival() -> None:
+def test_expiration_by_ttl_counts_from_the_arrival() -> None:
     assert incoming(header=Header(ttl=500), arrival=NOW).jms_expiration == NOW + 500
     assert incoming(header=Header(ttl=500), fields={8: Timestamp(7)}, arrival=NOW).jms_expiration == 7
     assert incoming(header=Header(), arrival=NOW).jms_expiration == 0
 
 
 @pytest.mark.parametrize("value", [Long(NOW), Timestamp(NOW)])
-def test_m17_delivery_time(value: Any) -> None:
+def test_delivery_time(value: Any) -> None:
     assert incoming(annotations={"x-opt-delivery-time": value}).jms_delivery_time == NOW
     assert incoming(fields={9: Timestamp(5)}).jms_delivery_time == 5
 
 
 @pytest.mark.parametrize("value", [1.5, "soon", True])
-def test_m17_a_delivery_time_of_another_type_is_refused(value: Any) -> None:
+def test_delivery_time_of_another_type_is_refused(value: Any) -> None:
     message = incoming(annotations={"x-opt-delivery-time": value})
     with pytest.raises(MessageFormatError, match="x-opt-delivery-time"):
         _ = message.jms_delivery_time
@@ -344,23 +344,23 @@ DESTINATIONS = [
 ]
 
 
-@pytest.mark.parametrize(("annotations", "default", "place"), DESTINATIONS)
-def test_m23_m24_kind_of_the_destination(annotations: dict[str, Any], default: Any, place: Destination) -> None:
+@pytest.mark.parametrize(("annotations", "default", "destination"), DESTINATIONS)
+def test_destination_type(annotations: dict[str, Any], default: Any, destination: Destination) -> None:
     message = incoming(fields={2: "x"}, annotations=annotations, default=default)
-    assert message.jms_destination == place
+    assert message.jms_destination == destination
     names = {"x-opt-jms-dest": "x-opt-jms-reply-to", "x-opt-to-type": "x-opt-reply-type"}
     reply = {names[name]: value for name, value in annotations.items()}
-    assert incoming(fields={4: "x"}, annotations=reply, default=default).jms_reply_to == place
+    assert incoming(fields={4: "x"}, annotations=reply, default=default).jms_reply_to == destination
 
 
-def test_m24_a_missing_address_is_the_consumers_own() -> None:
+def test_missing_address_defaults_to_consumer_destination() -> None:
     own = TemporaryQueue("own", owner=object())
     assert incoming(default=own).jms_destination is own and incoming(fields={2: ""}, default=own).jms_destination is own
     assert incoming(fields={2: "own"}, default=own).jms_destination is own
     assert incoming(default=own).jms_reply_to is None and incoming().jms_destination is None
 
 
-def test_m25_prefixes_are_taken_off() -> None:
+def test_prefixes_are_stripped() -> None:
     message = incoming(
         fields={2: "q.x", 4: "t.y"},
         annotations={"x-opt-jms-reply-to": Byte(1)},
@@ -410,7 +410,7 @@ def test_some_headers_can_be_none(name: str) -> None:
     assert getattr(message, name) is None
 
 
-# ---------------------------------------------------------------- what all have in common
+# ---------------------------------------------------------------- common behaviour
 
 BODIES = [
     ("text", TextMessage, "text"),
@@ -425,7 +425,7 @@ BODIES = [
 
 
 @pytest.mark.parametrize(("body", "kind", "value"), BODIES)
-def test_a_body_makes_the_message_that_fits(body: Any, kind: type, value: Any) -> None:
+def test_body_type_selects_message_type(body: Any, kind: type, value: Any) -> None:
     message = body_to_message(body)
     assert type(message) is kind and message.body == value
 
@@ -437,7 +437,7 @@ def test_other_bodies_need_an_object_message(body: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", [Message, TextMessage, BytesMessage, MapMessage, StreamMessage, ObjectMessage])
-def test_a_message_without_body_is_still_something(kind: Any) -> None:
+def test_empty_message_is_truthy_and_hashable(kind: Any) -> None:
     assert bool(kind()) and kind() != kind() and len({kind(), kind()}) == 2
     assert repr(kind()).startswith(f"<{kind.__name__} not sent")
 
@@ -448,7 +448,7 @@ def test_repr_shows_id_and_the_beginning_of_a_text() -> None:
     assert message.body and repr(message) == f"<TextMessage ID:7 {'x' * 40 + '…'!r}>"
 
 
-def test_an_attribute_that_there_is_not() -> None:
+def test_unknown_attribute_raises() -> None:
     with pytest.raises(AttributeError, match="'TextMessage' object has no attribute 'txt'"):
         _ = TextMessage("x").txt
     with pytest.raises(AttributeError):
@@ -458,11 +458,11 @@ def test_an_attribute_that_there_is_not() -> None:
 def test_messages_can_be_copied_and_pickled() -> None:
     message = TextMessage("x")
     message.properties["a"] = 1
-    for twin in (copy.copy(message), pickle.loads(pickle.dumps(message))):
-        assert (twin.body, dict(twin.properties)) == ("x", {"a": 1})
+    for duplicate in (copy.copy(message), pickle.loads(pickle.dumps(message))):
+        assert (duplicate.body, dict(duplicate.properties)) == ("x", {"a": 1})
 
 
-def test_acknowledge_asks_the_owner_and_passes_its_answer_on() -> None:
+def test_acknowledge_delegates_to_owner() -> None:
     class Owner:
         def acknowledge(self, message: Message) -> Any:
             return ["acknowledged", message]
@@ -489,11 +489,9 @@ ASSIGNABLE = [
 ]
 
 
-@pytest.mark.parametrize(("message", "fitting", "others"), ASSIGNABLE, ids=repr)
-def test_rule_118_rule_120_get_body_and_whether_it_can(
-    message: Message, fitting: list[type], others: list[type]
-) -> None:
-    for kind in fitting:
+@pytest.mark.parametrize(("message", "assignable", "others"), ASSIGNABLE, ids=repr)
+def test_get_body_and_is_body_assignable_to(message: Message, assignable: list[type], others: list[type]) -> None:
+    for kind in assignable:
         assert message.is_body_assignable_to(kind)
         found = message.get_body(kind)
         assert found == (message.body or None) if found is not None else not message.body

@@ -1,4 +1,4 @@
-"""The embedded broker as a program sees it: life, names, listeners, views, time."""
+"""EmbeddedBroker: lifecycle, names, listeners, views and clocks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from jmsish.message import MapMessage, TextMessage
 from jmsish.sync import Connection, connect
 from jmsish.testing import VirtualClock
 
-PATIENCE = 30
+TIMEOUT = 30
 
 
 def send(connection: Connection, queue: str, *bodies: object, **settings: object) -> None:
@@ -39,10 +39,10 @@ def counts(view: QueueView) -> tuple[int, int, int]:
     return view.depth, view.available, view.acquired
 
 
-# Life.
+# Lifecycle.
 
 
-def test_a_block_is_a_life() -> None:
+def test_context_manager_starts_and_stops() -> None:
     with EmbeddedBroker() as broker:
         assert broker.is_running and broker.url == f"vm://{broker.name}"
         with connect(broker.url) as connection:
@@ -53,7 +53,7 @@ def test_a_block_is_a_life() -> None:
         connect(broker.url)
 
 
-def test_start_and_stop_twice_are_silent() -> None:
+def test_start_and_stop_are_idempotent() -> None:
     broker = EmbeddedBroker("twice")
     broker.stop()
     broker.start()
@@ -64,7 +64,7 @@ def test_start_and_stop_twice_are_silent() -> None:
     assert repr(broker) == "<EmbeddedBroker vm://twice not running>"
 
 
-def test_before_the_start_there_is_nobody_to_connect_to() -> None:
+def test_unstarted_broker_refuses_connections() -> None:
     broker = EmbeddedBroker("not-yet")
     with pytest.raises(ConnectionLostError, match="vm://not-yet"):
         connect(broker.url)
@@ -75,7 +75,7 @@ def test_before_the_start_there_is_nobody_to_connect_to() -> None:
         assert broker.queue("orders").settings.max_delivery_attempts == 5
 
 
-def test_a_second_life_begins_empty() -> None:
+def test_restart_discards_messages() -> None:
     broker = EmbeddedBroker(config={"queues": {"declared": {}}})
     with broker, connect(broker.url) as connection:
         send(connection, "orders", "gone after the stop")
@@ -86,25 +86,25 @@ def test_a_second_life_begins_empty() -> None:
 
 
 def test_start_needs_no_thread() -> None:
-    before = set(threading.enumerate())  # of which some may end meanwhile: those of connections of other tests
+    before = set(threading.enumerate())  # threads from other tests may exit meanwhile
     with EmbeddedBroker():
         assert not set(threading.enumerate()) - before
 
 
 def test_stop_ends_the_connections() -> None:
     failures: list[Exception] = []
-    heard = threading.Event()
+    notified = threading.Event()
     with EmbeddedBroker() as broker:
         connection = connect(broker.url)
-        connection.exception_listener = lambda error: (failures.append(error), heard.set())
+        connection.exception_listener = lambda error: (failures.append(error), notified.set())
         connection.create_session()
         broker.stop()
-        assert heard.wait(PATIENCE)
+        assert notified.wait(TIMEOUT)
     assert "shutting down" in str(failures[0])
     connection.close()
 
 
-def test_a_broker_that_is_dropped_without_a_stop_is_collected() -> None:
+def test_unstopped_broker_is_collected() -> None:
     broker = EmbeddedBroker("dropped")
     broker.start()
     gone = weakref.ref(broker._driver)
@@ -118,7 +118,7 @@ def test_a_broker_that_is_dropped_without_a_stop_is_collected() -> None:
 # Names.
 
 
-def test_two_never_meet() -> None:
+def test_brokers_are_isolated() -> None:
     with EmbeddedBroker() as one, EmbeddedBroker() as other:
         assert one.name != other.name
         with connect(one.url) as connection:
@@ -127,7 +127,7 @@ def test_two_never_meet() -> None:
             other.queue("orders")
 
 
-def test_two_of_one_name() -> None:
+def test_duplicate_name_is_rejected() -> None:
     with EmbeddedBroker("same"):
         other = EmbeddedBroker("same")
         with pytest.raises(IllegalStateError, match="'same' is already running in this process"):
@@ -137,14 +137,14 @@ def test_two_of_one_name() -> None:
         pass
 
 
-def test_a_name_of_its_own_is_never_one_that_is_taken() -> None:
+def test_generated_name_skips_names_in_use() -> None:
     number = int(EmbeddedBroker().name.removeprefix("broker-"))
     with EmbeddedBroker(f"broker-{number + 1}"):
         assert EmbeddedBroker().name == f"broker-{number + 2}"
 
 
 @pytest.mark.parametrize("name", ["with space", "a/b", "münchen", "50%"])
-def test_any_name_goes_into_a_url(name: str) -> None:
+def test_name_is_quoted_in_url(name: str) -> None:
     with EmbeddedBroker(name) as broker:
         assert broker.url.isascii() and " " not in broker.url
         with connect(broker.url) as connection:
@@ -152,40 +152,40 @@ def test_any_name_goes_into_a_url(name: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "error"), [("", ValueError), (7, TypeError)])
-def test_what_is_no_name(name: object, error: type[Exception]) -> None:
+def test_invalid_name_is_rejected(name: object, error: type[Exception]) -> None:
     with pytest.raises(error, match="name of a broker"):
         EmbeddedBroker(name)  # type: ignore[arg-type]
 
 
-# What it is told.
+# Arguments and configuration.
 
 
-def test_a_clock_is_a_callable() -> None:
+def test_clock_must_be_callable() -> None:
     with pytest.raises(TypeError, match="clock must be a callable"):
         EmbeddedBroker(clock=12.0)  # type: ignore[arg-type]
 
 
-class Awaited:
+class AsyncAuthenticator:
     async def __call__(self, mechanism: str, response: bytes | None) -> str | None:
         return "alice"
 
 
-def test_an_authenticator_is_a_plain_function() -> None:
-    """What a coroutine function answers is no name: everybody would hear a system error."""
+def test_authenticator_must_be_synchronous() -> None:
+    """A coroutine function would make every login fail with a system error."""
     with pytest.raises(TypeError, match="authenticator must be a callable, not str"):
         EmbeddedBroker(authenticator="alice")  # type: ignore[arg-type]
-    for awaited in (Awaited(), Awaited().__call__):
+    for awaited in (AsyncAuthenticator(), AsyncAuthenticator().__call__):
         with pytest.raises(TypeError, match="authenticator must be a plain function"):
             EmbeddedBroker(authenticator=awaited)  # type: ignore[arg-type]
     EmbeddedBroker(authenticator=lambda mechanism, response: None)
 
 
-def test_the_configuration_is_checked_before_the_start() -> None:
+def test_configuration_is_checked_before_the_start() -> None:
     with pytest.raises(ValueError, match="did you mean 'queues'"):
         EmbeddedBroker(config={"queue": {}})
 
 
-def test_a_configuration_from_a_file(tmp_path: Path) -> None:
+def test_configuration_from_a_file(tmp_path: Path) -> None:
     file = tmp_path / "broker.toml"
     file.write_text('[queues.orders]\nmax_delivery_attempts = 5\n[[listeners]]\nhost = "127.0.0.1"\nport = 0\n')
     with EmbeddedBroker(config=file) as broker:
@@ -197,7 +197,7 @@ def test_a_configuration_from_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"[queues", b"\xff\x80"])
-def test_a_file_that_is_no_configuration(tmp_path: Path, content: bytes) -> None:
+def test_invalid_configuration_file(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "broker.toml"
     file.write_bytes(content)
     with pytest.raises(ValueError, match=r"broker\.toml: "):
@@ -206,7 +206,7 @@ def test_a_file_that_is_no_configuration(tmp_path: Path, content: bytes) -> None
         EmbeddedBroker(config=tmp_path / "nowhere.toml")
 
 
-def test_a_listener_that_cannot_be_had_stops_the_start() -> None:
+def test_listener_failure_aborts_start() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         broker = EmbeddedBroker("unlucky", config={"listeners": [{"port": 0}, {"port": port}]})
@@ -228,7 +228,7 @@ def test_memory_and_tcp_reach_the_same_queues() -> None:
             session = far.create_session()
             consumer = session.create_consumer(session.create_queue("orders"))
             send(near, "orders", *[str(number) for number in range(100)])
-            assert [consumer.receive(PATIENCE).body for _ in range(100)] == [str(number) for number in range(100)]
+            assert [consumer.receive(TIMEOUT).body for _ in range(100)] == [str(number) for number in range(100)]
 
 
 def test_tls_with_verification() -> None:
@@ -250,7 +250,7 @@ def test_tls_with_verification() -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "error", "said"),
+    ("options", "error", "expected"),
     [
         ({"protocol": "wss"}, ValueError, "protocol must be one of amqp, ws, not 'wss'"),
         ({"origins": ["https://x"]}, ValueError, "origins requires protocol"),
@@ -263,29 +263,27 @@ def test_tls_with_verification() -> None:
         ),
     ],
 )
-def test_what_is_wrong_about_a_listener_over_websocket(
-    options: dict[str, Any], error: type[Exception], said: str
-) -> None:
+def test_invalid_websocket_listener_options(options: dict[str, Any], error: type[Exception], expected: str) -> None:
     with EmbeddedBroker() as broker:
-        with pytest.raises(error, match=said):
+        with pytest.raises(error, match=expected):
             broker.listen(**options)
         assert not broker.listeners
 
 
-def test_listeners_of_the_configuration_may_be_websockets() -> None:
+def test_configured_websocket_listener() -> None:
     with EmbeddedBroker(config={"listeners": [{"port": 0, "protocol": "ws"}]}) as broker:
         (listener,) = broker.listeners
         with connect(listener.url):
             assert len(broker.connections()) == 1
 
 
-def test_without_wsproto_a_listener_over_websocket_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_wsproto_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "wsproto", None)
     with EmbeddedBroker() as broker, pytest.raises(ImportError, match=r"pip install 'jmsish\[ws\]'"):
         broker.listen(protocol="ws")
 
 
-def test_listeners_are_those_that_are_open() -> None:
+def test_listeners_lists_only_open_ones() -> None:
     with EmbeddedBroker() as broker:
         one, two = broker.listen(), broker.listen("localhost")
         assert broker.listeners == (one, two)
@@ -302,7 +300,7 @@ def test_stop_frees_the_port() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "error", "said"),
+    ("arguments", "error", "expected"),
     [
         ({"host": 7}, TypeError, "host"),
         ({"port": "5672"}, TypeError, "port"),
@@ -313,18 +311,18 @@ def test_stop_frees_the_port() -> None:
         ({"role": "abnormal"}, ValueError, "abnormal"),
     ],
 )
-def test_what_cannot_be_listened_on(arguments: dict[str, object], error: type[Exception], said: str) -> None:
-    with EmbeddedBroker() as broker, pytest.raises(error, match=said):
+def test_invalid_listener_arguments(arguments: dict[str, object], error: type[Exception], expected: str) -> None:
+    with EmbeddedBroker() as broker, pytest.raises(error, match=expected):
         broker.listen(**arguments)  # type: ignore[arg-type]
 
 
-def test_garbage_on_the_port_disturbs_nobody() -> None:
+def test_garbage_does_not_affect_other_connections() -> None:
     with EmbeddedBroker() as broker:
         listener = broker.listen()
         with connect(listener.url) as connection:
             http, old, tls = b"GET / HTTP/1.1\r\n\r\n", b"AMQP\x00\x00\x09\x01", b"\x16\x03\x01\x00\xf4"
             for garbage in (http, old, tls, bytes(range(256))):
-                with socket.create_connection((listener.host, listener.port), timeout=PATIENCE) as bad:
+                with socket.create_connection((listener.host, listener.port), timeout=TIMEOUT) as bad:
                     bad.sendall(garbage)
                     while bad.recv(4096):
                         pass
@@ -335,7 +333,7 @@ def test_garbage_on_the_port_disturbs_nobody() -> None:
 # Queues.
 
 
-def test_a_view_is_live() -> None:
+def test_view_is_live() -> None:
     with EmbeddedBroker() as broker, connect(broker.url) as connection:
         view = broker.declare_queue("orders", dead_letter="orders.dead")
         assert view.name == "orders" and view.settings.dead_letter == "orders.dead" and counts(view) == (0, 0, 0)
@@ -343,7 +341,7 @@ def test_a_view_is_live() -> None:
         assert counts(view) == (3, 3, 0) and view.octets > 0 and view.enqueued == 3
         session = connection.create_session(transacted=True)
         consumer = session.create_consumer(session.create_queue("orders"))
-        assert consumer.receive(PATIENCE).body == "one"
+        assert consumer.receive(TIMEOUT).body == "one"
         assert counts(view) == (3, 0, 3) and view.consumer_count == 1
         (transaction,) = broker.transactions()
         assert transaction.retirements in (0, 1)
@@ -361,7 +359,7 @@ def test_a_view_is_live() -> None:
             broker.delete_queue("orders")
 
 
-def test_messages_are_messages_in_queue_order() -> None:
+def test_view_lists_messages_in_queue_order() -> None:
     with EmbeddedBroker() as broker, connect(broker.url) as connection:
         send(connection, "orders", "late", priority=1)
         send(connection, "orders", {"sku": "kettle"}, priority=8)
@@ -371,7 +369,7 @@ def test_messages_are_messages_in_queue_order() -> None:
         assert browsed[0].body == {"sku": "kettle"} and browsed[0].jms_priority == 8
         assert browsed[1].text == "late" and browsed[1].jms_destination == session.create_queue("orders")
         consumer = session.create_consumer(session.create_queue("orders"), prefetch=1)
-        assert consumer.receive(PATIENCE).body == {"sku": "kettle"}
+        assert consumer.receive(TIMEOUT).body == {"sku": "kettle"}
         assert len(list(broker.queue("orders").messages(acquired=True))) == 2
         session.rollback()
         (again,) = [each for each in broker.queue("orders").messages(acquired=True) if isinstance(each, MapMessage)]
@@ -385,7 +383,7 @@ def test_settings_of_a_queue_are_checked() -> None:
         assert broker.queues() == []
 
 
-def test_connections_are_those_that_are_open() -> None:
+def test_connections_lists_only_open_ones() -> None:
     with EmbeddedBroker() as broker:
         assert broker.connections() == []
         with connect(broker.url, client_id="me") as connection:
@@ -416,14 +414,14 @@ def test_views_from_many_threads() -> None:
                 watcher.start()
             send(connection, "orders", *["body"] * 200)
             for watcher in watchers:
-                watcher.join(PATIENCE)
+                watcher.join(TIMEOUT)
         assert view.depth == 200 and not failures
 
 
 # Time.
 
 
-def test_a_virtual_clock_makes_messages_expire() -> None:
+def test_virtual_clock_makes_messages_expire() -> None:
     clock = VirtualClock()
     with EmbeddedBroker(clock=clock) as broker, connect(broker.url, clock=clock) as connection:
         send(connection, "orders", "short", time_to_live=30)
@@ -436,21 +434,21 @@ def test_a_virtual_clock_makes_messages_expire() -> None:
         assert view.depth == 1 and view.expired == 1
 
 
-def test_a_virtual_clock_redelivers_after_its_delay() -> None:
+def test_virtual_clock_redelivers_after_its_delay() -> None:
     clock = VirtualClock()
     with EmbeddedBroker(clock=clock) as broker, connect(broker.url) as connection:
         broker.declare_queue("orders", redelivery_delay=10)
         send(connection, "orders", "again")
         session = connection.create_session(transacted=True)
         consumer = session.create_consumer(session.create_queue("orders"))
-        assert consumer.receive(PATIENCE).body == "again"
+        assert consumer.receive(TIMEOUT).body == "again"
         session.rollback()
         assert consumer.receive_no_wait() is None
         clock.advance(10)
-        assert consumer.receive(PATIENCE).jms_redelivered
+        assert consumer.receive(TIMEOUT).jms_redelivered
 
 
-def test_a_clock_only_goes_forward() -> None:
+def test_clock_only_goes_forward() -> None:
     clock = VirtualClock()
     before = clock()
     clock.advance(0)
@@ -463,12 +461,12 @@ def test_a_clock_only_goes_forward() -> None:
     assert repr(clock).startswith("<VirtualClock at 20")
 
 
-def test_two_threads_move_a_clock_by_the_sum() -> None:
+def test_concurrent_advances_add_up() -> None:
     clock = VirtualClock()
     before = clock()
     movers = [threading.Thread(target=lambda: [clock.advance(1) for _ in range(500)]) for _ in range(2)]
     for mover in movers:
         mover.start()
     for mover in movers:
-        mover.join(PATIENCE)
+        mover.join(TIMEOUT)
     assert clock() == pytest.approx(before + 1000)

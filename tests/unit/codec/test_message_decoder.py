@@ -1,4 +1,4 @@
-"""Messages as octets: sections, the header that is written anew, and peeking."""
+"""Decoding of message sections, header rewriting and partial reads."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from jmsish.codec.message import (
     ReceivedMessage,
     bare_offset,
     check_sections,
+    decoder,
     delivery_count_of,
     encode_header,
     encode_message,
@@ -34,7 +35,6 @@ from jmsish.codec.message import (
     with_annotations,
     with_header,
 )
-from jmsish.codec.message import decoder as received_module
 from jmsish.errors import MessageFormatError
 from jmsish.message import message_from, read_in
 from jmsish.types import Byte, Long, Symbol, Timestamp, UInt, ULong
@@ -63,9 +63,9 @@ HEADERS = [
 ]
 
 
-@pytest.mark.parametrize(("header", "octets"), HEADERS)
-def test_headers_have_their_octets_and_come_back(header: Header, octets: str) -> None:
-    assert encode_header(header) == bytes.fromhex(octets)
+@pytest.mark.parametrize(("header", "data"), HEADERS)
+def test_header_round_trip(header: Header, data: str) -> None:
+    assert encode_header(header) == bytes.fromhex(data)
     assert split_header(encode_header(header) + BARE) == (header, len(encode_header(header)))
 
 
@@ -78,15 +78,15 @@ FOREIGN_HEADERS = [
 ]
 
 
-@pytest.mark.parametrize(("octets", "header"), FOREIGN_HEADERS)
-def test_other_forms_of_a_header_are_understood(octets: str, header: Header) -> None:
-    raw = bytes.fromhex(octets)
+@pytest.mark.parametrize(("data", "header"), FOREIGN_HEADERS)
+def test_alternative_header_encodings(data: str, header: Header) -> None:
+    raw = bytes.fromhex(data)
     assert split_header(raw + BARE) == (header, len(raw))
     received = ReceivedMessage(raw + ANNOTATIONS + BARE)
     assert received.header() == header and received.body() == (AMQP_VALUE, "text")
 
 
-WRONG_HEADERS = [
+INVALID_HEADERS = [
     "005370 c00201 5401",
     "005370 c00302 41 5404",
     "005370 c00302 41 41",
@@ -98,15 +98,15 @@ WRONG_HEADERS = [
 ]
 
 
-@pytest.mark.parametrize("octets", WRONG_HEADERS)
-def test_a_header_that_is_none_is_refused(octets: str) -> None:
+@pytest.mark.parametrize("data", INVALID_HEADERS)
+def test_malformed_header_is_rejected(data: str) -> None:
     with pytest.raises(DecodeError):
-        split_header(bytes.fromhex(octets))
+        split_header(bytes.fromhex(data))
     with pytest.raises(DecodeError):
-        ReceivedMessage(bytes.fromhex(octets))
+        ReceivedMessage(bytes.fromhex(data))
 
 
-def test_w17_a_message_without_header_leaves_without_one_the_first_time() -> None:
+def test_header_is_added_only_for_redelivery() -> None:
     header, rest = split_header(BARE)
     assert (header, rest) == (None, 0)
     assert with_header(BARE, header, rest, 0) == BARE
@@ -114,7 +114,7 @@ def test_w17_a_message_without_header_leaves_without_one_the_first_time() -> Non
     assert delivery_count_of(with_header(BARE, header, rest, 3)) == 3 and delivery_count_of(BARE) == 0
 
 
-def test_the_bare_message_and_its_annotations_pass_octet_for_octet() -> None:
+def test_header_rewrite_preserves_other_sections() -> None:
     payload = encode_header(Header(True, 7, 1000)) + DELIVERY_ANNOTATIONS + ANNOTATIONS + BARE + FOOTER
     header, rest = split_header(payload)
     assert header == Header(True, 7, 1000) and payload[rest:] == ANNOTATIONS + BARE + FOOTER
@@ -123,8 +123,8 @@ def test_the_bare_message_and_its_annotations_pass_octet_for_octet() -> None:
     assert with_header(again, *split_header(again), 0)[: len(encode_header(header))] == encode_header(header)
 
 
-def test_delivery_annotations_end_here() -> None:
-    """3.2.2: they "convey information from the sending peer to the receiving peer"."""
+def test_delivery_annotations_are_not_forwarded() -> None:
+    """AMQP 3.2.2: they apply to one hop only."""
     for payload in (DELIVERY_ANNOTATIONS + BARE, encode_header(Header()) + DELIVERY_ANNOTATIONS + BARE):
         header, rest = split_header(payload)
         assert payload[rest:] == BARE
@@ -132,19 +132,21 @@ def test_delivery_annotations_end_here() -> None:
     assert ReceivedMessage(ANNOTATIONS + BARE).delivery_annotations() == {}
 
 
-def test_nothing_at_all_has_neither_header_nor_body() -> None:
+def test_empty_payload() -> None:
     assert split_header(b"") == (None, 0) and bare_offset(b"") == 0
     received = ReceivedMessage(b"")
     assert (received.body(), received.properties(), received.application_properties()) == ((0, None), [None] * 13, {})
     assert (received.property(TO), received.encoded_body(), received.body_section()) == (None, b"", 0)
 
 
-def test_annotations_are_added_or_replaced_before_the_bare_message() -> None:
-    for payload, kept in ((BARE, {}), (ANNOTATIONS + BARE, {"x-opt-a": 1}), (ANNOTATIONS, {"x-opt-a": 1})):
-        octets = with_annotations(payload, 0, {"x-opt-why": "limit", "x-opt-a2": Long(5)})
-        annotations, bare = message_annotations_at(octets, 0)
-        assert annotations == {**kept, "x-opt-why": "limit", "x-opt-a2": 5} and type(annotations["x-opt-a2"]) is Long
-        assert octets[bare:] == payload[bare_offset(payload) :]
+def test_annotations_are_added_or_replaced() -> None:
+    for payload, retained in ((BARE, {}), (ANNOTATIONS + BARE, {"x-opt-a": 1}), (ANNOTATIONS, {"x-opt-a": 1})):
+        data = with_annotations(payload, 0, {"x-opt-why": "limit", "x-opt-a2": Long(5)})
+        annotations, bare = message_annotations_at(data, 0)
+        assert (
+            annotations == {**retained, "x-opt-why": "limit", "x-opt-a2": 5} and type(annotations["x-opt-a2"]) is Long
+        )
+        assert data[bare:] == payload[bare_offset(payload) :]
     replaced = with_annotations(ANNOTATIONS + BARE, 0, {"x-opt-a": "new"})
     assert message_annotations_at(replaced, 0)[0] == {"x-opt-a": "new"}
 
@@ -170,14 +172,14 @@ ORDERS = [
     (False, [0x79]),
     (False, [0x24]),
 ]
-INSIDE: dict[int, Any] = {0x71: {}, 0x72: {}, 0x74: {}, 0x75: b"", 0x78: {}}
-"""What a section of this number holds, if it is no list."""
+EMPTY_VALUES: dict[int, Any] = {0x71: {}, 0x72: {}, 0x74: {}, 0x75: b"", 0x78: {}}
+"""Empty values for the sections that are not lists."""
 
 
-@pytest.mark.parametrize(("right", "codes"), ORDERS)
-def test_sections_stand_in_their_order(right: bool, codes: list[int]) -> None:
-    payload = b"".join(section(code, INSIDE.get(code, [])) for code in codes)
-    if right:
+@pytest.mark.parametrize(("valid", "codes"), ORDERS)
+def test_section_order(valid: bool, codes: list[int]) -> None:
+    payload = b"".join(section(code, EMPTY_VALUES.get(code, [])) for code in codes)
+    if valid:
         check_sections(payload)
     else:
         with pytest.raises(DecodeError):
@@ -185,9 +187,9 @@ def test_sections_stand_in_their_order(right: bool, codes: list[int]) -> None:
 
 
 @pytest.mark.parametrize("code", [0x70, 0x71, 0x72, 0x73, 0x74, 0x75, 0x76, 0x78])
-def test_a_section_holds_what_its_number_says(code: int) -> None:
-    check_sections(section(code, INSIDE.get(code, [])))
-    for wrong in ("text", [] if code in INSIDE else {}):
+def test_section_value_type_is_checked(code: int) -> None:
+    check_sections(section(code, EMPTY_VALUES.get(code, [])))
+    for wrong in ("text", [] if code in EMPTY_VALUES else {}):
         with pytest.raises(DecodeError, match="of format code"):
             check_sections(section(code, wrong))
 
@@ -195,7 +197,7 @@ def test_a_section_holds_what_its_number_says(code: int) -> None:
 @pytest.mark.parametrize(
     "payload", [b"\x00", b"\x01", b"\x00Sw", b"\x00Sw\xa1\x05abc", b"\x00S\x24\x45", b"AMQP\x00\x01"]
 )
-def test_what_is_no_message_is_refused(payload: bytes) -> None:
+def test_malformed_message_is_rejected(payload: bytes) -> None:
     with pytest.raises(DecodeError):
         check_sections(payload)
 
@@ -204,12 +206,12 @@ def test_what_is_no_message_is_refused(payload: bytes) -> None:
 @example(b"\x00Sw\xa1", 0)
 @example(b"\x00", 0)
 @example(b"\x00" * 100, 0)
-def test_any_octets_are_a_message_or_refused(noise: bytes, at: int) -> None:
+def test_arbitrary_bytes_raise_only_decode_errors(noise: bytes, at: int) -> None:
     whole = encode_header(Header(True)) + ANNOTATIONS + BARE
     for payload in (noise, whole[:at] + noise + whole[at + len(noise) :]):
         for read in (
-            check_sections, split_header, bare_offset, delivery_count_of, lambda octets: is_expired(octets, 0),
-            lambda octets: peek_properties(octets, TO), lambda octets: read_all(ReceivedMessage(octets)), checked,
+            check_sections, split_header, bare_offset, delivery_count_of, lambda data: is_expired(data, 0),
+            lambda data: peek_properties(data, TO), lambda data: read_all(ReceivedMessage(data)), validate,
         ):  # fmt: skip
             try:
                 read(payload)
@@ -217,22 +219,22 @@ def test_any_octets_are_a_message_or_refused(noise: bytes, at: int) -> None:
                 pass
 
 
-WHOLE = (
+FULL_MESSAGE = (
     encode_header(Header(True, 3, 500, True, 2)) + DELIVERY_ANNOTATIONS + ANNOTATIONS
     + section(0x73, ["id", b"u", "to", "s", "r", "c", Symbol("text/plain"), None, Timestamp(1), Timestamp(2), "g"])
     + section(0x74, {"a": 1}) + section(DATA, b"ab") + section(DATA, b"cd") + FOOTER
 )  # fmt: skip
-OCTETS_THAT_MEAN_SOMETHING = st.sampled_from(bytes.fromhex("00 01 40 45 53 70 72 73 75 77 a1 b1 c0 c1 d0 e0 f0 ff"))
+SIGNIFICANT_BYTES = st.sampled_from(bytes.fromhex("00 01 40 45 53 70 72 73 75 77 a1 b1 c0 c1 d0 e0 f0 ff"))
 
 
 @given(
-    st.lists(st.tuples(st.integers(0, len(WHOLE) - 1), OCTETS_THAT_MEAN_SOMETHING), max_size=4),
-    st.integers(0, len(WHOLE)),
+    st.lists(st.tuples(st.integers(0, len(FULL_MESSAGE) - 1), SIGNIFICANT_BYTES), max_size=4),
+    st.integers(0, len(FULL_MESSAGE)),
 )
-def test_a_damaged_message_gives_its_headers_or_an_error_of_its_own(changes: list[tuple[int, int]], end: int) -> None:
-    payload = bytearray(WHOLE)
-    for at, octet in changes:
-        payload[at] = octet
+def test_corrupt_message_raises_only_format_errors(changes: list[tuple[int, int]], end: int) -> None:
+    payload = bytearray(FULL_MESSAGE)
+    for at, byte in changes:
+        payload[at] = byte
     try:
         message = message_from(ReceivedMessage(bytes(payload[:end])))
     except (DecodeError, MessageFormatError):
@@ -249,9 +251,9 @@ def test_a_damaged_message_gives_its_headers_or_an_error_of_its_own(changes: lis
         pass
 
 
-def checked(octets: bytes) -> None:
-    """As it is done with each message before it is handed over."""
-    received = ReceivedMessage(octets)
+def validate(data: bytes) -> None:
+    """Validate a message as the client does before delivering it."""
+    received = ReceivedMessage(data)
     received.check()
     read_in(received)
 
@@ -279,20 +281,20 @@ BODIES: list[tuple[bytes, tuple[int, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize(("octets", "body"), BODIES)
-def test_bodies(octets: bytes, body: tuple[int, Any]) -> None:
-    received = ReceivedMessage(encode_header(Header()) + section(0x73, ["id"]) + section(0x74, {}) + octets)
+@pytest.mark.parametrize(("data", "body"), BODIES)
+def test_bodies(data: bytes, body: tuple[int, Any]) -> None:
+    received = ReceivedMessage(encode_header(Header()) + section(0x73, ["id"]) + section(0x74, {}) + data)
     assert received.body() == body and received.body_section() == body[0]
-    assert received.encoded_body() == octets.removesuffix(FOOTER)
+    assert received.encoded_body() == data.removesuffix(FOOTER)
 
 
-def test_each_reading_of_a_body_is_a_value_of_its_own() -> None:
+def test_each_body_read_returns_a_copy() -> None:
     received = ReceivedMessage(section(AMQP_VALUE, {"a": [1]}))
     received.body()[1]["a"].append(2)
     assert received.body() == (AMQP_VALUE, {"a": [1]})
 
 
-WRONG_BODIES = [
+INVALID_BODIES = [
     b"\x00Sw\xa1\x01\xff",
     section(AMQP_VALUE, 1) * 2,
     section(DATA, b"a") + section(AMQP_VALUE, 1),
@@ -303,9 +305,9 @@ WRONG_BODIES = [
 ]
 
 
-@pytest.mark.parametrize("octets", WRONG_BODIES)
-def test_a_broken_body_is_refused_when_it_is_read(octets: bytes) -> None:
-    received = ReceivedMessage(encode_header(Header()) + octets)
+@pytest.mark.parametrize("data", INVALID_BODIES)
+def test_malformed_body_fails_on_read(data: bytes) -> None:
+    received = ReceivedMessage(encode_header(Header()) + data)
     with pytest.raises(DecodeError):
         received.body()
 
@@ -333,12 +335,12 @@ def test_properties_are_read_one_by_one_or_all() -> None:
     assert ReceivedMessage(section(0x73, [])).property(0) is None
 
 
-def test_peeking_reads_only_what_is_asked() -> None:
+def test_peek_reads_only_requested_fields() -> None:
     payload = ANNOTATIONS + section(0x73, ["id", None, "to", "subject", None, b"corr"]) + section(AMQP_VALUE, 1)
     assert peek_properties(payload, SUBJECT, MESSAGE_ID, ABSOLUTE_EXPIRY_TIME) == ("subject", "id", None)
     assert peek_properties(payload, CORRELATION_ID, bare=bare_offset(payload)) == (b"corr",)
     assert peek_properties(section(AMQP_VALUE, 1), TO) == (None,)
-    # A fault behind what is asked is not met.
+    # Corruption after the requested field goes unnoticed.
     assert peek_properties(b"\x00Ss\xc0\x09\x02\xa1\x02to\xff\xff\xff\xff", 0) == ("to",)
 
 
@@ -351,21 +353,21 @@ def test_expiry_is_the_absolute_time(expiry: Any, expired: bool) -> None:
     assert not is_expired(section(AMQP_VALUE, 1), 10)
 
 
-def test_messages_with_the_same_beginning_share_what_was_read_of_it() -> None:
+def test_equal_prefixes_are_cached() -> None:
     one, two = ReceivedMessage(ANNOTATIONS + BARE), ReceivedMessage(ANNOTATIONS + section(AMQP_VALUE, 2))
     assert one.prefix is two.prefix
     one.message_annotations()["x-opt-a"] = 5
     assert two.message_annotations() == {"x-opt-a": 1}
 
 
-def test_a_flood_of_different_headers_is_not_kept() -> None:
+def test_caches_are_bounded() -> None:
     for ttl in range(3000):
         ReceivedMessage(encode_header(Header(ttl=ttl)) + BARE)
     assert len(sections._HEADER_CACHE) <= sections._HEADER_CACHE_SIZE
-    assert len(received_module._PREFIX_CACHE) <= received_module._PREFIX_CACHE_SIZE
+    assert len(decoder._PREFIX_CACHE) <= decoder._PREFIX_CACHE_SIZE
 
 
-# ---------------------------------------------------------------- checking all of it
+# ---------------------------------------------------------------- validation
 
 CHECKED = [
     (b"", None),
@@ -382,12 +384,12 @@ CHECKED = [
 
 
 @pytest.mark.parametrize(("payload", "expiry"), CHECKED)
-def test_checking_finds_the_expiry_time_and_nothing_wrong(payload: bytes, expiry: int | None) -> None:
+def test_check_returns_expiry_time(payload: bytes, expiry: int | None) -> None:
     for before in (b"", encode_header(Header()) + ANNOTATIONS):
         assert ReceivedMessage(before + payload).check() == expiry
 
 
-WRONG = [
+INVALID = [
     b"\x00Sw\xa1",
     b"\x00Sw\xa1\x02\xff\xfe",
     b"\x00Ss",
@@ -403,13 +405,13 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize("payload", WRONG)
-def test_checking_finds_what_is_wrong(payload: bytes) -> None:
+@pytest.mark.parametrize("payload", INVALID)
+def test_check_rejects_malformed_message(payload: bytes) -> None:
     with pytest.raises(DecodeError):
         ReceivedMessage(payload).check()
 
 
-def test_checking_decodes_a_short_text_and_leaves_everything_else() -> None:
+def test_check_decodes_only_short_text() -> None:
     received = ReceivedMessage(section(0x73, ["ID:1"]) + section(AMQP_VALUE, "é"))
     received.check()
     assert received.text == "é" and received.body() == (AMQP_VALUE, "é") and not received.has_application_properties
@@ -419,14 +421,13 @@ def test_checking_decodes_a_short_text_and_leaves_everything_else() -> None:
 
 
 @given(
-    st.lists(st.tuples(st.integers(0, len(WHOLE) - 1), OCTETS_THAT_MEAN_SOMETHING), max_size=4),
-    st.integers(0, len(WHOLE)),
+    st.lists(st.tuples(st.integers(0, len(FULL_MESSAGE) - 1), SIGNIFICANT_BYTES), max_size=4),
+    st.integers(0, len(FULL_MESSAGE)),
 )
-def test_what_was_checked_and_read_in_fails_nowhere_later(changes: list[tuple[int, int]], end: int) -> None:
-    """An application that has got a message never finds out that it cannot be read."""
-    payload = bytearray(WHOLE)
-    for at, octet in changes:
-        payload[at] = octet
+def test_validated_message_never_fails_later(changes: list[tuple[int, int]], end: int) -> None:
+    payload = bytearray(FULL_MESSAGE)
+    for at, byte in changes:
+        payload[at] = byte
     try:
         received = ReceivedMessage(bytes(payload[:end]))
         received.check()

@@ -1,4 +1,4 @@
-"""Bodies: each type of message, its conversions, and that no two messages share anything."""
+"""Message bodies: types, conversions and copy semantics."""
 
 from __future__ import annotations
 
@@ -14,30 +14,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.codec.message import ReceivedMessage, encode_for_send
-from jmsish.destination import Queue
 from jmsish.errors import (
     MessageFormatError,
     MessageNotWriteableError,
     NumberFormatError,
 )
-from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage, message_from
+from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
 from jmsish.types import Array, Byte, Char, Decimal64, Described, Float, Long, Symbol, Timestamp, UInt, ULong
-
-
-def through(message: Message) -> Any:
-    """The message as its receiver sees it."""
-    payload = encode_for_send(
-        message, message_id="ID:1", timestamp=5, now=5, destination=Queue("q"), delivery_mode=2, priority=4, ttl=0
-    )
-    return message_from(ReceivedMessage(payload), Queue("q"))
-
+from tests.support.messages import round_trip
 
 # ---------------------------------------------------------------- all types
 
 SAMPLES = [
     (lambda: TextMessage("text"), "text", None, "new"),
-    (lambda: BytesMessage(b"octets"), b"octets", b"", b"new"),
+    (lambda: BytesMessage(b"binary"), b"binary", b"", b"new"),
     (lambda: MapMessage({"a": 1}), {"a": 1}, {}, {"b": 2}),
     (lambda: StreamMessage([1, "b"]), [1, "b"], [], ["new"]),
     (lambda: ObjectMessage([1, {"a": None}]), [1, {"a": None}], None, "new"),
@@ -45,41 +35,39 @@ SAMPLES = [
 
 
 @pytest.mark.parametrize(("make", "body", "empty", "other"), SAMPLES)
-def test_rule_165_a_received_body_is_read_only_until_it_is_cleared(
-    make: Any, body: Any, empty: Any, other: Any
-) -> None:
+def test_received_body_is_read_only_until_cleared(make: Any, body: Any, empty: Any, other: Any) -> None:
     sent = make()
     sent.properties["p"] = 1
-    message = through(sent)
+    message = round_trip(sent)
     assert message.body == body
     with pytest.raises(MessageNotWriteableError):
         message.body = other
     message.clear_body()
     assert message.body == empty and message.properties["p"] == 1
     message.body = other
-    assert through(message).body == other
-    assert through(message).properties["p"] == 1
+    assert round_trip(message).body == other
+    assert round_trip(message).properties["p"] == 1
 
 
 @pytest.mark.parametrize(("make", "body", "empty", "other"), SAMPLES)
-def test_rule_165_a_body_that_was_cleared_unread_is_empty(make: Any, body: Any, empty: Any, other: Any) -> None:
-    message = through(make())
+def test_clear_unread_body(make: Any, body: Any, empty: Any, other: Any) -> None:
+    message = round_trip(make())
     message.clear_body()
-    assert message.body == empty and through(message).body == empty
+    assert message.body == empty and round_trip(message).body == empty
 
 
 @pytest.mark.parametrize(("make", "body", "empty", "other"), SAMPLES)
-def test_rule_95_a_body_can_be_sent_again_and_changed_in_between(make: Any, body: Any, empty: Any, other: Any) -> None:
+def test_body_can_change_between_sends(make: Any, body: Any, empty: Any, other: Any) -> None:
     message = make()
-    first = through(message)
+    first = round_trip(message)
     message.clear_body()
     message.body = other
-    assert (first.body, through(message).body) == (body, other)
+    assert (first.body, round_trip(message).body) == (body, other)
 
 
 @pytest.mark.parametrize(("make", "body", "empty", "other"), SAMPLES)
-def test_a_body_goes_on_from_receiver_to_receiver(make: Any, body: Any, empty: Any, other: Any) -> None:
-    again = through(through(make()))
+def test_body_survives_forwarding(make: Any, body: Any, empty: Any, other: Any) -> None:
+    again = round_trip(round_trip(make()))
     assert type(again) is type(make()) and again.body == body
 
 
@@ -91,23 +79,23 @@ MUTABLE = [
 ]
 
 
-def spoil(value: Any) -> None:
-    """Change every list and map inside."""
+def clear_nested(value: Any) -> None:
+    """Empty every nested list and map."""
     for item in value.values() if isinstance(value, dict) else value:
         if isinstance(item, (list, dict)):
-            spoil(item)
+            clear_nested(item)
     value.clear()
 
 
 @pytest.mark.parametrize(("kind", "body"), MUTABLE)
-def test_rule_172_what_is_handed_out_or_in_is_a_copy(kind: Any, body: Any) -> None:
-    given_in = copy.deepcopy(body)
-    message = kind(given_in)
-    spoil(given_in)
+def test_body_is_copied_in_and_out(kind: Any, body: Any) -> None:
+    original = copy.deepcopy(body)
+    message = kind(original)
+    clear_nested(original)
     assert message.body == body
-    spoil(message.body)
-    received = through(message)
-    spoil(received.body)
+    clear_nested(message.body)
+    received = round_trip(message)
+    clear_nested(received.body)
     assert message.body == body == received.body
 
 
@@ -119,12 +107,12 @@ class Name(str, enum.Enum):
     A = "a"
 
 
-def spoken(value: object) -> str:
-    """A value as the name of a test: the same in every process."""
+def stable_id(value: object) -> str:
+    """Return a test ID that is the same in every process."""
     return "memoryview" if isinstance(value, memoryview) else repr(value)
 
 
-INNER = [
+JMS_VALUES = [
     (bytearray(b"x"), b"x"),
     (memoryview(b"x"), b"x"),
     (Colour.RED, 7),
@@ -135,7 +123,7 @@ INNER = [
     (None, None),
 ]
 
-OF_OBJECTS = [
+AMQP_ONLY = [
     ((1, 2), [1, 2]),
     (MappingProxyType({"a": 1}), {"a": 1}),
     (datetime(1970, 1, 1, 0, 0, 1, tzinfo=timezone.utc), Timestamp(1000)),
@@ -146,24 +134,24 @@ OF_OBJECTS = [
     (Described(ULong(1), [1]), Described(ULong(1), [1])),
     (Array([1], 0x71), Array([1], 0x71)),
 ]
-"""What AMQP has a type for, and JMS has none."""
+"""AMQP types that have no JMS equivalent."""
 
 
-@pytest.mark.parametrize(("value", "kept"), INNER, ids=spoken)
-def test_values_inside_maps_and_streams(value: Any, kept: Any) -> None:
-    mapping, stream = through(MapMessage({"a": value})).body, through(StreamMessage([value])).body
+@pytest.mark.parametrize(("value", "expected"), JMS_VALUES, ids=stable_id)
+def test_values_inside_maps_and_streams(value: Any, expected: Any) -> None:
+    mapping, stream = round_trip(MapMessage({"a": value})).body, round_trip(StreamMessage([value])).body
     for inner in (mapping["a"], stream[0]):
-        assert inner == kept and type(inner) is type(kept)
+        assert inner == expected and type(inner) is type(expected)
 
 
-@pytest.mark.parametrize(("value", "kept"), INNER + OF_OBJECTS, ids=spoken)
-def test_values_of_objects(value: Any, kept: Any) -> None:
-    for found in (through(ObjectMessage(value)).body, through(ObjectMessage([value])).body[0]):
-        assert found == kept and type(found) is type(kept)
+@pytest.mark.parametrize(("value", "expected"), JMS_VALUES + AMQP_ONLY, ids=stable_id)
+def test_values_of_objects(value: Any, expected: Any) -> None:
+    for found in (round_trip(ObjectMessage(value)).body, round_trip(ObjectMessage([value])).body[0]):
+        assert found == expected and type(found) is type(expected)
 
 
-@pytest.mark.parametrize("value", [value for value, _ in OF_OBJECTS], ids=spoken)
-def test_rule_175_what_jms_has_no_type_for_is_refused_by_name(value: Any) -> None:
+@pytest.mark.parametrize("value", [value for value, _ in AMQP_ONLY], ids=stable_id)
+def test_non_jms_value_error_names_item(value: Any) -> None:
     for make, name in (
         (lambda: MapMessage({"ok": 1, "orders": value}), "item orders"),
         (lambda: MapMessage().set_object("orders", value), "item orders"),
@@ -177,23 +165,23 @@ def test_rule_175_what_jms_has_no_type_for_is_refused_by_name(value: Any) -> Non
             make()
 
 
-def test_rule_175_the_error_says_what_carries_it() -> None:
+def test_unsupported_value_error_suggests_alternative() -> None:
     with pytest.raises(MessageFormatError, match="ObjectMessage"):
         MapMessage({"a": [1]})
     with pytest.raises(MessageFormatError, match="expected a bool"):
         TextMessage().properties["a"] = [1]
 
 
-def test_m28_whole_numbers_inside_lists_and_maps_take_the_width_they_need() -> None:
-    body = through(ObjectMessage({"a": [1, 2**31], "b": {"c": -(2**31) - 1}})).body
+def test_nested_integers_widen_as_needed() -> None:
+    body = round_trip(ObjectMessage({"a": [1, 2**31], "b": {"c": -(2**31) - 1}})).body
     assert [type(body["a"][0]), type(body["a"][1]), type(body["b"]["c"])] == [int, Long, Long]
 
 
-RING: list[Any] = []
-RING.append(RING)
+CYCLIC: list[Any] = []
+CYCLIC.append(CYCLIC)
 
 
-IMPOSSIBLE = {
+UNENCODABLE = {
     "object": object(),
     "set": {1, 2},
     "complex": 1j,
@@ -201,12 +189,12 @@ IMPOSSIBLE = {
     "in a list": [object()],
     "in a map": {"a": {1}},
     "as a key": {("k",): 1},
-    "in itself": RING,
+    "in itself": CYCLIC,
 }
 
 
-@pytest.mark.parametrize("value", IMPOSSIBLE.values(), ids=IMPOSSIBLE)
-def test_rule_175_values_that_no_body_takes(value: Any) -> None:
+@pytest.mark.parametrize("value", UNENCODABLE.values(), ids=UNENCODABLE)
+def test_unencodable_values_are_rejected(value: Any) -> None:
     for make in (
         lambda: ObjectMessage(value),
         lambda: MapMessage({"a": value}),
@@ -218,7 +206,7 @@ def test_rule_175_values_that_no_body_takes(value: Any) -> None:
             make()
 
 
-WRONG_BODIES = [
+INVALID_BODIES = [
     (TextMessage, [5, b"x"]),
     (BytesMessage, ["x", 5, None]),
     (MapMessage, [[1], "x"]),
@@ -226,8 +214,8 @@ WRONG_BODIES = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "bodies"), WRONG_BODIES)
-def test_a_body_of_the_wrong_type_is_a_type_error(kind: Any, bodies: list[Any]) -> None:
+@pytest.mark.parametrize(("kind", "bodies"), INVALID_BODIES)
+def test_body_of_the_wrong_type_is_a_type_error(kind: Any, bodies: list[Any]) -> None:
     for body in bodies:
         with pytest.raises(TypeError):
             kind(body)
@@ -242,14 +230,14 @@ def test_a_body_of_the_wrong_type_is_a_type_error(kind: Any, bodies: list[Any]) 
 @pytest.mark.parametrize(
     "message", [TextMessage("x"), TextMessage(), BytesMessage(b"x"), StreamMessage([1]), Message()]
 )
-def test_a_body_is_asked_for_by_a_class(message: Message, wrong: Any) -> None:
+def test_get_body_requires_class(message: Message, wrong: Any) -> None:
     with pytest.raises(TypeError, match="must be a class"):
         message.get_body(wrong)
     with pytest.raises(TypeError, match="must be a class"):
         message.is_body_assignable_to(wrong)
 
 
-def test_a_map_message_is_a_mapping() -> None:
+def test_map_message_is_a_mapping() -> None:
     message = MapMessage({"a": 1})
     message["b"] = b"2"
     message.update(c="three")
@@ -262,17 +250,17 @@ def test_a_map_message_is_a_mapping() -> None:
     )
     assert message.pop("a") == 1 and message.item_exists("b") and not message.item_exists("a")
     message.body["b"] = 5
-    assert message.body == {"b": b"2", "c": "three"} and dict(through(message)) == message.body
+    assert message.body == {"b": b"2", "c": "three"} and dict(round_trip(message)) == message.body
     with pytest.raises(KeyError):
         _ = message["a"]
-    received = through(message)
+    received = round_trip(message)
     for change in (lambda: received.__setitem__("x", 1), lambda: received.__delitem__("b"), received.clear):
         with pytest.raises(MessageNotWriteableError):
             change()
 
 
 @pytest.mark.parametrize(("name", "error"), [("", ValueError), (None, TypeError), (5, TypeError)])
-def test_rule_171_names_of_items_are_texts_that_are_not_empty(name: Any, error: type[Exception]) -> None:
+def test_map_keys_must_be_non_empty_strings(name: Any, error: type[Exception]) -> None:
     for write in (
         lambda: MapMessage({name: 1}),
         lambda: MapMessage().set_int(name, 1),
@@ -286,7 +274,7 @@ def test_rule_171_names_of_items_are_texts_that_are_not_empty(name: Any, error: 
 
 TYPES = ["boolean", "byte", "short", "char", "int", "long", "float", "double", "string", "bytes"]
 
-# written as, value, what each read gives; a read that is not named is refused (3.11.3)
+# Written type, value, and the result of each permitted read (JMS 3.11.3).
 TABLE: list[tuple[str, Any, dict[str, Any]]] = [
     ("boolean", True, {"boolean": True, "string": "true"}),
     ("byte", 7, {"byte": 7, "short": 7, "int": 7, "long": 7, "string": "7"}),
@@ -305,17 +293,15 @@ TABLE: list[tuple[str, Any, dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize("travelled", [False, True])
+@pytest.mark.parametrize("after_send", [False, True])
 @pytest.mark.parametrize("read", TYPES)
 @pytest.mark.parametrize(("written", "value", "readable"), TABLE)
-def test_rule_169_the_conversion_table(
-    written: str, value: Any, readable: dict[str, Any], read: str, travelled: bool
-) -> None:
+def test_conversion_table(written: str, value: Any, readable: dict[str, Any], read: str, after_send: bool) -> None:
     mapping, stream = MapMessage(), StreamMessage()
     getattr(mapping, f"set_{written}")("a", value)
     getattr(stream, f"write_{written}")(value)
-    if travelled:
-        mapping, stream = through(mapping), through(stream)
+    if after_send:
+        mapping, stream = round_trip(mapping), round_trip(stream)
     stream.reset()
     for get in (lambda: getattr(mapping, f"get_{read}")("a"), getattr(stream, f"read_{read}")):
         if read in readable:
@@ -327,7 +313,7 @@ def test_rule_169_the_conversion_table(
 
 
 @pytest.mark.parametrize("present", [True, False])
-def test_rule_170_rule_171_none_in_a_map(present: bool) -> None:
+def test_none_in_a_map(present: bool) -> None:
     message = MapMessage({"a": None} if present else {})
     assert message.get_boolean("a") is False
     assert (message.get_string("a"), message.get_bytes("a"), message.get_object("a")) == (None, None, None)
@@ -338,7 +324,7 @@ def test_rule_170_rule_171_none_in_a_map(present: bool) -> None:
         message.get_char("a")
 
 
-WRONG_WRITES = [
+INVALID_WRITES = [
     ("boolean", 1, TypeError),
     ("byte", -129, ValueError),
     ("char", "ab", ValueError),
@@ -351,15 +337,15 @@ WRONG_WRITES = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "value", "error"), WRONG_WRITES)
-def test_a_typed_write_takes_its_type(kind: str, value: Any, error: type[Exception]) -> None:
+@pytest.mark.parametrize(("kind", "value", "error"), INVALID_WRITES)
+def test_typed_write_validates_value(kind: str, value: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         getattr(MapMessage(), f"set_{kind}")("a", value)
     with pytest.raises(error):
         getattr(StreamMessage(), f"write_{kind}")(value)
 
 
-def test_nothing_can_be_written_as_text_and_octets() -> None:
+def test_string_and_bytes_accept_none() -> None:
     message = StreamMessage()
     message.write_string(None)
     message.write_bytes(None)
@@ -382,29 +368,29 @@ NESTED = st.recursive(
 
 
 @given(st.none() | st.text(st.characters(exclude_categories=["Cs"]), max_size=1000))
-def test_any_text_travels(text: str | None) -> None:
-    assert through(TextMessage(text)).text == text
+def test_text_round_trip(text: str | None) -> None:
+    assert round_trip(TextMessage(text)).text == text
 
 
 @given(st.binary(max_size=1000))
-def test_any_octets_travel(octets: bytes) -> None:
-    assert through(BytesMessage(octets)).data == octets
+def test_bytes_round_trip(binary: bytes) -> None:
+    assert round_trip(BytesMessage(binary)).data == binary
 
 
 @given(st.dictionaries(NAMES, SINGLE, max_size=8))
-def test_any_map_travels(body: dict[str, Any]) -> None:
-    assert through(MapMessage(body)).body == body
+def test_map_round_trip(body: dict[str, Any]) -> None:
+    assert round_trip(MapMessage(body)).body == body
 
 
 @given(st.lists(SINGLE, max_size=8))
-def test_any_sequence_travels(body: list[Any]) -> None:
-    assert through(StreamMessage(body)).body == body
+def test_stream_round_trip(body: list[Any]) -> None:
+    assert round_trip(StreamMessage(body)).body == body
 
 
 @given(NESTED)
-def test_any_value_travels(value: Any) -> None:
-    assert through(ObjectMessage(value)).body == value
+def test_object_round_trip(value: Any) -> None:
+    assert round_trip(ObjectMessage(value)).body == value
 
 
-def test_not_a_number_travels() -> None:
-    assert math.isnan(through(ObjectMessage(math.nan)).body)
+def test_nan_round_trip() -> None:
+    assert math.isnan(round_trip(ObjectMessage(math.nan)).body)

@@ -1,4 +1,4 @@
-"""A program is tested against the limits of its production broker: `EmbeddedBroker(profile=…)`."""
+"""Emulation of other brokers' limits with `EmbeddedBroker(profile=...)`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import jmsish
 from jmsish import conformance
 from jmsish.errors import SendRejectedError, UnsupportedFeatureError
 
-MAIN = [
+SCENARIOS = [
     "redelivery-*",
     "rollback-026",
     "acknowledge-00[1-4]",
@@ -18,7 +18,7 @@ MAIN = [
     "selector-text",
 ]
 
-DIFFERENT = {
+EXPECTED_FAILURES = {
     "artemis": {},
     "activemq": {},
     "broker-j": {"outcome-rejected"},
@@ -26,13 +26,13 @@ DIFFERENT = {
     "rabbitmq": {},
     "rabbitmq-3": {
         "redelivery-009", "redelivery-010", "acknowledge-003", "acknowledge-004", "outcome-modified"
-    },  # it counts no delivery
+    },  # has no delivery count
     "servicebus": {},
     "ibmmq": {},
     "solace": {},
 }  # fmt: skip
 NO_TRANSACTIONS = {*(f"redelivery-{number:03}" for number in range(1, 9)), "rollback-026"}
-LACKING = {
+UNSUPPORTED = {
     "rabbitmq": {*NO_TRANSACTIONS, "browse-001", "selector-text"},
     "rabbitmq-3": {*NO_TRANSACTIONS, "browse-001", "selector-text"},
     "servicebus": {"browse-001", "selector-text"},
@@ -40,21 +40,20 @@ LACKING = {
 }
 
 
-@pytest.mark.parametrize("profile", DIFFERENT)
-def test_the_scorecard_of_an_imitation(profile: str) -> None:
-    """The client passes what the imitated broker can do, fails where it cannot, and tries nothing it has not."""
+@pytest.mark.parametrize("profile", EXPECTED_FAILURES)
+def test_emulation_scorecard(profile: str) -> None:
     with jmsish.EmbeddedBroker(profile=profile) as broker:
         broker.declare_queue("scratch")
         option = {"profile": profile} if profile == "servicebus" else {}
-        card = conformance.check(broker.url, only=MAIN, queue="scratch", quiet=0.01, patience=30.0, **option)
+        card = conformance.check(broker.url, only=SCENARIOS, queue="scratch", quiet=0.01, patience=30.0, **option)
     assert card.profile == profile
     found = {result.scenario for result in card.results if result.result == conformance.FAIL}
-    lacking = {result.scenario for result in card.results if result.result == conformance.NOT_SUPPORTED}
-    assert found == set(DIFFERENT[profile]), [result.why for result in card.results]
-    assert lacking == LACKING.get(profile, set())
+    unsupported = {result.scenario for result in card.results if result.result == conformance.NOT_SUPPORTED}
+    assert found == set(EXPECTED_FAILURES[profile]), [result.why for result in card.results]
+    assert unsupported == UNSUPPORTED.get(profile, set())
 
 
-def test_a_program_for_rabbitmq_hears_early_what_it_cannot_do() -> None:
+def test_client_rejects_unsupported_rabbitmq_features() -> None:
     with jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
         broker.declare_queue("orders")
         with jmsish.connect(broker.url) as connection:
@@ -69,17 +68,17 @@ def test_a_program_for_rabbitmq_hears_early_what_it_cannot_do() -> None:
                 session.create_producer().send("m1", destination=jmsish.Queue("other"))
 
 
-def test_without_the_early_word_the_broker_itself_says_no() -> None:
-    """The same with a client that takes it for a broker it does not know."""
+def test_emulator_rejects_unsupported_feature() -> None:
+    """With an unknown profile, the client skips its own check."""
     with (
         jmsish.EmbeddedBroker(profile="rabbitmq") as broker,
-        jmsish.connect(broker.url, profile="unknown") as wire,
+        jmsish.connect(broker.url, profile="unknown") as connection,
     ):
         with pytest.raises(UnsupportedFeatureError, match="Transactions not supported"):
-            wire.create_session(transacted=True)
+            connection.create_session(transacted=True)
 
 
-def test_a_delay_at_azure_is_scheduled() -> None:
+def test_service_bus_delivery_delay() -> None:
     from jmsish.testing import VirtualClock
 
     clock = VirtualClock()
@@ -95,7 +94,7 @@ def test_a_delay_at_azure_is_scheduled() -> None:
             assert message is not None and message.body == "m1"
 
 
-def test_an_unknown_profile() -> None:
+def test_unknown_profile() -> None:
     with pytest.raises(ValueError, match="unknown profile"):
         jmsish.EmbeddedBroker(profile="websphere")
 

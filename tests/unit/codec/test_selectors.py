@@ -1,4 +1,4 @@
-"""Selectors on undecoded messages: every form of octets, only the sections that are needed, and nothing ever raised."""
+"""Selectors on encoded messages accept every encoding, read only what they need and never raise."""
 
 from __future__ import annotations
 
@@ -45,21 +45,21 @@ from jmsish.types import (
     ULong,
     UShort,
 )
-from tests.support.selector_cases import foreign_octets, received
+from tests.support.selector_cases import encode_foreign, received
 
 IDENTITY = UUID("12345678-1234-5678-1234-567812345678")
 COLOUR = encode_described(0x74, encode({"colour": "red", "weight": 11}))
 RED = predicate(Selector("colour = 'red' AND weight > 10"))
 
 
-def selected(text: str, octets: bytes) -> bool:
-    """What the selector says of the octets; of the message once received it must say the same."""
-    found = predicate(Selector(text))(octets, 0)
-    assert Selector(text).matches(received(octets)) is found
+def selected(text: str, data: bytes) -> bool:
+    """Evaluate a selector, checking that the encoded and decoded message agree."""
+    found = predicate(Selector(text))(data, 0)
+    assert Selector(text).matches(received(data)) is found
     return found
 
 
-# -- M-facts -----------------------------------------------------------------------------------------------------------
+# JMS mapping.
 
 IDS = [
     ("ID:a", "ID:a", "ID:a"),
@@ -73,14 +73,14 @@ IDS = [
 
 
 @pytest.mark.parametrize(("value", "message_id", "correlation_id"), IDS)
-def test_m19_m20_ids_are_selected_in_their_jms_form(value: Any, message_id: str, correlation_id: str) -> None:
-    octets = foreign_octets({}, {MESSAGE_ID: value, CORRELATION_ID: value})
-    assert selected(f"JMSMessageID = '{message_id}'", octets)
-    assert selected(f"JMSCorrelationID = '{correlation_id}'", octets)
-    assert not selected("JMSMessageID = 'x' OR JMSCorrelationID = 'x'", octets)
+def test_ids_are_selected_in_their_jms_form(value: Any, message_id: str, correlation_id: str) -> None:
+    data = encode_foreign({}, {MESSAGE_ID: value, CORRELATION_ID: value})
+    assert selected(f"JMSMessageID = '{message_id}'", data)
+    assert selected(f"JMSCorrelationID = '{correlation_id}'", data)
+    assert not selected("JMSMessageID = 'x' OR JMSCorrelationID = 'x'", data)
 
 
-def test_m13_fields_of_the_properties() -> None:
+def test_fields_of_the_properties() -> None:
     fields = {
         SUBJECT: "order",
         CREATION_TIME: Timestamp(1_700_000_000_000),
@@ -89,7 +89,7 @@ def test_m13_fields_of_the_properties() -> None:
         REPLY_TO_GROUP_ID: "r",
         USER_ID: "ann é".encode(),
     }
-    octets = foreign_octets({}, fields)
+    data = encode_foreign({}, fields)
     for condition in [
         "JMSType = 'order'",
         "JMSTimestamp = 1700000000000",
@@ -100,30 +100,30 @@ def test_m13_fields_of_the_properties() -> None:
         "JMSXUserID = 'ann é'",
         "JMSMessageID IS NULL AND JMSCorrelationID IS NULL",
     ]:
-        assert selected(condition, octets), condition
+        assert selected(condition, data), condition
 
 
 @pytest.mark.parametrize(("wire", "jms"), [(0, 0), (2**31 - 1, 2**31 - 1), (2**31, -(2**31)), (2**32 - 1, -1)])
-def test_m13_the_group_sequence_wraps_to_32_bits_with_a_sign(wire: int, jms: int) -> None:
-    assert selected(f"JMSXGroupSeq = {jms}", foreign_octets({}, {GROUP_SEQUENCE: UInt(wire)}))
+def test_group_sequence_is_signed_32_bit(wire: int, jms: int) -> None:
+    assert selected(f"JMSXGroupSeq = {jms}", encode_foreign({}, {GROUP_SEQUENCE: UInt(wire)}))
 
 
 @pytest.mark.parametrize(("priority", "seen"), [(0, 0), (4, 4), (9, 9), (10, 9), (255, 9)])
-def test_m13_priority(priority: int, seen: int) -> None:
-    octets = encode_header(Header(durable=True, priority=priority)) + COLOUR
-    assert selected(f"JMSPriority = {seen} AND JMSDeliveryMode = 'PERSISTENT' AND colour = 'red'", octets)
+def test_priority(priority: int, seen: int) -> None:
+    data = encode_header(Header(durable=True, priority=priority)) + COLOUR
+    assert selected(f"JMSPriority = {seen} AND JMSDeliveryMode = 'PERSISTENT' AND colour = 'red'", data)
 
 
-def test_m30_without_a_header_a_message_is_non_persistent_and_of_priority_4() -> None:
+def test_defaults_without_header() -> None:
     assert selected("JMSDeliveryMode = 'NON_PERSISTENT' AND JMSPriority = 4", COLOUR)
 
 
-def test_m14_the_delivery_count_is_the_one_in_force() -> None:
-    octets = encode_header(Header(delivery_count=7)) + COLOUR
+def test_delivery_count_comes_from_broker() -> None:
+    data = encode_header(Header(delivery_count=7)) + COLOUR
     second = predicate(Selector("JMSXDeliveryCount = 2 AND colour = 'red'"))
-    assert second(octets, 1)
-    assert not second(octets, 7)
-    assert predicate(Selector("JMSXDeliveryCount = 2147483647"))(octets, 2**32 - 1)
+    assert second(data, 1)
+    assert not second(data, 7)
+    assert predicate(Selector("JMSXDeliveryCount = 2147483647"))(data, 2**32 - 1)
 
 
 NUMBERS = [
@@ -134,31 +134,31 @@ NUMBERS = [
 
 
 @pytest.mark.parametrize("number", NUMBERS, ids=repr)
-def test_m28_whole_numbers_are_exact(number: int) -> None:
-    octets = foreign_octets({"n": number})
+def test_integers_are_exact(number: int) -> None:
+    data = encode_foreign({"n": number})
     if -(2**63) <= number < 2**63:
-        assert selected(f"n = {int(number)} AND n <> {int(number) - 1 if number > 0 else int(number) + 1}", octets)
-    assert selected(f"n > {float(number)} - 1e5 AND n < {float(number)} + 1e5 AND NOT n = 'x'", octets)
+        assert selected(f"n = {int(number)} AND n <> {int(number) - 1 if number > 0 else int(number) + 1}", data)
+    assert selected(f"n > {float(number)} - 1e5 AND n < {float(number)} + 1e5 AND NOT n = 'x'", data)
 
 
-def test_m28_an_unsigned_long_beyond_the_signed_ones_is_no_negative_number() -> None:
-    octets = foreign_octets({"n": ULong(2**64 - 1)})
-    assert selected("n > 9223372036854775807 AND n <> -1 AND n < 18446744073709551616.0", octets)
-    # Arithmetic is that of a signed long.
-    assert selected("n + 0 = -1", octets)
+def test_large_ulong_is_not_negative() -> None:
+    data = encode_foreign({"n": ULong(2**64 - 1)})
+    assert selected("n > 9223372036854775807 AND n <> -1 AND n < 18446744073709551616.0", data)
+    # Arithmetic wraps as a signed long.
+    assert selected("n + 0 = -1", data)
 
 
 @pytest.mark.parametrize("number", [Float(0.1), Double(0.1), 0.1, float("inf"), Float(-0.0)], ids=repr)
-def test_m28_approximate_numbers(number: float) -> None:
-    octets = foreign_octets({"n": number})
-    assert selected("n = n AND n > -1", octets)
-    assert selected("n = 0.1f", octets) is (number == Float(0.1))
+def test_approximate_numbers(number: float) -> None:
+    data = encode_foreign({"n": number})
+    assert selected("n = n AND n > -1", data)
+    assert selected("n = 0.1f", data) is (number == Float(0.1))
 
 
-def test_m28_symbols_and_characters_are_strings() -> None:
-    octets = foreign_octets({"symbol": Symbol("red"), "char": Char("é"), "wide": "x" * 300})
+def test_symbols_and_characters_are_strings() -> None:
+    data = encode_foreign({"symbol": Symbol("red"), "char": Char("é"), "wide": "x" * 300})
     assert selected(
-        f"symbol = 'red' AND symbol LIKE 'r__' AND char = 'é' AND char IN ('é') AND wide = '{'x' * 300}'", octets
+        f"symbol = 'red' AND symbol LIKE 'r__' AND char = 'é' AND char IN ('é') AND wide = '{'x' * 300}'", data
     )
 
 
@@ -166,9 +166,9 @@ OTHERS = [b"red", IDENTITY, ["red"], {"red": 1}, Array([1], 0x71), Described(Sym
 
 
 @pytest.mark.parametrize("value", OTHERS, ids=repr)
-def test_m28_other_values_are_there_and_like_nothing(value: Any) -> None:
-    octets = foreign_octets({"first": value, "n": value, "last": 5})
-    assert selected("n IS NOT NULL AND last = 5", octets)
+def test_non_jms_values_exist_but_never_compare(value: Any) -> None:
+    data = encode_foreign({"first": value, "n": value, "last": 5})
+    assert selected("n IS NOT NULL AND last = 5", data)
     for condition in [
         "n = 'red'",
         "n <> 'red'",
@@ -178,25 +178,25 @@ def test_m28_other_values_are_there_and_like_nothing(value: Any) -> None:
         "n = TRUE",
         "n",
     ]:
-        assert not selected(condition, octets)
-        assert selected(f"NOT ({condition})", octets)
+        assert not selected(condition, data)
+        assert selected(f"NOT ({condition})", data)
     for operator in ["LIKE '%'", "IN ('red')", "BETWEEN 1 AND 2"]:
-        assert not selected(f"n {operator}", octets)
-        assert not selected(f"n NOT {operator}", octets)
-    assert not selected("n = n", octets)
+        assert not selected(f"n {operator}", data)
+        assert not selected(f"n NOT {operator}", data)
+    assert not selected("n = n", data)
 
 
-def test_m28_booleans_in_all_their_forms() -> None:
+def test_all_boolean_encodings() -> None:
     pairs = [encode("a"), b"\x41", encode("b"), b"\x42", encode("c"), b"\x56\x01", encode("d"), b"\x56\x00"]
-    octets = section_of(pairs)
-    assert selected("a AND NOT b AND c AND NOT d AND a = c AND b <> TRUE", octets)
+    data = section_of(pairs)
+    assert selected("a AND NOT b AND c AND NOT d AND a = c AND b <> TRUE", data)
 
 
-# -- octets in all their forms -----------------------------------------------------------------------------------------
+# Alternative encodings.
 
 
 def section_of(pairs: list[bytes], wide: bool = False, descriptor: bytes = b"\x53\x74") -> bytes:
-    """Application properties of these keys and values, in a map of either width."""
+    """Encode application properties as a map8 or map32."""
     inside = b"".join(pairs)
     if wide:
         return b"\x00" + descriptor + b"\xd1" + struct.pack(">II", len(inside) + 4, len(pairs)) + inside
@@ -221,17 +221,17 @@ DESCRIPTORS = [b"\x53\x74", b"\x80" + bytes(7) + b"\x74", b"\xa3\x23amqp:applica
 @pytest.mark.parametrize("descriptor", DESCRIPTORS)
 @pytest.mark.parametrize("key", KEYS)
 @pytest.mark.parametrize("red", REDS)
-def test_every_form_of_text_and_section(wide: bool, descriptor: bytes, key: bytes, red: bytes) -> None:
+def test_all_string_and_section_encodings(wide: bool, descriptor: bytes, key: bytes, red: bytes) -> None:
     descriptor = descriptor.replace(b"\x23", bytes((len("amqp:application-properties:map"),)))
-    octets = section_of([key, red, encode("weight"), encode(11)], wide, descriptor)
-    assert RED(octets, 0)
-    assert selected("colour = 'red' AND weight > 10", octets)
+    data = section_of([key, red, encode("weight"), encode(11)], wide, descriptor)
+    assert RED(data, 0)
+    assert selected("colour = 'red' AND weight > 10", data)
 
 
 @pytest.mark.parametrize("eleven", ELEVENS)
-def test_every_form_of_a_number(eleven: bytes) -> None:
-    octets = section_of([encode("weight"), eleven, encode("colour"), encode("red")])
-    assert selected("weight = 11 AND colour = 'red'", octets)
+def test_all_number_encodings(eleven: bytes) -> None:
+    data = section_of([encode("weight"), eleven, encode("colour"), encode("red")])
+    assert selected("weight = 11 AND colour = 'red'", data)
 
 
 BEFORE = [
@@ -242,10 +242,10 @@ BEFORE = [
     encode_described(0x72, encode({Symbol("x-opt-a"): "x" * 300})),
     encode_described(0x73, encode(["id", None, "q", "colour"])),
     b"\x00\x53\x73\x45",
-    # What looks like application properties is inside a string.
+    # A string that looks like an application-properties section.
     encode_described(0x73, encode(["\x00St\xc1\x01\x00"])),
 ]
-BEHIND = [
+AFTER = [
     b"",
     encode_described(AMQP_VALUE, encode({"colour": "blue"})),
     encode_described(0x78, encode({Symbol("f"): 1})),
@@ -253,11 +253,11 @@ BEHIND = [
 
 
 @pytest.mark.parametrize("before", BEFORE)
-@pytest.mark.parametrize("behind", BEHIND)
-def test_sections_before_and_behind_are_stepped_over(before: bytes, behind: bytes) -> None:
-    assert RED(before + COLOUR + behind, 0)
-    assert not predicate(Selector("absent IS NOT NULL"))(before + COLOUR + behind, 0)
-    assert predicate(Selector("colour IS NULL"))(before + behind, 0)
+@pytest.mark.parametrize("after", AFTER)
+def test_other_sections_are_skipped(before: bytes, after: bytes) -> None:
+    assert RED(before + COLOUR + after, 0)
+    assert not predicate(Selector("absent IS NOT NULL"))(before + COLOUR + after, 0)
+    assert predicate(Selector("colour IS NULL"))(before + after, 0)
 
 
 VALUES = [None, True, False, 5, Long(2**40), 1.5, "x", "x" * 300, b"x", Symbol("s"), IDENTITY, ["a",
@@ -266,25 +266,25 @@ VALUES = [None, True, False, 5, Long(2**40), 1.5, "x", "x" * 300, b"x", Symbol("
 
 
 @pytest.mark.parametrize("value", VALUES, ids=repr)
-def test_properties_that_are_not_named_are_stepped_over(value: Any) -> None:
-    octets = foreign_octets({"before": value, "colour": "red", "between": value, "weight": 11, "behind": value})
-    assert selected("colour = 'red' AND weight > 10", octets)
-    assert selected("before IS NULL", octets) is (value is None)
+def test_unreferenced_properties_are_skipped(value: Any) -> None:
+    data = encode_foreign({"before": value, "colour": "red", "between": value, "weight": 11, "behind": value})
+    assert selected("colour = 'red' AND weight > 10", data)
+    assert selected("before IS NULL", data) is (value is None)
 
 
-def test_a_text_that_looks_like_a_property_is_none() -> None:
-    octets = foreign_octets({"note": "\u00a1\x06colour\u00a1\x03red", "\u00a1\x06colour": "red", "weight": 11})
-    assert selected("colour IS NULL", octets)
-    assert not RED(octets, 0)
+def test_string_resembling_property_is_ignored() -> None:
+    data = encode_foreign({"note": "\u00a1\x06colour\u00a1\x03red", "\u00a1\x06colour": "red", "weight": 11})
+    assert selected("colour IS NULL", data)
+    assert not RED(data, 0)
 
 
 def test_names_that_are_not_ascii() -> None:
-    assert selected("größe = 5 AND 名前 = 'x'", foreign_octets({"größe": 5, "名前": "x", "gr": 1}))
+    assert selected("größe = 5 AND 名前 = 'x'", encode_foreign({"größe": 5, "名前": "x", "gr": 1}))
 
 
-# -- only what is needed -----------------------------------------------------------------------------------------------
+# Lazy decoding.
 
-# Sections of the right size, with nothing in them that could be read.
+# Sections with a valid size and invalid content.
 BROKEN_LIST = b"\xc0\x03\x02\xff\xff"
 BROKEN_MAP = b"\xc1\x03\x02\xff\xff"
 BROKEN_HEADER = b"\x00\x53\x70" + BROKEN_LIST
@@ -304,7 +304,7 @@ def test_sections_that_are_not_needed_are_not_read() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "octets"),
+    ("text", "data"),
     [
         ("JMSPriority = 4", BROKEN_HEADER + COLOUR),
         ("JMSMessageID IS NULL", BROKEN_FIELDS + COLOUR),
@@ -321,14 +321,14 @@ def test_sections_that_are_not_needed_are_not_read() -> None:
         ("a IS NULL", section_of([encode(["a"]), encode(1), b"\xff", b"\xff"])),
     ],
 )
-def test_octets_that_cannot_be_read_are_not_selected(text: str, octets: bytes) -> None:
-    assert not predicate(Selector(text))(octets, 0)
+def test_undecodable_message_is_not_selected(text: str, data: bytes) -> None:
+    assert not predicate(Selector(text))(data, 0)
 
 
-def test_what_stands_behind_the_last_property_that_is_named_is_not_looked_at() -> None:
-    octets = section_of([encode("colour"), encode("red"), b"\xff", b"\xff"])
-    assert predicate(Selector("colour = 'red'"))(octets, 0)
-    assert not predicate(Selector("colour = 'red' AND absent IS NULL"))(octets, 0)
+def test_scan_stops_after_last_referenced_property() -> None:
+    data = section_of([encode("colour"), encode("red"), b"\xff", b"\xff"])
+    assert predicate(Selector("colour = 'red'"))(data, 0)
+    assert not predicate(Selector("colour = 'red' AND absent IS NULL"))(data, 0)
 
 
 MESSAGE = encode_message(
@@ -348,19 +348,19 @@ TEXTS = [
 PREDICATES = [predicate(Selector(text)) for text in TEXTS]
 
 
-def test_every_part_of_a_message_is_judged_without_an_error() -> None:
-    assert all(chosen(MESSAGE, 0) for chosen in PREDICATES)
+def test_truncated_message_never_raises() -> None:
+    assert all(matches(MESSAGE, 0) for matches in PREDICATES)
     for end in range(len(MESSAGE)):
-        assert not any(chosen(MESSAGE[:end], 0) is None for chosen in PREDICATES)
-    # Where the application properties are cut, nothing of them counts.
+        assert not any(matches(MESSAGE[:end], 0) is None for matches in PREDICATES)
+    # Truncated application properties never match.
     cut = MESSAGE.index(b"fragile") - 2
     assert not any(PREDICATES[index](MESSAGE[:cut], 0) for index in (0, 1, 3, 4))
 
 
-def whole(octets: bytes) -> Any:
-    """The message, if all of it can be read."""
+def try_decode(data: bytes) -> Any:
+    """Return the decoded message, or None if any part is invalid."""
     try:
-        message = received(octets)
+        message = received(data)
         dict(message.properties)
         for name in ("message_id", "correlation_id", "type", "timestamp", "priority", "delivery_mode"):
             getattr(message, f"jms_{name}")
@@ -370,22 +370,22 @@ def whole(octets: bytes) -> Any:
 
 
 @given(st.lists(st.tuples(st.integers(0, len(MESSAGE) - 1), st.integers(0, 255)), min_size=1, max_size=3))
-def test_any_change_of_the_octets_is_judged_as_the_message_is(changes: list[tuple[int, int]]) -> None:
+def test_mutated_message_matches_decoded_result(changes: list[tuple[int, int]]) -> None:
     changed = bytearray(MESSAGE)
-    for position, octet in changes:
-        changed[position] = octet
-    octets = bytes(changed)
-    message = whole(octets)
-    for text, chosen in zip(TEXTS, PREDICATES, strict=True):
-        found = chosen(octets, 0 if message is None else message.delivery_count - 1)
+    for position, byte in changes:
+        changed[position] = byte
+    data = bytes(changed)
+    message = try_decode(data)
+    for text, matches in zip(TEXTS, PREDICATES, strict=True):
+        found = matches(data, 0 if message is None else message.delivery_count - 1)
         assert found in (True, False)
         if message is not None:
             assert found is Selector(text).matches(message), text
 
 
 @given(st.binary(max_size=40))
-def test_any_octets_are_judged(octets: bytes) -> None:
-    for chosen in PREDICATES:
-        assert chosen(octets, 0) in (True, False)
-        assert chosen(b"\x00\x53\x74\xc1" + octets, 0) in (True, False)
-        assert chosen(b"\x00\x53\x73\xc0" + octets, 0) in (True, False)
+def test_arbitrary_bytes_never_raise(binary: bytes) -> None:
+    for matches in PREDICATES:
+        assert matches(binary, 0) in (True, False)
+        assert matches(b"\x00\x53\x74\xc1" + binary, 0) in (True, False)
+        assert matches(b"\x00\x53\x73\xc0" + binary, 0) in (True, False)

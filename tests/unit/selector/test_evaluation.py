@@ -1,7 +1,4 @@
-"""The rules of message selectors, 180 to 199 (JMS 3.1, 3.8), each on a message made here, received, and undecoded.
-
-Those of literals and words, 183 to 186, are in `test_selector_words.py`.
-"""
+"""Selector semantics (JMS 3.1, section 3.8) on new, received and encoded messages."""
 
 from __future__ import annotations
 
@@ -14,17 +11,26 @@ from jmsish.codec.message import CORRELATION_ID, GROUP_ID, GROUP_SEQUENCE, USER_
 from jmsish.codec.message.selectors import predicate
 from jmsish.selector import Selector
 from jmsish.types import Byte, Char, Double, Float, Int, Long, Short, Symbol, UInt
-from tests.support.selector_cases import NOW, foreign_octets, made, octets_of, received, refused, selects, unknown
+from tests.support.selector_cases import (
+    NOW,
+    assert_invalid,
+    encode_foreign,
+    encode_sent,
+    new_message,
+    received,
+    selects,
+    unknown,
+)
 
-# -- what a selector is ------------------------------------------------------------------------------------------------
+# Basics.
 
 
 @pytest.mark.parametrize("text", [None, "", " ", "\t\n "])
-def test_rule_180_null_empty_and_blank_are_no_selector(text: str | None) -> None:
+def test_blank_text_means_no_selector(text: str | None) -> None:
     assert Selector.parse(text) is None
 
 
-def test_rule_180_anything_else_is_one() -> None:
+def test_parse_exposes_text_and_identifiers() -> None:
     found = Selector.parse(" weight > 10 ")
     assert found is not None
     assert found.text == " weight > 10 "
@@ -32,22 +38,22 @@ def test_rule_180_anything_else_is_one() -> None:
     assert isinstance(found, jmsish.Selector)
 
 
-def test_rule_181_a_fault_is_raised_when_the_selector_is_made() -> None:
-    assert refused("colour =", "ends where an identifier, a literal or '(' is expected").position == 8
+def test_syntax_error_is_raised_on_creation() -> None:
+    assert assert_invalid("colour =", "ends where an identifier, a literal or '(' is expected").position == 8
 
 
-def test_rule_182_the_body_is_not_seen() -> None:
+def test_body_is_not_visible() -> None:
     message = jmsish.MapMessage({"colour": "red"})
     assert Selector("colour IS NULL").matches(message)
-    assert predicate(Selector("colour IS NULL"))(octets_of(message), 0)
+    assert predicate(Selector("colour IS NULL"))(encode_sent(message), 0)
 
 
 # -- headers -----------------------------------------------------------------------------------------------------------
 
 
-def test_rule_187_the_headers_that_selectors_may_name() -> None:
-    message = made({}, jms_type="order", jms_correlation_id="c-1")
-    octets = octets_of(message, priority=7)
+def test_supported_headers() -> None:
+    message = new_message({}, jms_type="order", jms_correlation_id="c-1")
+    data = encode_sent(message, priority=7)
     for condition in [
         "JMSDeliveryMode = 'PERSISTENT'",
         "JMSPriority = 7",
@@ -56,44 +62,44 @@ def test_rule_187_the_headers_that_selectors_may_name() -> None:
         "JMSCorrelationID = 'c-1'",
         "JMSType = 'order'",
     ]:
-        assert Selector(condition).matches(received(octets)), condition
-        assert predicate(Selector(condition))(octets, 0), condition
-        assert not predicate(Selector(f"NOT {condition}"))(octets, 0), condition
+        assert Selector(condition).matches(received(data)), condition
+        assert predicate(Selector(condition))(data, 0), condition
+        assert not predicate(Selector(f"NOT {condition}"))(data, 0), condition
 
 
 @pytest.mark.parametrize(
     "name", ["JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSDeliveryTime", "JMSWhatever", "JMS"]
 )
-def test_rule_187_other_headers_are_refused_by_name(name: str) -> None:
-    assert refused(f"weight = 1 AND {name} IS NULL", f"{name} cannot be used").position == 15
+def test_other_headers_are_refused_by_name(name: str) -> None:
+    assert assert_invalid(f"weight = 1 AND {name} IS NULL", f"{name} cannot be used").position == 15
 
 
-def test_rule_187_headers_that_are_not_there_are_null_and_a_timestamp_is_0() -> None:
+def test_absent_header_defaults() -> None:
     for condition in ["JMSMessageID IS NULL", "JMSCorrelationID IS NULL", "JMSType IS NULL", "JMSTimestamp = 0"]:
-        assert Selector(condition).matches(made())
-        assert Selector(condition).matches(received(foreign_octets({"a": 1})))
-        assert predicate(Selector(condition))(foreign_octets({"a": 1}), 0)
+        assert Selector(condition).matches(new_message())
+        assert Selector(condition).matches(received(encode_foreign({"a": 1})))
+        assert predicate(Selector(condition))(encode_foreign({"a": 1}), 0)
 
 
 @pytest.mark.parametrize(("header", "name"), [(None, "NON_PERSISTENT"), (Header(), "NON_PERSISTENT")])
-def test_rule_188_what_is_not_durable_is_non_persistent(header: Header | None, name: str) -> None:
-    octets = foreign_octets({"a": 1}, header=header)
-    assert predicate(Selector(f"JMSDeliveryMode = '{name}'"))(octets, 0)
-    assert Selector(f"JMSDeliveryMode = '{name}'").matches(received(octets))
-    assert not predicate(Selector("JMSDeliveryMode = 'PERSISTENT'"))(octets, 0)
+def test_non_durable_means_non_persistent(header: Header | None, name: str) -> None:
+    data = encode_foreign({"a": 1}, header=header)
+    assert predicate(Selector(f"JMSDeliveryMode = '{name}'"))(data, 0)
+    assert Selector(f"JMSDeliveryMode = '{name}'").matches(received(data))
+    assert not predicate(Selector("JMSDeliveryMode = 'PERSISTENT'"))(data, 0)
 
 
-def test_rule_188_a_delivery_mode_is_a_string_and_no_number() -> None:
-    octets = octets_of(made(), delivery_mode=2)
-    assert predicate(Selector("JMSDeliveryMode IN ('PERSISTENT', 'x')"))(octets, 0)
-    assert not predicate(Selector("JMSDeliveryMode = 2"))(octets, 0)
-    assert predicate(Selector("JMSDeliveryMode LIKE 'NON%'"))(octets_of(made(), delivery_mode=1), 0)
+def test_delivery_mode_is_string() -> None:
+    data = encode_sent(new_message(), delivery_mode=2)
+    assert predicate(Selector("JMSDeliveryMode IN ('PERSISTENT', 'x')"))(data, 0)
+    assert not predicate(Selector("JMSDeliveryMode = 2"))(data, 0)
+    assert predicate(Selector("JMSDeliveryMode LIKE 'NON%'"))(encode_sent(new_message(), delivery_mode=1), 0)
 
 
 # -- types -------------------------------------------------------------------------------------------------------------
 
 
-def test_rule_189_properties_are_not_converted() -> None:
+def test_properties_are_not_converted() -> None:
     assert not selects("text > 1")
     assert not selects("text = 5")
     assert selects("text = '5'")
@@ -108,7 +114,7 @@ UNLIKE = ["text = 5", "text <> 5", "weight = 'red'", "weight <> 'red'", "yes = 1
 
 
 @pytest.mark.parametrize("condition", UNLIKE)
-def test_rule_190_values_of_unlike_type_compare_to_false(condition: str) -> None:
+def test_values_of_unlike_type_compare_to_false(condition: str) -> None:
     assert not selects(condition)
     assert selects(f"NOT ({condition})")
 
@@ -122,12 +128,12 @@ def test_rule_190_values_of_unlike_type_compare_to_false(condition: str) -> None
         ("weight", "IN ('x')"),
     ],
 )
-def test_rule_190_predicates_on_values_of_unlike_type_are_unknown(before: str, after: str) -> None:
+def test_predicates_on_values_of_unlike_type_are_unknown(before: str, after: str) -> None:
     assert unknown(f"{before} {after}")
     assert unknown(f"{before} NOT {after}")
 
 
-def test_rule_190_numbers_of_all_types_compare() -> None:
+def test_numbers_of_all_types_compare() -> None:
     for one in (Byte(5), Short(5), Int(5), Long(5), 5, Float(5), Double(5), 5.0):
         assert selects("n = 5 AND n = 5.0 AND n > 4.5 AND n < 6 AND 5.5f > n AND n <> 6", {"n": one})
 
@@ -141,37 +147,37 @@ EXACTLY = [
 
 
 @pytest.mark.parametrize("condition", EXACTLY)
-def test_rule_190_longs_and_doubles_compare_exactly(condition: str) -> None:
+def test_longs_and_doubles_compare_exactly(condition: str) -> None:
     numbers = {"big": Long.MAX, "small": Long.MIN, "n": Long(2**53), "d": float(2**53), "tenth": Float(0.1)}
     assert selects(condition, numbers)
 
 
-def test_rule_190_what_is_no_number_of_arithmetic_has_its_way() -> None:
+def test_nan_and_infinity() -> None:
     assert selects("n <> n AND NOT n = n AND NOT n > 1 AND NOT n <= 1", {"n": math.nan})
     assert selects("n > 9223372036854775807 AND n = n", {"n": math.inf})
 
 
-def test_rule_190_texts_of_other_types_are_strings() -> None:
-    octets = foreign_octets({"symbol": Symbol("red"), "char": Char("x"), "octets": b"red"})
-    assert predicate(Selector("symbol = 'red' AND char = 'x' AND char LIKE '_' AND symbol IN ('red')"))(octets, 0)
-    assert predicate(Selector("octets IS NOT NULL AND NOT octets = 'red' AND NOT octets <> 'red'"))(octets, 0)
+def test_symbol_and_char_are_strings() -> None:
+    data = encode_foreign({"symbol": Symbol("red"), "char": Char("x"), "binary": b"red"})
+    assert predicate(Selector("symbol = 'red' AND char = 'x' AND char LIKE '_' AND symbol IN ('red')"))(data, 0)
+    assert predicate(Selector("binary IS NOT NULL AND NOT binary = 'red' AND NOT binary <> 'red'"))(data, 0)
 
 
 @pytest.mark.parametrize("sign", ["<", "<=", ">", ">="])
-def test_rule_191_strings_and_booleans_have_no_order(sign: str) -> None:
-    refused(f"colour {sign} 'red'", "a string where a number is expected", f"{sign} requires numbers")
-    refused(f"TRUE {sign} yes", "a boolean where a number is expected")
+def test_strings_and_booleans_have_no_order(sign: str) -> None:
+    assert_invalid(f"colour {sign} 'red'", "a string where a number is expected", f"{sign} requires numbers")
+    assert_invalid(f"TRUE {sign} yes", "a boolean where a number is expected")
     assert selects(f"NOT colour {sign} quoted")
     assert selects(f"NOT yes {sign} no")
 
 
-def test_rule_191_strings_and_booleans_are_equal_or_not() -> None:
+def test_string_and_boolean_equality() -> None:
     assert selects("colour = 'red' AND colour <> 'Red' AND 'red' = colour AND colour <> quoted AND colour = colour")
     assert selects("yes = TRUE AND no <> TRUE AND no = FALSE AND yes <> no AND TRUE = yes AND yes AND NOT no")
     assert not selects("colour = 'Red' OR colour <> 'red' OR yes = FALSE OR no")
 
 
-# -- three values ------------------------------------------------------------------------------------------------------
+# Three-valued logic.
 
 NULLS = ["absent = 1", "absent <> 1", "absent > 1", "1 < absent", "absent = 'x'", "absent <> 'x'", "absent = TRUE",
          "absent <> FALSE", "absent = absent", "absent = weight", "weight <> absent", "absent + 1 = 1",
@@ -183,7 +189,7 @@ NULLS = ["absent = 1", "absent <> 1", "absent > 1", "1 < absent", "absent = 'x'"
 
 
 @pytest.mark.parametrize("condition", NULLS)
-def test_rule_192_what_is_null_or_has_no_value_is_unknown(condition: str) -> None:
+def test_null_and_undefined_values_are_unknown(condition: str) -> None:
     assert unknown(condition)
 
 
@@ -197,11 +203,11 @@ TABLE = [
 
 
 @pytest.mark.parametrize(("left", "right", "both", "either"), TABLE)
-def test_rule_192_and_or_not_have_three_values(left: str, right: str, both: bool | None, either: bool | None) -> None:
+def test_truth_tables(left: str, right: str, both: bool | None, either: bool | None) -> None:
     for condition, value in ((f"{left} AND {right}", both), (f"{left} OR {right}", either)):
         assert selects(condition) == (value is True)
         assert selects(f"NOT ({condition})") == (value is False)
-        # A third operand, so that the chain is longer than the two for which there is a short way.
+        # A third operand bypasses the two-operand fast path.
         assert selects(f"NOT ({condition} AND {T})") == (value is False)
         assert selects(f"({condition}) OR {F} OR {U}") == (value is True)
         assert selects(f"({condition}) AND {T} AND {T}") == (value is True)
@@ -221,7 +227,7 @@ PRECEDENCE = [
 
 
 @pytest.mark.parametrize("condition", PRECEDENCE)
-def test_rule_193_precedence(condition: str) -> None:
+def test_precedence(condition: str) -> None:
     assert selects(condition)
     assert not selects(f"NOT ({condition})")
 
@@ -235,14 +241,14 @@ ARITHMETIC = [
 
 
 @pytest.mark.parametrize("condition", ARITHMETIC)
-def test_rule_193_arithmetic_is_that_of_java(condition: str) -> None:
+def test_arithmetic_follows_java(condition: str) -> None:
     assert selects(condition)
 
 
 # -- BETWEEN, IN, LIKE, NULL -------------------------------------------------------------------------------------------
 
 
-def test_rule_194_between_is_inclusive() -> None:
+def test_between_is_inclusive() -> None:
     for number, inside in ((9, False), (10, True), (11, True), (12, True), (13, False), (12.5, False), (9.99, False)):
         assert selects("n BETWEEN 10 AND 12", {"n": number}) is inside
         assert selects("n NOT BETWEEN 10 AND 12", {"n": number}) is not inside
@@ -250,19 +256,19 @@ def test_rule_194_between_is_inclusive() -> None:
     assert not selects("weight BETWEEN 12 AND 10")
 
 
-def test_rule_194_one_bound_may_decide() -> None:
+def test_between_with_one_null_bound() -> None:
     assert selects("weight NOT BETWEEN 12 AND absent")
     assert selects("weight NOT BETWEEN absent AND 10")
     assert unknown("weight BETWEEN absent AND 12")
 
 
-def test_rule_194_between_is_arithmetic() -> None:
-    refused("colour BETWEEN 'a' AND 'z'", "BETWEEN requires numbers")
-    refused("weight BETWEEN 1 AND TRUE", "BETWEEN requires numbers")
-    refused("weight BETWEEN 1", "ends where AND is expected")
+def test_between_is_arithmetic() -> None:
+    assert_invalid("colour BETWEEN 'a' AND 'z'", "BETWEEN requires numbers")
+    assert_invalid("weight BETWEEN 1 AND TRUE", "BETWEEN requires numbers")
+    assert_invalid("weight BETWEEN 1", "ends where AND is expected")
 
 
-def test_rule_195_in() -> None:
+def test_in() -> None:
     assert selects("colour IN ('blue', 'red')")
     assert selects("colour IN ('red')")
     assert selects("colour NOT IN ('blue', 'Red', 'green')")
@@ -272,15 +278,15 @@ def test_rule_195_in() -> None:
 
 
 @pytest.mark.parametrize("text", ["5 IN ('5')", "'red' IN ('red')", "weight + 1 IN ('x')", "TRUE IN ('x')"])
-def test_rule_195_in_takes_an_identifier(text: str) -> None:
-    refused(text, "IN requires an identifier on its left")
+def test_in_takes_an_identifier(text: str) -> None:
+    assert_invalid(text, "IN requires an identifier on its left")
 
 
 @pytest.mark.parametrize(
     "text", ["a IN (1)", "a IN (b)", "a IN ()", "a IN 'x'", "a IN ('x',)", "a IN ('x' 'y')", "a NOT IN"]
 )
-def test_rule_195_in_takes_strings(text: str) -> None:
-    refused(text, "is expected")
+def test_in_takes_strings(text: str) -> None:
+    assert_invalid(text, "is expected")
 
 
 LIKE = [
@@ -299,7 +305,7 @@ LIKE = [
 
 
 @pytest.mark.parametrize(("pattern", "text", "like"), LIKE)
-def test_rule_196_like(pattern: str, text: str, like: bool) -> None:
+def test_like(pattern: str, text: str, like: bool) -> None:
     assert selects(f"word LIKE '{pattern}'", {"word": text}) is like
     assert selects(f"word NOT LIKE '{pattern}'", {"word": text}) is not like
 
@@ -313,40 +319,40 @@ ESCAPED = [
 
 
 @pytest.mark.parametrize(("pattern", "escape", "text", "like"), ESCAPED)
-def test_rule_196_escape(pattern: str, escape: str, text: str | None, like: bool | None) -> None:
+def test_escape(pattern: str, escape: str, text: str | None, like: bool | None) -> None:
     condition = f"word LIKE '{pattern}' ESCAPE '{escape}'"
     if like is None:
-        refused(condition, "has nothing to escape")
+        assert_invalid(condition, "has nothing to escape")
     else:
         assert selects(condition, {} if text is None else {"word": text}) is like
 
 
-def test_rule_196_like_takes_an_identifier_a_pattern_and_one_character() -> None:
-    refused("'x' LIKE 'x'", "LIKE requires an identifier")
-    refused("word LIKE other", "a string is expected")
-    refused("word LIKE 5", "a string is expected")
-    refused("word LIKE 'x' ESCAPE 'ab'", "ESCAPE requires a string of one character")
-    refused("word LIKE 'x' ESCAPE ''", "ESCAPE requires a string of one character")
-    refused("word LIKE 'x' ESCAPE", "ends where a string is expected")
+def test_like_syntax_errors() -> None:
+    assert_invalid("'x' LIKE 'x'", "LIKE requires an identifier")
+    assert_invalid("word LIKE other", "a string is expected")
+    assert_invalid("word LIKE 5", "a string is expected")
+    assert_invalid("word LIKE 'x' ESCAPE 'ab'", "ESCAPE requires a string of one character")
+    assert_invalid("word LIKE 'x' ESCAPE ''", "ESCAPE requires a string of one character")
+    assert_invalid("word LIKE 'x' ESCAPE", "ends where a string is expected")
 
 
-def test_rule_197_null() -> None:
+def test_null() -> None:
     assert selects("absent IS NULL AND weight IS NOT NULL AND empty IS NOT NULL AND no IS NOT NULL")
     assert not selects("absent IS NOT NULL")
     assert not selects("weight IS NULL")
     assert not unknown("absent IS NULL")
     assert selects("nothing IS NULL", {"nothing": None})
-    refused("5 IS NULL", "IS requires an identifier on its left")
-    refused("weight = NULL", "IS NULL")
-    refused("weight IS 5", "where NOT or NULL is expected")
+    assert_invalid("5 IS NULL", "IS requires an identifier on its left")
+    assert_invalid("weight = NULL", "IS NULL")
+    assert_invalid("weight IS 5", "where NOT or NULL is expected")
 
 
 @pytest.mark.parametrize("text", ["weight = 11 -- comment", "weight /* comment */ = 11", "weight = --11", "-- x\nyes"])
-def test_rule_198_comments_are_refused(text: str) -> None:
-    refused(text, "comment")
+def test_comments_are_refused(text: str) -> None:
+    assert_invalid(text, "comment")
 
 
-def test_rule_198_signs_with_a_space_between_are_no_comment() -> None:
+def test_separated_signs_are_not_a_comment() -> None:
     assert selects("weight = - -11")
     assert selects("weight - -1 = 12")
 
@@ -354,33 +360,33 @@ def test_rule_198_signs_with_a_space_between_are_no_comment() -> None:
 # -- JMSX and JMS_ -----------------------------------------------------------------------------------------------------
 
 
-def test_rule_199_names_that_begin_jmsx_or_jms_underscore() -> None:
-    message = made({"JMS_vendor": 5, "JMSXGroupID": "g", "JMSXGroupSeq": 3, "JMSXOwn": "mine"})
-    octets = octets_of(message, jmsx_user_id="ann")
+def test_jmsx_and_vendor_properties() -> None:
+    message = new_message({"JMS_vendor": 5, "JMSXGroupID": "g", "JMSXGroupSeq": 3, "JMSXOwn": "mine"})
+    data = encode_sent(message, jmsx_user_id="ann")
     text = "JMS_vendor = 5 AND JMSXGroupID = 'g' AND JMSXGroupSeq = 3 AND JMSXOwn = 'mine' AND JMSXUserID = 'ann'"
-    assert Selector(text).matches(received(octets))
-    assert predicate(Selector(text))(octets, 0)
+    assert Selector(text).matches(received(data))
+    assert predicate(Selector(text))(data, 0)
     assert Selector(text.replace(" AND JMSXUserID = 'ann'", "")).matches(message)
 
 
 @pytest.mark.parametrize("name", ["JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXWhatever", "JMS_Vendor",
                                   "JMS_AMQP_TTL", "JMS_AMQP_ACK_TYPE", "JMS_AMQP_REPLY_TO_GROUP_ID"])  # fmt: skip
-def test_rule_199_absent_ones_are_null(name: str) -> None:
+def test_absent_jmsx_properties_are_null(name: str) -> None:
     assert selects(f"{name} IS NULL")
     assert unknown(f"{name} = 1")
 
 
-def test_rule_199_the_delivery_count_counts_this_delivery_too() -> None:
-    octets = foreign_octets({"a": 1}, header=Header(delivery_count=2))
-    assert Selector("JMSXDeliveryCount = 3").matches(received(octets))
-    # The count in force is the broker's, whatever the octets say.
+def test_delivery_count_includes_current_delivery() -> None:
+    data = encode_foreign({"a": 1}, header=Header(delivery_count=2))
+    assert Selector("JMSXDeliveryCount = 3").matches(received(data))
+    # The broker's count overrides the encoded header.
     for failed in (0, 1, 5):
-        assert predicate(Selector(f"JMSXDeliveryCount = {failed + 1}"))(octets, failed)
+        assert predicate(Selector(f"JMSXDeliveryCount = {failed + 1}"))(data, failed)
 
 
-def test_rule_199_fields_of_foreign_messages() -> None:
+def test_fields_of_foreign_messages() -> None:
     fields = {USER_ID: b"\xffann", GROUP_ID: "g", GROUP_SEQUENCE: UInt(2**32 - 1), CORRELATION_ID: "c"}
-    octets = foreign_octets({}, fields)
+    data = encode_foreign({}, fields)
     text = "JMSXUserID LIKE '_ann' AND JMSXGroupID = 'g' AND JMSXGroupSeq = -1 AND JMSCorrelationID = 'c'"
-    assert predicate(Selector(text))(octets, 0)
-    assert Selector(text).matches(received(octets))
+    assert predicate(Selector(text))(data, 0)
+    assert Selector(text).matches(received(data))

@@ -1,4 +1,4 @@
-"""Exchanges of all types, their bindings and their configuration, as a program sees them."""
+"""Exchanges, bindings and their configuration on EmbeddedBroker."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jmsish.types import ULong
 
 
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout", "headers"])
-def test_declared_looked_at_and_deleted(type: str) -> None:
+def test_declare_inspect_and_delete(type: str) -> None:
     with EmbeddedBroker() as broker:
         view = broker.declare_exchange("x", type, durable=True, unroutable="release", sequence=True)
         assert (view.name, view.type, view.settings.durable, view.settings.unroutable) == ("x", type, True, "release")
@@ -29,7 +29,7 @@ def test_declared_looked_at_and_deleted(type: str) -> None:
             broker.exchange("x")
 
 
-def test_bound_rebound_and_unbound() -> None:
+def test_bind_rebind_and_unbind() -> None:
     with EmbeddedBroker() as broker:
         for name in ("old", "new", "other"):
             broker.declare_queue(name)
@@ -45,8 +45,7 @@ def test_bound_rebound_and_unbound() -> None:
         assert view.bind_exchange("amq.fanout", "all.#") and view.unbind_exchange("amq.fanout", "all.#")
 
 
-def test_said_by_a_view_as_well_as_by_a_name() -> None:
-    """What `declare_queue` gives can be put wherever its name can; what has no name is a TypeError that says so."""
+def test_view_is_accepted_in_place_of_name() -> None:
     with EmbeddedBroker() as broker:
         old, new, x = broker.declare_queue("old"), broker.declare_queue("new"), broker.declare_exchange("x", "topic")
         y = broker.declare_exchange("y", "fanout")
@@ -67,7 +66,7 @@ def test_said_by_a_view_as_well_as_by_a_name() -> None:
                 wrong()  # type: ignore[no-untyped-call]
 
 
-def test_what_is_not_bound_is_named_as_it_was_asked_for() -> None:
+def test_missing_binding_error_names_target() -> None:
     with EmbeddedBroker() as broker:
         x = broker.declare_exchange("x", "topic")
         for kind in ("queue", "exchange"):
@@ -75,8 +74,8 @@ def test_what_is_not_bound_is_named_as_it_was_asked_for() -> None:
                 x.matched("q", "k", kind=kind)
 
 
-def test_a_view_can_be_shown_from_inside_the_broker() -> None:
-    """Where nothing can be read, its name is shown, and the error that names it is the one that is raised."""
+def test_view_repr_works_under_broker_lock() -> None:
+    """The repr falls back to the name, so that it cannot mask the error being formatted."""
     with EmbeddedBroker() as broker:
         queue, x = broker.declare_queue("q"), broker.declare_exchange("x", "headers")
         with pytest.raises(ValueError, match="'a' has the unsupported type"):
@@ -84,7 +83,7 @@ def test_a_view_can_be_shown_from_inside_the_broker() -> None:
         assert broker._call(lambda: (repr(queue), repr(x))) == ("<QueueView 'q'>", "<ExchangeView 'x'>")
 
 
-def test_counted() -> None:
+def test_counters() -> None:
     with EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         broker.declare_queue("q")
         view = broker.declare_exchange("x", "direct", unroutable="discard")
@@ -101,7 +100,7 @@ def test_counted() -> None:
             view.matched("q", "other")
 
 
-def test_other_arguments_only_by_replacing() -> None:
+def test_changing_arguments_requires_replace() -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
         view = broker.exchange("amq.match")
@@ -114,7 +113,7 @@ def test_other_arguments_only_by_replacing() -> None:
         assert view.bindings() == [Binding("amq.match", "q", "k", {"x-match": "any", "a": 1})]
 
 
-def test_the_nameless_exchange_is_looked_at() -> None:
+def test_default_exchange_is_read_only() -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
         view = broker.exchange("")
@@ -158,7 +157,7 @@ kind = "exchange"
 """
 
 
-def test_a_configuration_file(tmp_path: Path) -> None:
+def test_configuration_file(tmp_path: Path) -> None:
     file = tmp_path / "broker.toml"
     file.write_text(FILE)
     with EmbeddedBroker(config=file) as broker, jmsish.connect(broker.url) as connection:
@@ -174,13 +173,13 @@ def test_a_configuration_file(tmp_path: Path) -> None:
         assert broker.queue("orders").depth == broker.queue("rest").depth == 1
         session.create_producer(session.create_topic("amq.direct/none")).send("dropped")
         assert broker.exchange("amq.direct").dropped == 1
-    with broker:  # started anew, it is as it was made
+    with broker:  # a restart reapplies the configuration
         assert len(broker.exchange("prices").bindings()) == 1
 
 
 QUEUES = {"queues": {"q": {}}}
 TOPIC = {"exchanges": {"x": {"type": "topic"}}, **QUEUES}
-WRONG: list[tuple[dict[str, Any], str]] = [
+INVALID: list[tuple[dict[str, Any], str]] = [
     ({"exchanges": {"x": {"type": "topic", "alternate": "y"}}},
      "[exchanges.x] alternate: there is no exchange 'y' in the configuration"),
     ({"exchanges": {"x": {"type": "topic", "alternate": "x"}}}, "alternate: an exchange cannot be its own"),
@@ -211,11 +210,11 @@ WRONG: list[tuple[dict[str, Any], str]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("config", "words"), WRONG)
-def test_a_configuration_is_checked_whole_before_anything_is_made(config: dict[str, Any], words: str) -> None:
+@pytest.mark.parametrize(("config", "expected"), INVALID)
+def test_invalid_configuration_is_rejected(config: dict[str, Any], expected: str) -> None:
     with pytest.raises(ValueError) as raised:
         BrokerConfig.from_mapping(config)
-    assert words in str(raised.value)
+    assert expected in str(raised.value)
 
 
 @pytest.mark.parametrize("config", [
@@ -231,7 +230,7 @@ def test_wrong_types_in_a_configuration(config: dict[str, Any]) -> None:
         BrokerConfig.from_mapping(config)
 
 
-def test_one_binding_said_twice_is_one() -> None:
+def test_duplicate_binding_is_merged() -> None:
     binding = {"exchange": "amq.fanout", "queue": "q"}
     config = BrokerConfig.from_mapping({"bindings": [binding, binding], **QUEUES})
     assert config.bindings == (Binding("amq.fanout", "q"),)
@@ -241,7 +240,7 @@ def test_one_binding_said_twice_is_one() -> None:
     "text",
     ['[exchanges."a/b"]\ntype = "topic"', '[exchanges.x]\ntype = "fan"', "exchanges = 3", "[[bindings]]", "[queues"],
 )
-def test_what_is_wrong_in_a_file_is_told_with_its_path(text: str, tmp_path: Path) -> None:
+def test_file_error_includes_path(text: str, tmp_path: Path) -> None:
     path = tmp_path / "broker.toml"
     path.write_text(text)
     with pytest.raises((ValueError, TypeError), match=re.escape(f"{path}: ")):
@@ -249,7 +248,7 @@ def test_what_is_wrong_in_a_file_is_told_with_its_path(text: str, tmp_path: Path
 
 
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout", "headers"])
-def test_a_key_that_fits_into_no_message_is_refused(type: str) -> None:
+def test_unencodable_key_is_rejected(type: str) -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
         with pytest.raises(ValueError, match="unpaired surrogate"):
@@ -262,7 +261,8 @@ def test_a_key_that_fits_into_no_message_is_refused(type: str) -> None:
 @pytest.mark.parametrize(
     "arguments", [{"half \ud800": 1}, {"a": "half \ud800"}, {"x-a": object()}, {"x-a": 1 << 70}, {"x-half \ud800": 1}]
 )
-def test_arguments_that_fit_into_no_message_are_refused_for_they_would_hide_all_bindings(arguments: Any) -> None:
+def test_unencodable_arguments_are_rejected(arguments: Any) -> None:
+    """One such binding would make it impossible to list the others."""
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
         with pytest.raises(ValueError, match=r"unpaired surrogate|cannot be encoded in AMQP"):
@@ -270,7 +270,7 @@ def test_arguments_that_fit_into_no_message_are_refused_for_they_would_hide_all_
         assert broker.exchange("x").bindings() == []
 
 
-def test_a_number_that_only_fits_without_a_sign_can_be_asked_for_and_told() -> None:
+def test_large_argument_becomes_ulong() -> None:
     with EmbeddedBroker() as broker:
         broker.declare_queue("q")
         view = broker.declare_exchange("x", "headers")

@@ -1,4 +1,4 @@
-"""Exchanges and subscriptions of the embedded broker, as a program sees them."""
+"""Topic and subscription views of EmbeddedBroker."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from jmsish.embedded import Binding, EmbeddedBroker
 from jmsish.errors import InvalidDestinationError
 from jmsish.sync import connect
 
-PATIENCE = 30
+TIMEOUT = 30
 
 
-def test_an_exchange_is_seen_live() -> None:
+def test_exchange_view_is_live() -> None:
     with EmbeddedBroker() as broker, connect(broker.url, client_id="desk") as connection:
         exchange = broker.declare_exchange("prices", "topic")
         assert repr(exchange) == "<ExchangeView 'prices' topic bindings=0>"
@@ -23,7 +23,7 @@ def test_an_exchange_is_seen_live() -> None:
         producer.send("nobody hears")
         consumer = session.create_durable_consumer(prices, "archive")
         producer.send("heard")
-        message = consumer.receive(timeout=PATIENCE)
+        message = consumer.receive(timeout=TIMEOUT)
         assert message is not None and message.body == "heard"
         assert (exchange.name, exchange.type, exchange.is_temporary, exchange.is_deleted) == (
             "prices", "topic", False, False,
@@ -49,7 +49,7 @@ def test_exchanges_are_listed() -> None:
         assert broker.exchange(topic.name).type == "topic"
 
 
-def test_what_is_not_there_is_said_by_name() -> None:
+def test_errors_name_missing_exchange_or_invalid_type() -> None:
     with EmbeddedBroker() as broker:
         with pytest.raises(InvalidDestinationError, match="no exchange 'prices'"):
             broker.exchange("prices")

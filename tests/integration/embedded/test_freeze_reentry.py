@@ -1,4 +1,4 @@
-"""Freezes where a thread is amid something else: in a signal, or inside the broker itself. Nothing waits for itself."""
+"""Re-entrant freezes, as from a signal handler or a broker callback, never deadlock."""
 
 from __future__ import annotations
 
@@ -12,33 +12,33 @@ from jmsish import InvalidDestinationError
 from tests.support.broker.frozen import FreezeWorld
 
 
-def test_what_is_asked_from_inside_the_broker_is_refused_at_once() -> None:
-    told: list[BaseException] = []
-    asking = threading.Event()
+def test_call_from_inside_broker_raises() -> None:
+    errors: list[BaseException] = []
+    armed = threading.Event()
 
     def clock() -> float:
-        if asking.is_set():
-            asking.clear()
+        if armed.is_set():
+            armed.clear()
             try:
                 broker.exchange("amq.topic")
             except jmsish.IllegalStateError as error:
-                told.append(error)
+                errors.append(error)
         return time.time()
 
     with jmsish.EmbeddedBroker(clock=clock) as broker:
-        asking.set()
+        armed.set()
         broker.declare_queue("q")
-        assert [type(error) for error in told] == [jmsish.IllegalStateError]
+        assert [type(error) for error in errors] == [jmsish.IllegalStateError]
         assert broker.exchange("amq.topic").bind("q", "k")
 
 
-def test_a_freeze_behind_one_that_its_own_holder_waits_for_is_refused() -> None:
+def test_second_freeze_by_waiting_owner_raises() -> None:
     world = FreezeWorld()
     world.exchange()
     held = world.held(owner="other")
     waiting = world.freeze(owner="me")
     with pytest.raises(jmsish.FreezeReentryError):
-        world.freeze(owner="me")  # as a signal would do it, amid the wait for the first
+        world.freeze(owner="me")  # as a signal handler would during the first wait
     world.thaw(held)
     assert waiting.is_held
     world.thaw(waiting)
@@ -46,7 +46,7 @@ def test_a_freeze_behind_one_that_its_own_holder_waits_for_is_refused() -> None:
 
 
 @pytest.mark.parametrize("outer", [False, True])
-def test_g1_a_queue_that_goes_fails_only_the_block_that_was_to_bind_it(outer: bool) -> None:
+def test_deleted_queue_fails_only_block_that_binds_it(outer: bool) -> None:
     world = FreezeWorld()
     world.exchange()
     world.queues("q", "r")

@@ -1,4 +1,4 @@
-"""Freezing by the embedded broker, where threads, loops and the broker's own steps meet."""
+"""Freezing exchanges from threads, tasks and broker callbacks."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 
 import jmsish
-from jmsish import _freeze_context as _holding
-from jmsish import aio
+from jmsish import _freeze_context, aio
 
 
 def broker_with_x(**options: Any) -> jmsish.EmbeddedBroker:
@@ -24,22 +23,21 @@ def broker_with_x(**options: Any) -> jmsish.EmbeddedBroker:
 
 
 @pytest.mark.parametrize("what", ["freeze", "bind"])
-def test_g2_asked_from_inside_a_route_it_raises_at_once(what: str) -> None:
-    """The broker asks its clock as each message comes in: a clock that freezes would wait for the broker, and so for
-    itself."""
-    told: list[BaseException] = []
-    asking = threading.Event()
+def test_freeze_during_routing_raises(what: str) -> None:
+    """The clock runs inside the broker, so waiting for a freeze there would deadlock."""
+    errors: list[BaseException] = []
+    armed = threading.Event()
 
     def clock() -> float:
-        if asking.is_set():
-            asking.clear()
+        if armed.is_set():
+            armed.clear()
             try:
                 if what == "bind":
                     broker.exchange("x").bind("q", timeout=0)
                 else:
                     exchange.freeze(timeout=0).__enter__()
             except jmsish.FreezeReentryError as error:
-                told.append(error)
+                errors.append(error)
         return time.time()
 
     with broker_with_x(clock=clock) as broker:
@@ -48,14 +46,14 @@ def test_g2_asked_from_inside_a_route_it_raises_at_once(what: str) -> None:
         broker.exchange = lambda name: exchange  # type: ignore[method-assign]
         with jmsish.connect(broker.url) as connection, connection.create_session() as session:
             producer = session.create_producer(session.create_queue("x"))
-            asking.set()
+            armed.set()
             producer.send("m")
-        assert [type(error) for error in told] == [jmsish.FreezeReentryError]
+        assert [type(error) for error in errors] == [jmsish.FreezeReentryError]
         assert broker.queue("q").depth == 1 and bind("q") is False and not exchange.is_frozen
 
 
 def test_threads_and_loops_freeze_the_same_exchange() -> None:
-    """aiorwlock 503: a lock used from two loops stayed locked. Here the broker has it, and no loop."""
+    """The lock belongs to the broker and is not tied to an event loop."""
     held: list[str] = []
     with broker_with_x() as broker:
         exchange = broker.exchange("x")
@@ -88,29 +86,29 @@ def test_threads_and_loops_freeze_the_same_exchange() -> None:
         assert not exchange.is_frozen and exchange.waiting == 0
 
 
-def test_a_freeze_belongs_to_the_thread_or_task_that_began_it() -> None:
+def test_only_owner_can_end_freeze() -> None:
     with broker_with_x() as broker:
         exchange = broker.exchange("x")
         freeze = exchange.freeze()
         freeze.__enter__()
         freeze.unbind("q")
-        told: list[BaseException] = []
+        errors: list[BaseException] = []
 
         def leave() -> None:
             try:
                 freeze.__exit__(None, None, None)
             except jmsish.IllegalStateError as error:
-                told.append(error)
+                errors.append(error)
 
         thread = threading.Thread(target=leave)
         thread.start()
         thread.join(30)
-        assert len(told) == 1 and "same thread or task" in str(told[0])
+        assert len(errors) == 1 and "same thread or task" in str(errors[0])
         assert not exchange.is_frozen and len(exchange.bindings()) == 1
 
 
-def test_g3_what_is_begun_inside_the_block_is_inside() -> None:
-    """asyncio.wait_for runs its call in a task of its own, up to Python 3.11, and to_thread in a thread."""
+def test_subtask_send_raises_reentry_error() -> None:
+    """Tasks and threads that inherit the block's context count as the holder."""
 
     async def main() -> None:
         with broker_with_x() as broker:
@@ -132,8 +130,8 @@ def test_g3_what_is_begun_inside_the_block_is_inside() -> None:
     asyncio.run(main())
 
 
-def test_g3_what_is_begun_inside_the_block_changes_nothing_by_itself() -> None:
-    """To wait there for the end of the block would be to wait for oneself; afterwards it may."""
+def test_subtask_change_raises_reentry_error() -> None:
+    """Waiting for the block to end would deadlock."""
 
     async def main() -> None:
         with broker_with_x() as broker:
@@ -158,13 +156,13 @@ def test_g3_what_is_begun_inside_the_block_changes_nothing_by_itself() -> None:
     asyncio.run(main())
 
 
-def test_e4_nobody_waits_for_a_send_that_was_cancelled() -> None:
+def test_close_does_not_wait_for_cancelled_send() -> None:
     async def main() -> None:
         with broker_with_x() as broker:
             connection = await aio.connect(broker.url, close_timeout=None)
             session = await connection.create_session()
             producer = await session.create_producer(session.create_queue("x"))
-            sending = asyncio.create_task(producer.send("m1"))  # begun outside of the block: so it waits
+            sending = asyncio.create_task(producer.send("m1"))  # created outside the block, so it waits
             async with broker.exchange("x").freeze():
                 while not broker.exchange("x").waiting:
                     await asyncio.sleep(0)
@@ -177,7 +175,7 @@ def test_e4_nobody_waits_for_a_send_that_was_cancelled() -> None:
     asyncio.run(main())
 
 
-def test_g3_streams_and_contexts_are_refused_too() -> None:
+def test_stream_and_context_sends_raise_reentry_error() -> None:
     with broker_with_x() as broker, jmsish.create_context(broker.url) as context:
         queue = context.create_queue("x")
         producer = context.create_producer()
@@ -193,7 +191,7 @@ def test_g3_streams_and_contexts_are_refused_too() -> None:
         assert broker.queue("q").depth == 2
 
 
-def test_another_broker_is_another_matter() -> None:
+def test_freeze_does_not_affect_other_broker() -> None:
     with broker_with_x() as one, broker_with_x() as two:
         with jmsish.connect(two.url) as connection, connection.create_session() as session:
             producer = session.create_producer(session.create_queue("x"))
@@ -202,32 +200,32 @@ def test_another_broker_is_another_matter() -> None:
         assert two.queue("q").depth == 1
 
 
-def test_a_holder_that_never_left_its_block_costs_others_nothing() -> None:
+def test_dead_holder_is_cleaned_up() -> None:
     with broker_with_x() as broker:
-        before = set(_holding.ACTIVE)  # what other tests have left
+        before = set(_freeze_context.ACTIVE)  # left by other tests
         thread = threading.Thread(target=broker.exchange("x").freeze().__enter__)
         thread.start()
         thread.join(30)
-        assert len(set(_holding.ACTIVE) - before) == 1
+        assert len(set(_freeze_context.ACTIVE) - before) == 1
         with jmsish.connect(broker.url) as connection, connection.create_session() as session:
             producer = session.create_producer(session.create_queue("x"))
-            producer.send("m")  # finds the holder dead
-            producer.send("m")  # and forgets it
-        assert not _holding.ACTIVE and broker.queue("q").depth == 2
+            producer.send("m")  # detects the dead holder
+            producer.send("m")  # removes its record
+        assert not _freeze_context.ACTIVE and broker.queue("q").depth == 2
 
 
-def test_what_is_over_is_let_go() -> None:
+def test_finished_freeze_is_collected() -> None:
     with broker_with_x() as broker:
         freeze = broker.exchange("x").freeze()
         with freeze:
             freeze.bind("q", "other")
-        watched = weakref.ref(freeze)
+        reference = weakref.ref(freeze)
         del freeze
         gc.collect()
-        assert watched() is None and _holding.ENCLOSING.get() == ()
+        assert reference() is None and _freeze_context.ENCLOSING.get() == ()
 
 
-def test_a_loop_is_not_stopped_by_a_blocking_freeze_or_change() -> None:
+def test_blocking_wait_in_event_loop_raises() -> None:
     async def main() -> None:
         with broker_with_x() as broker:
             exchange = broker.exchange("x")
@@ -244,10 +242,10 @@ def test_a_loop_is_not_stopped_by_a_blocking_freeze_or_change() -> None:
             for blocking in (lambda: exchange.freeze().__enter__(), lambda: exchange.bind("q")):
                 with pytest.raises(jmsish.IllegalStateError, match="would block the event loop"):
                     blocking()
-            assert exchange.waiting == 0  # and left no trace
+            assert exchange.waiting == 0
             free.set()
             await asyncio.to_thread(thread.join, 30)
-            with exchange.freeze() as frozen:  # at once, so it may
+            with exchange.freeze() as frozen:  # allowed, since it need not wait
                 assert len(frozen.bindings()) == 1
 
     asyncio.run(main())

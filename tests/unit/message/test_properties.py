@@ -1,4 +1,4 @@
-"""Properties: nothing lost on the way, the conversion table, names, read-only and back."""
+"""Message properties: types, names, conversions and read-only mode."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_for_send, encode_message
-from jmsish.destination import Queue
+from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_message
 from jmsish.errors import MessageFormatError, MessageNotWriteableError, NumberFormatError
 from jmsish.message import Message, TextMessage, message_from
 from jmsish.types import (
@@ -29,14 +28,7 @@ from jmsish.types import (
     ULong,
     UShort,
 )
-
-
-def through(message: Message) -> Message:
-    """The message as its receiver sees it."""
-    payload = encode_for_send(
-        message, message_id="ID:1", timestamp=5, now=5, destination=Queue("q"), delivery_mode=2, priority=4, ttl=0
-    )
-    return message_from(ReceivedMessage(payload), Queue("q"))
+from tests.support.messages import round_trip
 
 
 def received(properties: dict[str, Any] | None = None, fields: dict[int, Any] | None = None) -> Message:
@@ -84,10 +76,10 @@ VALUES: list[tuple[Any, type]] = [
 
 
 @pytest.mark.parametrize(("value", "kind"), VALUES)
-def test_m28_properties_travel_with_their_type(value: Any, kind: type) -> None:
+def test_round_trip_keeps_type(value: Any, kind: type) -> None:
     message = TextMessage("x")
     message.properties["a"] = value
-    found = through(message).properties["a"]
+    found = round_trip(message).properties["a"]
     assert found == value and type(found) is kind
 
 
@@ -101,7 +93,7 @@ FOREIGN = [
 
 
 @pytest.mark.parametrize(("value", "kind", "number", "text"), FOREIGN)
-def test_m28_types_that_jms_lacks_read_as_the_nearest(value: Any, kind: str, number: int, text: str) -> None:
+def test_unsigned_types_widen_to_jms_types(value: Any, kind: str, number: int, text: str) -> None:
     message = received({"a": value})
     assert message.properties["a"] == value and type(message.properties["a"]) is type(value)
     assert message.get_long_property("a") == number and message.get_string_property("a") == text
@@ -110,7 +102,7 @@ def test_m28_types_that_jms_lacks_read_as_the_nearest(value: Any, kind: str, num
         getattr(message, f"get_{smaller}_property")("a")
 
 
-def test_m28_more_of_these() -> None:
+def test_other_amqp_types_convert() -> None:
     message = received({"u": ULong(2**63), "s": Symbol("12"), "c": Char("7"), "i": IDENTITY, "b": b"x"})
     assert message.get_string_property("u") == str(2**63) and message.get_object_property("u") == 2**63
     with pytest.raises(ValueError, match="out of range .*long"):
@@ -139,7 +131,7 @@ def test_members_of_enumerations_are_their_values(value: Any, plain: Any) -> Non
 @pytest.mark.parametrize(
     "value", [b"x", [1], {"a": 1}, object(), 2**63, Char("x"), Symbol("x"), Timestamp(1), UInt(1), IDENTITY, 1j]
 )
-def test_rule_155_m113_other_values_are_no_properties(value: Any) -> None:
+def test_unsupported_values_are_rejected(value: Any) -> None:
     message = TextMessage("x")
     for write in (message.properties.__setitem__, message.set_object_property):
         with pytest.raises(MessageFormatError, match="property a cannot be"):
@@ -191,21 +183,21 @@ BAD_NAMES = [
 
 
 @pytest.mark.parametrize("name", GOOD_NAMES)
-def test_rule_156_names_that_may_be_given(name: str) -> None:
+def test_valid_names(name: str) -> None:
     message = TextMessage("x")
     message.properties[name] = 1
-    assert through(message).properties[name] == 1
+    assert round_trip(message).properties[name] == 1
 
 
 @pytest.mark.parametrize("name", BAD_NAMES)
-def test_rule_156_m113_names_that_may_not_be_given(name: str) -> None:
+def test_invalid_names(name: str) -> None:
     for write in (TextMessage("x").properties.__setitem__, TextMessage("x").set_int_property):
         with pytest.raises(ValueError, match="invalid property name"):
             write(name, 1)
-    assert name == "" or received({name: 1}).properties[name] == 1, "but a message may come with them"
+    assert name == "" or received({name: 1}).properties[name] == 1, "received messages may have any name"
 
 
-def test_rule_156_a_header_is_set_as_what_it_is() -> None:
+def test_header_name_and_empty_name_errors() -> None:
     with pytest.raises(ValueError, match="jms_correlation_id"):
         TextMessage("x").properties["JMSCorrelationID"] = "a"
     for read in (TextMessage("x").get_int_property, TextMessage("x").get_string_property):
@@ -213,7 +205,7 @@ def test_rule_156_a_header_is_set_as_what_it_is() -> None:
             read("")
 
 
-def test_rule_156_a_name_is_a_text() -> None:
+def test_name_must_be_string() -> None:
     with pytest.raises(TypeError, match="must be a str"):
         TextMessage("x").properties[None] = 1  # type: ignore[index]
 
@@ -221,7 +213,7 @@ def test_rule_156_a_name_is_a_text() -> None:
 # ---------------------------------------------------------------- read-only
 
 
-def test_rule_157_rule_158_properties_of_a_received_message_are_read_only_until_cleared() -> None:
+def test_received_properties_are_read_only_until_cleared() -> None:
     message = received({"a": 1}, {10: "g", 12: "rg", 1: b"u"})
     for change in (
         lambda: message.properties.__setitem__("b", 1),
@@ -237,7 +229,7 @@ def test_rule_157_rule_158_properties_of_a_received_message_are_read_only_until_
     assert dict(message.properties) == {"b": 2, "JMSXDeliveryCount": 1}
 
 
-def test_changes_do_not_reach_the_octets() -> None:
+def test_changes_do_not_affect_source() -> None:
     source = ReceivedMessage(encode_message(application_properties={"a": 1}, body=(AMQP_VALUE, "x")))
     message = message_from(source)
     message.clear_properties()
@@ -245,21 +237,21 @@ def test_changes_do_not_reach_the_octets() -> None:
     assert message_from(source).properties["a"] == 1
 
 
-def test_a_sent_message_stays_writable() -> None:
+def test_sent_message_stays_writable() -> None:
     message = TextMessage("x")
     message.properties["a"] = 1
-    through(message)
+    round_trip(message)
     message.properties["a"] = 2
-    assert through(message).properties["a"] == 2
+    assert round_trip(message).properties["a"] == 2
 
 
 # ---------------------------------------------------------------- properties that are fields
 
 
-def test_m13_rule_163_group_properties_travel_as_fields() -> None:
+def test_group_properties_map_to_amqp_fields() -> None:
     message = TextMessage("x")
     message.properties.update(JMSXGroupID="g", JMSXGroupSeq=-1, JMS_AMQP_REPLY_TO_GROUP_ID="rg")
-    again = through(message)
+    again = round_trip(message)
     source = again._source
     assert source is not None and (source.property(10), source.property(11), source.property(12)) == (
         "g",
@@ -270,10 +262,10 @@ def test_m13_rule_163_group_properties_travel_as_fields() -> None:
     assert again.get_int_property("JMSXGroupSeq") == -1 and again.get_string_property("JMSXGroupID") == "g"
 
 
-def test_m27_vendor_properties_of_qpid_jms() -> None:
+def test_vendor_properties_of_qpid_jms() -> None:
     message = received()
     message.properties["JMS_AMQP_ACK_TYPE"] = 2
-    assert message._ack_type == 2, "set on a message that is read-only otherwise"
+    assert message._ack_type == 2, "must be writable on a read-only message"
     for wrong in (0, 6):
         with pytest.raises(MessageFormatError, match="out of range"):
             message.properties["JMS_AMQP_ACK_TYPE"] = wrong
@@ -288,24 +280,24 @@ def test_m27_vendor_properties_of_qpid_jms() -> None:
 @pytest.mark.parametrize(
     ("name", "value"), [("JMSXGroupID", [1]), ("JMSXGroupSeq", True), ("JMSXGroupSeq", "x"), ("JMSXGroupSeq", 2**31)]
 )
-def test_properties_that_are_fields_have_their_type(name: str, value: Any) -> None:
+def test_field_properties_are_type_checked(name: str, value: Any) -> None:
     with pytest.raises((MessageFormatError, NumberFormatError)):
         TextMessage("x").properties[name] = value
 
 
-def test_the_delivery_count_can_be_copied_from_message_to_message() -> None:
+def test_delivery_count_can_be_copied() -> None:
     """Code that copies all properties of one message to another need not know which are special."""
     message, copy = received({"a": 1}), TextMessage("x")
     for name, value in message.properties.items():
         copy.properties[name] = value
-    assert through(copy).delivery_count == 1 and through(copy).properties["a"] == 1
+    assert round_trip(copy).delivery_count == 1 and round_trip(copy).properties["a"] == 1
 
 
 # ---------------------------------------------------------------- the conversion table
 
 TYPES = ["boolean", "byte", "short", "int", "long", "float", "double", "string"]
 
-# written as, value, what each read gives; a read that is not named is refused (3.5.4)
+# Written type, value, and the result of each permitted read (JMS 3.5.4).
 TABLE: list[tuple[str, Any, dict[str, Any]]] = [
     ("boolean", True, {"boolean": True, "string": "true"}),
     ("boolean", False, {"boolean": False, "string": "false"}),
@@ -324,15 +316,13 @@ TABLE: list[tuple[str, Any, dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize("travelled", [False, True])
+@pytest.mark.parametrize("after_send", [False, True])
 @pytest.mark.parametrize("read", TYPES)
 @pytest.mark.parametrize(("written", "value", "readable"), TABLE)
-def test_rule_161_the_conversion_table(
-    written: str, value: Any, readable: dict[str, Any], read: str, travelled: bool
-) -> None:
+def test_conversion_table(written: str, value: Any, readable: dict[str, Any], read: str, after_send: bool) -> None:
     message: Message = TextMessage("x")
     getattr(message, f"set_{written}_property")("a", value)
-    message = through(message) if travelled else message
+    message = round_trip(message) if after_send else message
     if read in readable:
         found = getattr(message, f"get_{read}_property")("a")
         assert found == readable[read] and type(found) is type(
@@ -355,7 +345,7 @@ PARSED = [
 
 
 @pytest.mark.parametrize(("text", "read", "value"), PARSED)
-def test_rule_160_texts_are_parsed(text: str, read: str, value: Any) -> None:
+def test_strings_are_parsed(text: str, read: str, value: Any) -> None:
     message = TextMessage("x")
     message.properties["a"] = text
     assert getattr(message, f"get_{read}_property")("a") == value
@@ -366,7 +356,7 @@ def test_rule_160_texts_are_parsed(text: str, read: str, value: Any) -> None:
     [("x", "int"), ("", "int"), ("1.0", "int"), ("1_0", "int"), (" 1", "int"), ("128", "byte"), ("٣", "int")]
     + [("2147483648", "int"), ("x", "double"), ("1_0.0", "double"), ("1e39", "float"), ("0x10", "long")],
 )
-def test_rule_160_texts_that_are_no_number(text: str, read: str) -> None:
+def test_invalid_numeric_strings(text: str, read: str) -> None:
     message = TextMessage("x")
     message.properties["a"] = text
     with pytest.raises(NumberFormatError):
@@ -374,7 +364,7 @@ def test_rule_160_texts_that_are_no_number(text: str, read: str) -> None:
 
 
 @pytest.mark.parametrize("present", [True, False])
-def test_rule_159_what_is_not_there_or_none(present: bool) -> None:
+def test_missing_or_null_property(present: bool) -> None:
     message = TextMessage("x")
     if present:
         message.properties["a"] = None
@@ -385,7 +375,7 @@ def test_rule_159_what_is_not_there_or_none(present: bool) -> None:
             getattr(message, f"get_{read}_property")("a")
 
 
-WRONG = [
+INVALID = [
     ("boolean", 1, TypeError),
     ("byte", 128, ValueError),
     ("byte", "1", TypeError),
@@ -401,13 +391,13 @@ WRONG = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "value", "error"), WRONG)
-def test_rule_155_a_typed_set_takes_its_type(kind: str, value: Any, error: type[Exception]) -> None:
+@pytest.mark.parametrize(("kind", "value", "error"), INVALID)
+def test_typed_setter_validates_value(kind: str, value: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         getattr(TextMessage("x"), f"set_{kind}_property")("a", value)
 
 
-def test_a_double_may_be_written_as_a_whole_number() -> None:
+def test_setters_accept_int_as_double_and_none_as_string() -> None:
     message = TextMessage("x")
     message.set_double_property("a", 3)
     assert type(message.properties["a"]) is float
@@ -429,10 +419,10 @@ PROPERTY_VALUES = (
 
 
 @given(st.dictionaries(st.from_regex(r"p[A-Za-z0-9_$]{0,10}", fullmatch=True), PROPERTY_VALUES))
-def test_any_properties_travel(properties: dict[str, Any]) -> None:
+def test_properties_round_trip(properties: dict[str, Any]) -> None:
     message = TextMessage("x")
     message.properties.update(properties)
-    again = through(message)
+    again = round_trip(message)
     assert dict(again.properties) == {**properties, "JMSXDeliveryCount": 1}
     for name, value in properties.items():
         assert again.get_string_property(name) == message.get_string_property(name)

@@ -1,4 +1,4 @@
-"""Bodies that are read from beginning to end: the two modes, the position, and the octets that Java writes."""
+"""StreamMessage and BytesMessage: modes, read position and Java-compatible encoding."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.message import ReceivedMessage, encode_for_send
-from jmsish.destination import Queue
 from jmsish.errors import (
     MessageEOFError,
     MessageFormatError,
@@ -15,26 +13,18 @@ from jmsish.errors import (
     MessageNotWriteableError,
     NumberFormatError,
 )
-from jmsish.message import BytesMessage, Message, StreamMessage, message_from
+from jmsish.message import BytesMessage, StreamMessage
 from jmsish.types import Byte, Char, Float, Int, Long, Short
-
-
-def through(message: Message) -> Any:
-    """The message as its receiver sees it."""
-    payload = encode_for_send(
-        message, message_id="ID:1", timestamp=5, now=5, destination=Queue("q"), delivery_mode=2, priority=4, ttl=0
-    )
-    return message_from(ReceivedMessage(payload), Queue("q"))
-
+from tests.support.messages import round_trip
 
 # ---------------------------------------------------------------- streams
 
 
-def test_rule_167_a_stream_is_read_in_order_to_its_end() -> None:
+def test_stream_is_read_in_order_to_its_end() -> None:
     sent = StreamMessage(["a"])
     sent.write_int(5)
     sent.write_object(b"ab")
-    message = through(sent)
+    message = round_trip(sent)
     assert (message.read_string(), message.read_int(), message.read_object()) == ("a", 5, b"ab")
     with pytest.raises(MessageEOFError, match="all 3 values have been read"):
         message.read_object()
@@ -42,7 +32,7 @@ def test_rule_167_a_stream_is_read_in_order_to_its_end() -> None:
     assert message.read_object() == "a" and message.body == ["a", 5, b"ab"]
 
 
-def test_rule_168_rule_170_a_read_that_fails_leaves_the_position() -> None:
+def test_failed_read_keeps_position() -> None:
     message = StreamMessage(["x", None, 1.5])
     message.reset()
     with pytest.raises(NumberFormatError):
@@ -57,7 +47,7 @@ def test_rule_168_rule_170_a_read_that_fails_leaves_the_position() -> None:
 
 
 @pytest.mark.parametrize("make", [lambda: StreamMessage([1]), lambda: BytesMessage(b"\x01")])
-def test_rule_166_the_two_modes(make: Any) -> None:
+def test_read_and_write_modes(make: Any) -> None:
     message = make()
     with pytest.raises(MessageNotReadableError, match=r"reset\(\)"):
         message.read_byte()
@@ -65,7 +55,7 @@ def test_rule_166_the_two_modes(make: Any) -> None:
     message.reset()
     with pytest.raises(MessageNotWriteableError, match=r"clear_body\(\)"):
         message.write_byte(3)
-    message = through(message)
+    message = round_trip(message)
     with pytest.raises(MessageNotWriteableError):
         message.write_byte(3)
     message.clear_body()
@@ -86,11 +76,9 @@ PARTS = [
 ]
 
 
-@pytest.mark.parametrize(("octets", "size", "counts", "whole"), PARTS)
-def test_rule_174_octets_in_a_stream_are_read_in_parts(
-    octets: bytes | None, size: int, counts: list[int], whole: bytes
-) -> None:
-    message = through(StreamMessage([octets, "next"]))
+@pytest.mark.parametrize(("data", "size", "counts", "whole"), PARTS)
+def test_bytes_value_can_be_read_in_parts(data: bytes | None, size: int, counts: list[int], whole: bytes) -> None:
+    message = round_trip(StreamMessage([data, "next"]))
     buffer, got = bytearray(size), b""
     for count in counts:
         assert message.read_bytes(buffer) == count
@@ -103,8 +91,8 @@ def test_rule_174_octets_in_a_stream_are_read_in_parts(
     assert message.read_string() == "next"
 
 
-def test_rule_174_until_the_octets_are_read_nothing_else_can_be() -> None:
-    message = through(StreamMessage([b"abcd", 5]))
+def test_partial_bytes_read_blocks_other_reads() -> None:
+    message = round_trip(StreamMessage([b"abcd", 5]))
     assert message.read_bytes(2) == b"ab"
     for read in (message.read_int, message.read_object, message.read_string):
         with pytest.raises(MessageFormatError, match="value 0 .*2 of 4"):
@@ -122,16 +110,16 @@ def test_rule_174_until_the_octets_are_read_nothing_else_can_be() -> None:
     assert message.read_int() == 1
 
 
-def test_rule_168_rule_174_what_is_no_octets_is_not_read_in_parts() -> None:
-    message = through(StreamMessage(["text"]))
+def test_read_bytes_rejects_other_types() -> None:
+    message = round_trip(StreamMessage(["text"]))
     for into in (2, bytearray(2), None):
         with pytest.raises(MessageFormatError, match="cannot be read as bytes"):
             message.read_bytes(into)
     assert message.read_string() == "text"
 
 
-def test_rule_173_octets_fill_a_buffer() -> None:
-    message = through(BytesMessage(b"abcde"))
+def test_read_bytes_fills_buffer() -> None:
+    message = round_trip(BytesMessage(b"abcde"))
     buffer = bytearray(b"....")
     assert message.read_bytes(buffer) == 4 and buffer == b"abcd"
     assert message.read_bytes(memoryview(buffer)[1:]) == 1 and buffer == b"aecd"
@@ -142,15 +130,15 @@ def test_rule_173_octets_fill_a_buffer() -> None:
 
 @pytest.mark.parametrize("make", [lambda: StreamMessage([b"ab"]), lambda: BytesMessage(b"ab")])
 @pytest.mark.parametrize(("into", "error"), [(-1, ValueError), (True, TypeError), ("x", TypeError), (b"ab", TypeError)])
-def test_wrong_ways_to_read_octets(make: Any, into: Any, error: type[Exception]) -> None:
-    message = through(make())
+def test_read_bytes_validates_argument(make: Any, into: Any, error: type[Exception]) -> None:
+    message = round_trip(make())
     with pytest.raises(error):
         message.read_bytes(into)
     assert message.read_bytes() == b"ab"
 
 
 @pytest.mark.parametrize("make", [lambda: StreamMessage(), lambda: BytesMessage()])
-def test_java_has_characters_of_16_bits(make: Any) -> None:
+def test_char_is_limited_to_16_bits(make: Any) -> None:
     message = make()
     message.write_char("\uffff")
     with pytest.raises(ValueError, match="16 bits of a Java character"):
@@ -159,7 +147,7 @@ def test_java_has_characters_of_16_bits(make: Any) -> None:
     assert message.read_char() == "\uffff"
 
 
-# ---------------------------------------------------------------- octets
+# ---------------------------------------------------------------- bytes
 
 FORMS = [
     ("boolean", True, "01"),
@@ -178,13 +166,13 @@ FORMS = [
 ]
 
 
-@pytest.mark.parametrize(("form", "value", "octets"), FORMS)
-def test_octets_are_written_and_read_as_java_does(form: str, value: Any, octets: str) -> None:
+@pytest.mark.parametrize(("form", "value", "data"), FORMS)
+def test_encoding_matches_java(form: str, value: Any, data: str) -> None:
     message = BytesMessage(b"\xff")
     getattr(message, f"write_{form}")(value)
-    assert message.data.hex() == "ff" + octets
-    message = through(message)
-    assert message.body_length == 1 + len(octets) // 2
+    assert message.data.hex() == "ff" + data
+    message = round_trip(message)
+    assert message.body_length == 1 + len(data) // 2
     assert message.read_unsigned_byte() == 255 and getattr(message, f"read_{form}")() == value
     assert message.read_bytes() == b""
 
@@ -212,14 +200,14 @@ OBJECTS = [
 ]
 
 
-@pytest.mark.parametrize(("value", "octets"), OBJECTS, ids=repr)
-def test_write_object_takes_the_form_of_the_type(value: Any, octets: str) -> None:
+@pytest.mark.parametrize(("value", "data"), OBJECTS, ids=repr)
+def test_write_object_encodes_by_type(value: Any, data: str) -> None:
     message = BytesMessage()
     message.write_object(value)
-    assert message.data.hex() == octets
+    assert message.data.hex() == data
 
 
-def test_rule_176_none_has_no_form_in_octets() -> None:
+def test_bytes_message_rejects_none() -> None:
     message = BytesMessage()
     for write in (message.write_object, message.write_bytes, message.write_utf):
         with pytest.raises(TypeError):
@@ -230,12 +218,12 @@ def test_rule_176_none_has_no_form_in_octets() -> None:
 @pytest.mark.parametrize(
     ("value", "error"), [(None, TypeError), ([1], MessageFormatError), (object(), MessageFormatError)]
 )
-def test_rule_176_write_object_refuses_none_and_others(value: Any, error: type[Exception]) -> None:
+def test_write_object_refuses_none_and_others(value: Any, error: type[Exception]) -> None:
     with pytest.raises(error):
         BytesMessage().write_object(value)
 
 
-def test_rule_167_rule_168_reads_past_the_end_leave_the_position() -> None:
+def test_read_past_end_keeps_position() -> None:
     message = BytesMessage(b"\x00\x05ab")
     message.reset()
     for read in (message.read_long, message.read_utf, message.read_double):
@@ -246,7 +234,7 @@ def test_rule_167_rule_168_reads_past_the_end_leave_the_position() -> None:
         message.read_bytes(-1)
 
 
-def test_text_that_is_not_in_modified_utf8() -> None:
+def test_invalid_modified_utf8() -> None:
     message = BytesMessage(b"\x00\x02\xc3\x28")
     message.reset()
     with pytest.raises(MessageFormatError, match="modified UTF-8"):
@@ -272,8 +260,8 @@ def test_wrong_writes(call: Any, error: type[Exception]) -> None:
     assert message.data == b"ab"
 
 
-def test_rule_119_get_body_begins_at_the_beginning_and_leaves_it_there() -> None:
-    message = through(BytesMessage(b"ab"))
+def test_get_body_resets_position() -> None:
+    message = round_trip(BytesMessage(b"ab"))
     message.read_byte()
     assert message.get_body(bytes) == b"ab" and message.read_bytes() == b"ab"
     new = BytesMessage(b"ab")
@@ -284,7 +272,7 @@ def test_rule_119_get_body_begins_at_the_beginning_and_leaves_it_there() -> None
         new.write_byte(1)
 
 
-def test_rule_172_octets_given_in_are_copied() -> None:
+def test_constructor_copies_buffer() -> None:
     buffer = bytearray(b"ab")
     message = BytesMessage(buffer)
     buffer[0] = 0

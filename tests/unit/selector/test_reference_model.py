@@ -1,4 +1,4 @@
-"""The compiled selector against a plain evaluator: any condition, of any message, to the same of three values."""
+"""Compare compiled selectors with a simple reference evaluator."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
 from jmsish.selector.like import compile_pattern
 from tests.support.effort import examples
-from tests.support.selector_cases import foreign_octets, made, octets_of, received
+from tests.support.selector_cases import encode_foreign, encode_sent, new_message, received
 
-# An expression is a tuple: what it is, and what it is made of. It is written out with a parenthesis around each part,
-# and with as few as rule 193 allows.
+# An expression is a tuple of an operator and its operands.
 Expression = tuple[Any, ...]
 
 NAMES = st.sampled_from(["a", "b", "c", "d", "s", "t", "flag", "absent"])
@@ -67,8 +66,8 @@ def quoted(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
-def written(expression: Expression) -> str:
-    """The text of an expression."""
+def render(expression: Expression) -> str:
+    """Render an expression with full parentheses."""
     kind, *parts = expression
     if kind == "name":
         return str(parts[0])
@@ -76,10 +75,10 @@ def written(expression: Expression) -> str:
         value = parts[0]
         return quoted(value) if isinstance(value, str) else repr(value).upper()
     if kind in ("minus", "plus"):
-        return f"{'-' if kind == 'minus' else '+'} ({written(parts[0])})"
+        return f"{'-' if kind == 'minus' else '+'} ({render(parts[0])})"
     if kind == "between":
         *operands, negated = parts
-        operand, low, high = [f"({written(part)})" for part in operands]
+        operand, low, high = [f"({render(part)})" for part in operands]
         return f"{operand} {'NOT ' if negated else ''}BETWEEN {low} AND {high}"
     if kind == "in":
         return f"{parts[0]} {'NOT ' if parts[2] else ''}IN ({', '.join(map(quoted, parts[1]))})"
@@ -88,44 +87,46 @@ def written(expression: Expression) -> str:
     if kind == "null":
         return f"{parts[0]} IS {'NOT ' if parts[1] else ''}NULL"
     if kind == "not":
-        return f"NOT ({written(parts[0])})"
-    return f" {kind.upper()} ".join([f"({written(part)})" for part in parts])
+        return f"NOT ({render(parts[0])})"
+    return f" {kind.upper()} ".join([f"({render(part)})" for part in parts])
 
 
-# Rule 193: the higher, the tighter.
+# Operator precedence: higher binds tighter.
 LEVELS = {"or": 1, "and": 2, "not": 3, "+": 5, "-": 5, "*": 6, "/": 6, "minus": 7, "plus": 7, "name": 8}
 
 
 def level_of(expression: Expression) -> int:
-    """How tightly an expression binds; a literal that begins with a sign binds as a sign does."""
+    """Return an expression's precedence. A negative literal counts as a unary minus."""
     kind = expression[0]
     if kind == "value":
         return 7 if repr(expression[1]).startswith("-") else 8
     return LEVELS.get(kind, 4)
 
 
-def bare(expression: Expression, least: int = 0) -> str:
-    """The text with no more parentheses than it needs where what binds ``least`` may stand."""
+def render_minimal(expression: Expression, min_level: int = 0) -> str:
+    """Render with minimal parentheses, in a context of the given precedence."""
     kind, *parts = expression
     level = level_of(expression)
     if kind in ("and", "or", "+", "-", "*", "/"):
         first, *rest = parts
-        text = f" {kind.upper()} ".join([bare(first, level), *[bare(part, level + 1) for part in rest]])
+        text = f" {kind.upper()} ".join(
+            [render_minimal(first, level), *[render_minimal(part, level + 1) for part in rest]]
+        )
     elif kind == "not":
-        text = f"NOT {bare(parts[0], level)}"
+        text = f"NOT {render_minimal(parts[0], level)}"
     elif kind in ("minus", "plus"):
-        text = f"{'-' if kind == 'minus' else '+'} {bare(parts[0], level)}"
+        text = f"{'-' if kind == 'minus' else '+'} {render_minimal(parts[0], level)}"
     elif kind == "between":
-        operand, low, high = [bare(part, 5) for part in parts[:3]]
+        operand, low, high = [render_minimal(part, 5) for part in parts[:3]]
         text = f"{operand} {'NOT ' if parts[3] else ''}BETWEEN {low} AND {high}"
     elif kind in ("=", "<>", "<", "<=", ">", ">="):
-        text = f"{bare(parts[0], 5)} {kind} {bare(parts[1], 5)}"
+        text = f"{render_minimal(parts[0], 5)} {kind} {render_minimal(parts[1], 5)}"
     else:
-        text = written(expression)
-    return text if level >= least else f"({text})"
+        text = render(expression)
+    return text if level >= min_level else f"({text})"
 
 
-# -- the plain evaluator -----------------------------------------------------------------------------------------------
+# Reference evaluator.
 
 
 def kind_of(value: Any) -> str:
@@ -182,21 +183,21 @@ def number_or_none(value: Any) -> Any:
     return value if value is not None and kind_of(value) == "number" else None
 
 
-def evaluated(expression: Expression, message: dict[str, Any]) -> Any:
+def evaluate(expression: Expression, message: dict[str, Any]) -> Any:
     kind, *parts = expression
     if kind == "name":
         return message.get(parts[0])
     if kind == "value":
         return parts[0]
     if kind in ("minus", "plus"):
-        value = evaluated(parts[0], message)
+        value = evaluate(parts[0], message)
         return arithmetic("-" if kind == "minus" else "+", 0 if isinstance(value, int) else -0.0, value)
     if kind in "+-*/":
-        return arithmetic(kind, *[evaluated(part, message) for part in parts])
+        return arithmetic(kind, *[evaluate(part, message) for part in parts])
     if kind in ("=", "<>", "<", "<=", ">", ">="):
-        return comparison(kind, *[evaluated(part, message) for part in parts])
+        return comparison(kind, *[evaluate(part, message) for part in parts])
     if kind == "between":
-        value, low, high = [number_or_none(evaluated(part, message)) for part in parts[:3]]
+        value, low, high = [number_or_none(evaluate(part, message)) for part in parts[:3]]
         return negation(conjunction([comparison(">=", value, low), comparison("<=", value, high)]), parts[3])
     if kind == "null":
         return (message.get(parts[0]) is None) != parts[1]
@@ -206,7 +207,7 @@ def evaluated(expression: Expression, message: dict[str, Any]) -> Any:
             return None
         found = value in parts[1] if kind == "in" else like(parts[1], value)
         return negation(found, parts[2])
-    values = [truth(evaluated(part, message)) for part in parts]
+    values = [truth(evaluate(part, message)) for part in parts]
     if kind == "not":
         return negation(values[0])
     return conjunction(values) if kind == "and" else negation(conjunction([negation(value) for value in values]))
@@ -219,32 +220,32 @@ def evaluated(expression: Expression, message: dict[str, Any]) -> Any:
 @given(CONDITIONS, MESSAGES)
 @example(("=", ("-", ("name", "a"), ("value", 1)), ("value", 2**63 - 1)), {"a": -(2**63)})
 @example(("between", ("name", "a"), ("name", "absent"), ("value", 1), True), {"a": 5})
-def test_a_compiled_selector_has_the_value_that_the_rules_give(condition: Expression, message: dict[str, Any]) -> None:
-    value = truth(evaluated(condition, message))
-    for text in (written(condition), bare(condition)):
+def test_compiled_selector_matches_reference(condition: Expression, message: dict[str, Any]) -> None:
+    value = truth(evaluate(condition, message))
+    for text in (render(condition), render_minimal(condition)):
         assert Selector(text).select(message.get) is (value is True), text
         assert Selector(f"NOT ({text})").select(message.get) is (value is False), text
 
 
 @given(CONDITIONS, MESSAGES)
-def test_octets_are_selected_as_the_message_is(condition: Expression, message: dict[str, Any]) -> None:
-    selector = Selector(written(condition))
-    local = made(message)
-    octets = octets_of(local)
+def test_encoded_and_decoded_messages_agree(condition: Expression, message: dict[str, Any]) -> None:
+    selector = Selector(render(condition))
+    local = new_message(message)
+    data = encode_sent(local)
     chosen = selector.matches(local)
-    assert predicate(selector)(octets, 0) is chosen
-    assert selector.matches(received(octets)) is chosen
+    assert predicate(selector)(data, 0) is chosen
+    assert selector.matches(received(data)) is chosen
 
 
 @given(st.text("ab%_", max_size=8), st.text("ab", max_size=12))
-def test_like_is_what_a_regular_expression_says(pattern: str, text: str) -> None:
+def test_like_matches_regex_and_fnmatch(pattern: str, text: str) -> None:
     assert compile_pattern(pattern, None)(text) is like(pattern, text)
     shell = pattern.replace("%", "*").replace("_", "?")
     assert compile_pattern(pattern, None)(text) is fnmatch.fnmatchcase(text, shell)
 
 
 @given(st.text(max_size=10), st.sampled_from("!\\%_'x"))
-def test_an_escaped_text_is_like_itself_alone(text: str, escape: str) -> None:
+def test_escaped_pattern_matches_literally(text: str, escape: str) -> None:
     pattern = "".join([escape + char if char in ("%", "_", escape) else char for char in text])
     matches = compile_pattern(pattern, escape)
     assert matches(text)
@@ -253,13 +254,12 @@ def test_an_escaped_text_is_like_itself_alone(text: str, escape: str) -> None:
 
 @given(st.one_of(VALUES, st.none()))
 def test_any_literal_is_read_back(value: Any) -> None:
-    """A property equals the literal of its own value, and no other value of its type."""
     if value is None:
         assert Selector("a IS NULL").select({}.get)
         return
-    text = written(("value", value))
-    assert predicate(Selector(f"a = {text}"))(foreign_octets({"a": value}), 0)
-    assert not predicate(Selector(f"a <> {text}"))(foreign_octets({"a": value}), 0)
+    text = render(("value", value))
+    assert predicate(Selector(f"a = {text}"))(encode_foreign({"a": value}), 0)
+    assert not predicate(Selector(f"a <> {text}"))(encode_foreign({"a": value}), 0)
 
 
 @settings(max_examples=examples(300))
@@ -274,12 +274,12 @@ def test_any_literal_is_read_back(value: Any) -> None:
         max_size=14,
     ).map(" ".join)
 )  # fmt: skip
-def test_any_words_make_a_selector_or_a_fault_in_the_text(text: str) -> None:
+def test_random_tokens_parse_or_report_position(text: str) -> None:
     try:
         found = Selector(text)
-    except InvalidSelectorError as fault:
-        assert fault.position is not None
-        assert 0 <= fault.position <= len(text)
-        assert str(fault).split("\n")[2].strip() == "^"
+    except InvalidSelectorError as error:
+        assert error.position is not None
+        assert 0 <= error.position <= len(text)
+        assert str(error).split("\n")[2].strip() == "^"
     else:
         assert found.select({}.get) in (True, False)

@@ -1,4 +1,4 @@
-"""The rules of what selectors are written with, 183 to 186: strings, numbers, keywords, identifiers."""
+"""Selector literals, keywords and identifiers (JMS 3.1, section 3.8.1.1)."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ import pytest
 from jmsish.codec.message.selectors import predicate
 from jmsish.selector import Selector
 from jmsish.types import Float, Long
-from tests.support.selector_cases import foreign_octets, refused, selects
+from tests.support.selector_cases import assert_invalid, encode_foreign, selects
 
 # -- literals ----------------------------------------------------------------------------------------------------------
 
 
-def test_rule_183_a_quote_in_a_string_is_written_twice() -> None:
+def test_quote_is_escaped_by_doubling() -> None:
     assert selects("quoted = 'it''s'")
     assert selects("empty = ''")
     assert selects("q = ''''", {"q": "'"})
 
 
 @pytest.mark.parametrize("text", ["žluťoučký", "日本語", "🙂", "a\nb", '"', "--", "/* */", "a = 1"])
-def test_rule_183_strings_hold_any_text(text: str) -> None:
+def test_strings_hold_any_text(text: str) -> None:
     assert selects(f"word = '{text}'", {"word": text})
     assert not selects(f"word = '{text}'", {"word": text + "x"})
 
@@ -36,7 +36,7 @@ EXACT = [
 
 
 @pytest.mark.parametrize(("literal", "value"), EXACT)
-def test_rule_184_exact_numbers_are_those_of_java_in_64_bits(literal: str, value: int) -> None:
+def test_integer_literals(literal: str, value: int) -> None:
     assert selects(f"n = {literal}", {"n": Long(value)})
     assert selects(f"n <> {literal}", {"n": Long(value - 1 if value > 0 else value + 1)})
 
@@ -50,12 +50,12 @@ APPROXIMATE = [
 
 
 @pytest.mark.parametrize(("literal", "value"), APPROXIMATE)
-def test_rule_184_approximate_numbers_have_a_point_an_exponent_or_a_suffix(literal: str, value: float) -> None:
+def test_floating_point_literals(literal: str, value: float) -> None:
     assert selects(f"n = {literal}", {"n": float(value)})
     assert not selects(f"n = {literal}", {"n": float(value) + 0.01})
 
 
-NO_NUMBERS = [
+INVALID_NUMBERS = [
     ("9223372036854775808", "9223372036854775807"),
     ("+9223372036854775808", "9223372036854775807"),
     ("-(9223372036854775808)", "9223372036854775807"),
@@ -80,26 +80,26 @@ NO_NUMBERS = [
 ]
 
 
-@pytest.mark.parametrize(("literal", "why"), NO_NUMBERS)
-def test_rule_184_what_is_no_number_is_refused(literal: str, why: str) -> None:
-    refused(f"n = {literal}", why)
+@pytest.mark.parametrize(("literal", "reason"), INVALID_NUMBERS)
+def test_invalid_number_is_rejected(literal: str, reason: str) -> None:
+    assert_invalid(f"n = {literal}", reason)
 
 
-# -- words -------------------------------------------------------------------------------------------------------------
+# Keywords and identifiers.
 
 
 @pytest.mark.parametrize("change", [str.upper, str.lower, str.title])
-def test_rule_185_keywords_have_no_case(change: Any) -> None:
-    words = "NOT AND OR BETWEEN LIKE IN IS NULL ESCAPE TRUE FALSE".split()
+def test_keywords_are_case_insensitive(change: Any) -> None:
+    keywords = "NOT AND OR BETWEEN LIKE IN IS NULL ESCAPE TRUE FALSE".split()
     text = (
         "NOT no = TRUE AND weight BETWEEN 1 AND 20 AND (colour LIKE 'r%' ESCAPE '!' OR colour IN ('x')) "
         "AND absent IS NULL AND no = FALSE"
     )
-    written = " ".join([change(word) if word.strip("()") in words else word for word in text.split(" ")])
+    written = " ".join([change(word) if word.strip("()") in keywords else word for word in text.split(" ")])
     assert selects(written)
 
 
-def test_rule_185_identifiers_have_case() -> None:
+def test_identifiers_are_case_sensitive() -> None:
     assert selects("weight = 11 AND Weight = 99 AND WEIGHT IS NULL")
     assert selects("jmsPriority IS NULL AND JMSPriority = 4")
 
@@ -107,20 +107,20 @@ def test_rule_185_identifiers_have_case() -> None:
 @pytest.mark.parametrize(
     "name", ["_", "$", "$a_1", "_9", "été", "变量", "µ", "a9", "Ⅷ", "ıs", "nOtable", "inn", "e1", "€"]
 )
-def test_rule_186_identifiers_are_those_of_java(name: str) -> None:
+def test_java_identifiers_are_accepted(name: str) -> None:
     selector = Selector(f"{name} = 1")
     assert selector.identifiers == {name}
     assert selector.select({name: 1}.get)
-    assert predicate(selector)(foreign_octets({name: 1}), 0)
+    assert predicate(selector)(encode_foreign({name: 1}), 0)
 
 
 @pytest.mark.parametrize(
     ("name", "position"), [("a-é!", 3), ("a\u00a0", 1), ("a·b", 1), ("a#", 1), ("²", 0), ("a.b", 1)]
 )
-def test_rule_186_what_is_no_identifier_is_refused(name: str, position: int) -> None:
-    assert refused(f"{name} = 1").position == position
+def test_invalid_identifier_is_rejected(name: str, position: int) -> None:
+    assert assert_invalid(f"{name} = 1").position == position
 
 
 @pytest.mark.parametrize("word", ["NULL", "TRUE", "FALSE", "NOT", "AND", "OR", "BETWEEN", "LIKE", "IN", "IS", "ESCAPE"])
-def test_rule_186_keywords_are_no_identifiers(word: str) -> None:
-    refused(f"{word.lower()} IS NULL")
+def test_keywords_are_reserved(word: str) -> None:
+    assert_invalid(f"{word.lower()} IS NULL")

@@ -1,4 +1,4 @@
-"""Ids: what JMS writes as text, AMQP has in four forms, and none is lost on the way there and back."""
+"""Lossless mapping between the four AMQP ID types and JMS strings."""
 
 from __future__ import annotations
 
@@ -9,20 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_for_send, encode_message
-from jmsish.destination import Queue
+from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_message
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message, TextMessage, message_from
 from jmsish.message.ids import correlation_id_text, id_from_text, message_id_text
 from jmsish.types import ULong
-
-
-def through(message: Message) -> Message:
-    """The message as its receiver sees it."""
-    payload = encode_for_send(
-        message, message_id="ID:1", timestamp=5, now=5, destination=Queue("q"), delivery_mode=2, priority=4, ttl=0
-    )
-    return message_from(ReceivedMessage(payload), Queue("q"))
+from tests.support.messages import round_trip
 
 
 def received(fields: dict[int, Any]) -> Message:
@@ -50,7 +42,7 @@ IDS = [
 
 
 @pytest.mark.parametrize(("wire", "message_id", "correlation_id"), IDS)
-def test_m19_m20_ids_have_their_text_and_come_back(wire: Any, message_id: str, correlation_id: str) -> None:
+def test_id_string_forms(wire: Any, message_id: str, correlation_id: str) -> None:
     assert received({0: wire}).jms_message_id == message_id
     assert received({5: wire}).jms_correlation_id == correlation_id
     for text in (message_id, correlation_id):
@@ -61,7 +53,7 @@ def test_m19_m20_ids_have_their_text_and_come_back(wire: Any, message_id: str, c
 @given(
     st.text(st.characters(exclude_categories=["Cs"])) | st.uuids() | st.integers(0, 2**64 - 1).map(ULong) | st.binary()
 )
-def test_m19_m20_no_id_is_lost(wire: Any) -> None:
+def test_id_round_trip(wire: Any) -> None:
     for text in (message_id_text(wire), correlation_id_text(wire)):
         assert id_from_text(text) == wire and type(id_from_text(text)) is type(wire)
 
@@ -80,7 +72,7 @@ def test_m19_m20_no_id_is_lost(wire: Any) -> None:
         "ID:AMQP_BINARY:XY",
     ],
 )
-def test_m19_an_encoded_id_that_is_none_is_refused(text: str) -> None:
+def test_malformed_encoded_id_is_rejected(text: str) -> None:
     with pytest.raises(MessageFormatError, match="invalid ID"):
         TextMessage("x").jms_correlation_id = text
 
@@ -93,17 +85,17 @@ def test_nonstandard_id_is_read_as_a_string(wire: Any) -> None:
 @pytest.mark.parametrize(
     ("text", "wire"), [("mine", "mine"), ("ID:a", "ID:a"), ("ID:AMQP_UUID:" + str(IDENTITY), IDENTITY)]
 )
-def test_m20_correlation_ids_travel(text: str, wire: Any) -> None:
+def test_correlation_id_round_trip(text: str, wire: Any) -> None:
     message = TextMessage("x")
     message.jms_correlation_id = text
-    again = through(message)
+    again = round_trip(message)
     assert again.jms_correlation_id == text and again._source is not None and again._source.property(5) == wire
 
 
-def test_m20_binary_correlation_ids() -> None:
+def test_binary_correlation_ids() -> None:
     message = TextMessage("x")
     message.jms_correlation_id_bytes = bytearray(b"\x01\x02")  # type: ignore[assignment]
-    again = through(message)
+    again = round_trip(message)
     assert again.jms_correlation_id_bytes == b"\x01\x02" and again.jms_correlation_id == "ID:AMQP_BINARY:0102"
     message.jms_correlation_id = "text"
     with pytest.raises(MessageFormatError, match="not binary"):

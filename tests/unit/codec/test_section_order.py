@@ -1,4 +1,4 @@
-"""The order of the sections of a message, looked at whole and part by part."""
+"""Section order validation, for whole messages and incrementally."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ SECTIONS = {
 }  # fmt: skip
 
 
-def walks(octets: bytes, size: int) -> bool:
-    walk = SectionValidator()
+def validates(data: bytes, size: int) -> bool:
+    validator = SectionValidator()
     try:
-        for start in range(0, len(octets), size):
-            walk.feed(octets[start : start + size])
+        for start in range(0, len(data), size):
+            validator.feed(data[start : start + size])
     except DecodeError:
         return False
     return True
 
 
-def is_in_order(octets: bytes) -> bool:
+def is_in_order(data: bytes) -> bool:
     try:
-        check_sections(octets)
+        check_sections(data)
     except DecodeError:
         return False
     return True
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 50, 1 << 16])
-def test_part_by_part_it_is_as_of_the_whole(size: int) -> None:
+def test_incremental_validation_matches_whole_message(size: int) -> None:
     for codes in itertools.product(SECTIONS, repeat=3):
-        octets = b"".join(SECTIONS[code] for code in codes)
-        assert walks(octets, size) is is_in_order(octets), codes
+        data = b"".join(SECTIONS[code] for code in codes)
+        assert validates(data, size) is is_in_order(data), codes
 
 
-def test_every_section_has_its_followers() -> None:
+def test_allowed_section_pairs() -> None:
     allowed = {(last, code) for last in SECTIONS for code in SECTIONS if is_in_order(SECTIONS[last] + SECTIONS[code])}
     body = {0x75, 0x76, 0x77}
     in_order = {(last, code) for last in SECTIONS for code in SECTIONS if last < code and not {last, code} <= body}
@@ -57,28 +57,28 @@ def test_every_section_has_its_followers() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 1000, 1 << 16])
-def test_a_section_of_another_form_or_of_no_kind_is_refused(size: int) -> None:
-    assert not walks(SECTIONS[0x73] + encode_described(0x75, b"\xa1\x01x"), size)
-    assert not walks(SECTIONS[0x73] + encode_described(0x79, b"\xa1\x01x") + bytes(2000), size)
-    assert not walks(bytes(2000), size)
+def test_wrong_type_or_unknown_section_is_rejected(size: int) -> None:
+    assert not validates(SECTIONS[0x73] + encode_described(0x75, b"\xa1\x01x"), size)
+    assert not validates(SECTIONS[0x73] + encode_described(0x79, b"\xa1\x01x") + bytes(2000), size)
+    assert not validates(bytes(2000), size)
 
 
-def test_what_ends_too_soon_may_go_on() -> None:
-    octets = b"".join(SECTIONS[code] for code in (0x72, 0x73, 0x74, 0x77, 0x78))
-    assert all(walks(octets[:end], 5) for end in range(len(octets)))
+def test_incomplete_input_is_not_an_error() -> None:
+    data = b"".join(SECTIONS[code] for code in (0x72, 0x73, 0x74, 0x77, 0x78))
+    assert all(validates(data[:end], 5) for end in range(len(data)))
 
 
-def test_more_sections_than_anybody_has_are_refused() -> None:
-    assert walks(SECTIONS[0x75] * 1000, 4096) and not walks(SECTIONS[0x75] * 5000, 4096)
+def test_section_count_is_limited() -> None:
+    assert validates(SECTIONS[0x75] * 1000, 4096) and not validates(SECTIONS[0x75] * 5000, 4096)
     with pytest.raises(DecodeError, match="sections in"):
         check_order(SECTIONS[0x75] * 5000, 0)
 
 
-def test_the_order_of_a_bare_message() -> None:
-    octets = SECTIONS[0x73] + SECTIONS[0x77]
+def test_order_of_a_bare_message() -> None:
+    data = SECTIONS[0x73] + SECTIONS[0x77]
     text = encode_described(0x77, b"\xa1\x02hi")
-    for right in (octets, text, SECTIONS[0x73] + text, b""):
-        check_order(right, 0)
-    for wrong in (SECTIONS[0x73] * 2, octets + SECTIONS[0x73], text + octets, octets + b"\x00", octets[:-1], text[:4]):
+    for valid in (data, text, SECTIONS[0x73] + text, b""):
+        check_order(valid, 0)
+    for wrong in (SECTIONS[0x73] * 2, data + SECTIONS[0x73], text + data, data + b"\x00", data[:-1], text[:4]):
         with pytest.raises(DecodeError):
             check_order(wrong, 0)

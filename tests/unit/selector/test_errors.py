@@ -1,4 +1,4 @@
-"""Selectors with faults: where the error points, and that hostile ones are refused before they cost anything."""
+"""Selector error messages and resource limits."""
 
 from __future__ import annotations
 
@@ -12,53 +12,53 @@ from jmsish.errors import InvalidSelectorError, JMSError
 from jmsish.selector import Selector
 from jmsish.selector.lexer import DEPTH_LIMIT, LENGTH_LIMIT
 from jmsish.selector.like import PATTERN_LIMIT
-from tests.support.selector_cases import refused
+from tests.support.selector_cases import assert_invalid
 
-# -- what is said ------------------------------------------------------------------------------------------------------
+# Error messages.
 
 
-def test_the_message_shows_the_place() -> None:
-    fault = refused("colour = AND weight > 10")
-    assert str(fault) == (
+def test_message_marks_position() -> None:
+    error = assert_invalid("colour = AND weight > 10")
+    assert str(error) == (
         "found AND where an identifier, a literal or '(' is expected, at position 10 of the selector:\n"
         "  colour = AND weight > 10\n"
         "           ^"
     )
-    assert fault.position == 9
-    assert isinstance(fault, JMSError)
+    assert error.position == 9
+    assert isinstance(error, JMSError)
 
 
-def shown(text: str) -> tuple[str, str]:
-    """The line of the error that shows the text, and the character above the caret."""
-    line, caret = str(refused(text)).split("\n")[1:]
+def excerpt(text: str) -> tuple[str, str]:
+    """Return the excerpt in the error and the character above the caret."""
+    line, caret = str(assert_invalid(text)).split("\n")[1:]
     return line.strip(), line[len(caret) - 1 :][:1]
 
 
-def test_a_long_text_is_shown_in_part() -> None:
-    line, marked = shown("a = 1 OR " * 1000 + "? OR " + "a = 1 OR " * 1000)
+def test_long_selector_is_excerpted() -> None:
+    line, marked = excerpt("a = 1 OR " * 1000 + "? OR " + "a = 1 OR " * 1000)
     assert marked == "?"
     assert len(line) < 80
     assert line.startswith("…") and line.endswith("…")
 
 
-def test_line_ends_and_wide_characters_do_not_move_the_caret() -> None:
-    assert shown("a\n=\t1\nAND ?") == ("a = 1 AND ?", "?")
-    assert shown("a = '\x00\u202e' AND ?")[1] == "?"
-    # Two columns each on a terminal, so the caret stands four further to the right than the character.
-    line, caret = str(refused("名前 = ?")).split("\n")[1:]
+def test_caret_aligns_with_control_and_wide_characters() -> None:
+    assert excerpt("a\n=\t1\nAND ?") == ("a = 1 AND ?", "?")
+    assert excerpt("a = '\x00\u202e' AND ?")[1] == "?"
+    # Each of these characters is two columns wide.
+    line, caret = str(assert_invalid("名前 = ?")).split("\n")[1:]
     assert len(caret) - 1 == line.index("?") + 2
-    line, caret = str(refused("e\u0301 = ?")).split("\n")[1:]
+    line, caret = str(assert_invalid("e\u0301 = ?")).split("\n")[1:]
     assert len(caret) - 1 == line.index("?") - 1
 
 
-def test_words_of_the_text_do_not_break_the_line_of_what_is_said() -> None:
-    first, line, caret = str(refused("a ' \n '")).split("\n")
+def test_newline_in_token_does_not_split_message() -> None:
+    first, line, caret = str(assert_invalid("a ' \n '")).split("\n")
     assert first == "found '   ' where an operator is expected, at position 3 of the selector:"
     assert line[len(caret) - 1 :] == "'   '"
 
 
-FAULTS = [
-    # text, offset, what is said
+ERRORS = [
+    # selector, offset, expected message
     ("colour = 'red", 9, "the closing ' is missing"),
     ("colour = 'it''s", 9, "the closing ' is missing"),
     ('colour = "red"', 9, "single quotes"),
@@ -117,39 +117,39 @@ FAULTS = [
 ]
 
 
-@pytest.mark.parametrize(("text", "position", "said"), FAULTS)
-def test_rule_181_faults_are_pointed_at(text: str, position: int, said: str) -> None:
-    assert refused(text, said).position == position
+@pytest.mark.parametrize(("text", "position", "expected"), ERRORS)
+def test_error_position_and_message(text: str, position: int, expected: str) -> None:
+    assert assert_invalid(text, expected).position == position
 
 
 @pytest.mark.parametrize("text", ["", "  "])
-def test_a_selector_is_not_made_of_nothing(text: str) -> None:
-    refused(text, "empty selector")
+def test_empty_selector_is_rejected(text: str) -> None:
+    assert_invalid(text, "empty selector")
 
 
 @pytest.mark.parametrize("text", [None, 5, b"a = 1"])
-def test_a_selector_is_made_of_a_str(text: object) -> None:
+def test_constructor_requires_string(text: object) -> None:
     with pytest.raises(TypeError, match="a selector must be a str"):
         Selector(text)  # type: ignore[arg-type]
 
 
-def test_parse_refuses_what_is_no_text() -> None:
+def test_parse_requires_string() -> None:
     with pytest.raises(TypeError, match="a selector must be a str, not int"):
         Selector.parse(5)  # type: ignore[arg-type]
 
 
-def test_an_error_of_the_peer_has_no_position() -> None:
+def test_remote_error_has_no_position() -> None:
     assert InvalidSelectorError("refused", condition="amqp:invalid-field").position is None
 
 
 # -- limits ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_selector_of_a_megabyte_is_refused_without_being_read() -> None:
-    # The characters are none that a selector may have: had they been looked at, that would be the fault.
-    fault = refused("?" * 1_000_000, f"1000000 characters: the limit is {LENGTH_LIMIT}")
-    assert fault.position == LENGTH_LIMIT
-    assert len(str(fault)) < 300
+def test_length_is_checked_before_lexing() -> None:
+    # Lexing would report the invalid characters instead.
+    error = assert_invalid("?" * 1_000_000, f"1000000 characters: the limit is {LENGTH_LIMIT}")
+    assert error.position == LENGTH_LIMIT
+    assert len(str(error)) < 300
 
 
 NESTED = [
@@ -169,10 +169,10 @@ NESTED = [
 
 
 @pytest.mark.parametrize("opening", NESTED)
-def test_ten_thousand_levels_are_refused_before_the_grammar(opening: str) -> None:
-    fault = refused((opening * 10_000)[:LENGTH_LIMIT], f"deeper than {DEPTH_LIMIT} levels")
-    assert fault.position is not None
-    assert fault.position < (DEPTH_LIMIT + 1) * len(opening)
+def test_deep_nesting_is_rejected_before_parsing(opening: str) -> None:
+    error = assert_invalid((opening * 10_000)[:LENGTH_LIMIT], f"deeper than {DEPTH_LIMIT} levels")
+    assert error.position is not None
+    assert error.position < (DEPTH_LIMIT + 1) * len(opening)
 
 
 DEEP = [
@@ -188,12 +188,11 @@ DEEP = [
 
 
 @pytest.mark.parametrize(("text", "selected"), DEEP)
-def test_up_to_the_limit_nesting_works(text: str, selected: bool) -> None:
+def test_nesting_up_to_limit_works(text: str, selected: bool) -> None:
     assert Selector(text).select({"a": 1}.get) is selected
 
 
-def test_what_is_done_with_counts_no_more() -> None:
-    """Depth is what is nested, not how many there are."""
+def test_siblings_do_not_add_to_depth() -> None:
     for part in (
         "(a = 1)",
         "NOT NOT a = 1",
@@ -226,7 +225,7 @@ def test_long_and_flat_selectors_work(text: str) -> None:
 
 def test_long_patterns_are_refused() -> None:
     Selector(f"a LIKE '{'_' * PATTERN_LIMIT}'")
-    refused(f"a LIKE '{'_' * (PATTERN_LIMIT + 1)}'", f"the limit is {PATTERN_LIMIT}")
+    assert_invalid(f"a LIKE '{'_' * (PATTERN_LIMIT + 1)}'", f"the limit is {PATTERN_LIMIT}")
 
 
 HOSTILE = [
@@ -243,18 +242,18 @@ HOSTILE = [
 
 
 @pytest.mark.parametrize("text", HOSTILE, ids=lambda text: text[:10])
-def test_hostile_texts_are_refused_in_little_text(text: str) -> None:
-    assert len(str(refused(text))) < 400
+def test_huge_token_gives_short_error(text: str) -> None:
+    assert len(str(assert_invalid(text))) < 400
 
 
-def test_no_pattern_makes_the_search_go_back() -> None:
-    """Forty runs over a text that lacks the end: a search that went back would not come to an end."""
+def test_like_does_not_backtrack() -> None:
+    """A backtracking matcher would take exponential time on these patterns."""
     assert not Selector(f"a LIKE '{'%a' * 40}b'").select({"a": "a" * 2000}.get)
     assert not Selector(f"a LIKE '{'%_a' * 40}b'").select({"a": "a" * 2000}.get)
     assert Selector(f"a LIKE '{'%a_' * 40}%'").select({"a": "a" * 2000}.get)
 
 
-# -- the library -------------------------------------------------------------------------------------------------------
+# Parser and value semantics.
 
 
 def test_lark_is_imported_with_the_first_selector() -> None:
@@ -266,8 +265,8 @@ def test_lark_is_imported_with_the_first_selector() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_threads_may_read_selectors_at_the_same_time() -> None:
-    """They share one parser, which keeps nothing of a text between two calls."""
+def test_parsing_is_thread_safe() -> None:
+    """All threads share one parser."""
     texts = [
         f"a{number} = {number} AND (b IN ('x', 'y{number}') OR NOT c{number} LIKE '%{number}_')" for number in range(40)
     ]
