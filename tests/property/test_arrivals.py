@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 import jmsish
 from jmsish import AcknowledgeMode, aio
-from tests.support.effort import in_the_gate
+from tests.support.effort import slow_examples
 from tests.support.jms.steps import describe
 
 timeouts = st.sampled_from([None, 0, 0.0, 0.0001, 0.001, 0.002])
@@ -127,7 +127,7 @@ async def run_schedule(transport: str, mode: str, prefetch: int, schedule: list[
 
 
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
-@settings(max_examples=in_the_gate(75))
+@settings(max_examples=slow_examples(75))
 @given(st.sampled_from(list(MODES)), st.sampled_from([0, 1, 2, 100]), st.lists(steps, min_size=5, max_size=30))
 def test_asyncio_receives_each_message_once_in_order(
     transport: str, mode: str, prefetch: int, schedule: list[tuple[str, Any]]
@@ -136,7 +136,7 @@ def test_asyncio_receives_each_message_once_in_order(
 
 
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
-@settings(max_examples=in_the_gate(75))
+@settings(max_examples=slow_examples(75))
 @given(
     st.lists(st.lists(timeouts.filter(lambda each: each is not None), max_size=12), min_size=1, max_size=3),
     st.sampled_from([0, 1, 2, 100]),

@@ -31,7 +31,7 @@ from tests.property.redelivery_model import (
     SessionModel,
 )
 from tests.property.wiretap import Wiretap
-from tests.support.effort import in_the_gate
+from tests.support.effort import slow_examples
 from tests.support.jms.cut import cut_in_memory
 
 QUEUES = ["plain", LIMITED]
@@ -351,6 +351,6 @@ class Redelivery(RuleBasedStateMachine):
 
 
 TestRedelivery = Redelivery.TestCase
-TestRedelivery.settings = settings(settings.default, stateful_step_count=40, max_examples=in_the_gate(100))
+TestRedelivery.settings = settings(settings.default, stateful_step_count=40, max_examples=slow_examples(100))
 # Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

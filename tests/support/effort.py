@@ -13,6 +13,6 @@ def examples(number: int) -> int:
     return number * settings.default.max_examples // DEFAULT_EXAMPLES
 
 
-def in_the_gate(number: int) -> int:
+def slow_examples(number: int) -> int:
     """Return `number` for the default profile, and the profile's own count for others."""
     return number if settings.default.max_examples == DEFAULT_EXAMPLES else settings.default.max_examples

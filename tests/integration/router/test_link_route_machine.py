@@ -409,7 +409,7 @@ class LinkRouting(RuleBasedStateMachine):
                     group.remove(end)
 
     @invariant()
-    def check_invariants(self) -> None:
+    def check_model(self) -> None:
         if not hasattr(self, "network"):
             return
         attaching, self.attaching = self.attaching, []
@@ -435,7 +435,7 @@ class LinkRouting(RuleBasedStateMachine):
             self.revive()
         for _ in range(3):
             self.network.advance(2.5)
-        self.check_invariants()
+        self.check_model()
         self.check_healed()
         for peer in self.peers:
             peer.close()

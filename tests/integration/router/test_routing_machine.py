@@ -260,7 +260,7 @@ class Routing(RuleBasedStateMachine):
             self.order[key] = sent.number
 
     @invariant()
-    def check_invariants(self) -> None:
+    def check_model(self) -> None:
         if not hasattr(self, "sent"):
             return
         for receiver in self.receivers:
@@ -291,7 +291,7 @@ class Routing(RuleBasedStateMachine):
         for sent in self.sent.values():
             if sent.expects_outcome:
                 assert sent.outcomes, f"{sent} has no outcome"
-        self.check_invariants()
+        self.check_model()
         self.check_outcomes()
         for sender in self.senders:
             assert sender.link.credit <= 0 or self.addresses[sender] is None

@@ -90,4 +90,4 @@ def test_plaintext_listener_is_reported(warnings: Warnings) -> None:
         listener = interior.listen(role="edge")
         edge.connector(f"amqps://127.0.0.1:{listener.port}", role="edge")
         message = warnings.messages.get(timeout=TIMEOUT)
-        assert f"127.0.0.1:{listener.port}: TLS: the peer with_control AMQP without TLS" in message
+        assert f"127.0.0.1:{listener.port}: TLS: the peer speaks AMQP without TLS" in message

@@ -428,7 +428,7 @@ def test_internal_error_fails_all_waiters(url: str, monkeypatch: pytest.MonkeyPa
         def fail(*args: Any) -> None:
             raise RuntimeError("an error inside the client")
 
-        monkeypatch.setattr(connection._core, "_on_disposed", fail)
+        monkeypatch.setattr(connection._core, "_on_disposition", fail)
         for call in (producer.send("m1"), waiting):
             with pytest.raises((jmsish.ConnectionLostError, RuntimeError)):
                 await call

@@ -141,7 +141,7 @@ def test_loss_during_detach_completes_close(proxy: MutableProxy) -> None:
     proxy.mute()
     closes = [in_thread(consumer.close), in_thread(producer.close)]
     driver = connection._driver
-    while len(session._core.close_requested) < 2:
+    while len(session._core._detaching) < 2:
         driver.call(lambda: None)
     cut(connection)
     assert [close.result(TIMEOUT) for close in closes] == [None, None]
@@ -323,7 +323,7 @@ def test_internal_error_fails_all_waiters(url: str, monkeypatch: pytest.MonkeyPa
     def fail(*args: Any) -> None:
         raise RuntimeError("an error inside the client")
 
-    monkeypatch.setattr(connection._core, "_on_disposed", fail)
+    monkeypatch.setattr(connection._core, "_on_disposition", fail)
     sending = in_thread(lambda: producer.send("m1"))
     errors = [sending.exception(TIMEOUT), waiting.exception(TIMEOUT)]
     assert any(isinstance(error, jmsish.ConnectionLostError) for error in errors)
