@@ -107,4 +107,4 @@ def test_fixtures_are_documented(pytester: pytest.Pytester, arguments: list[str]
     output = pytester.runpytest_inprocess("--fixtures", *arguments).stdout.str()
     for name in ("jms_broker", "jms_url", "jms_connection", "jms_session", "jms_transacted_session"):
         assert name in output
-    assert "A broker in memory for this test alone" in output
+    assert "An in-memory broker" in output

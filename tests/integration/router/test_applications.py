@@ -185,7 +185,7 @@ def test_wait_timeout_names_failed_connector(transport: str, unused_port: int) -
     network = RouterNetwork("EA1-INT.A", transport=transport, routes={"work.": ("INT.A", url)})
     for router in network:
         router.start()
-    network._join("EA1", "INT.A")
+    network._connect("EA1", "INT.A")
     (connector,) = network["INT.A"].router.connectors
     network["INT.A"].router._wait_until(lambda: bool(connector.error), "the failure", TIMEOUT)
     with pytest.raises(jmsish.OperationTimeoutError) as failed:

@@ -169,5 +169,5 @@ def test_dropped_acquisition_does_not_roll_back() -> None:
     scenario = Scenario()
     (connection,) = [each for each in scenario.net["INT.A"]._connections if isinstance(each.connector, RelayConnector)]
     for session in connection.sessions:
-        connection.missed(session, "its link", scenario.state)
+        connection.record_dropped(session, "its link", scenario.state)
     assert scenario.controller.commit(scenario.txn) is None and not connection.ended

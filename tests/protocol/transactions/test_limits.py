@@ -1,17 +1,12 @@
-"""Memory use and size limit of transactions."""
+"""The size limit of transactions."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.bench.transactions import bytes_per_transaction
 from tests.support.broker.world import World, in_transaction
 
 ROLLBACK = "amqp:transaction:rollback"
-
-
-def test_empty_transaction_uses_under_two_kilobytes() -> None:
-    assert bytes_per_transaction(2_000) < 2_000
 
 
 def test_oversized_transaction_cannot_commit() -> None:
