@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class RealMoment(float):
+class RealTimeDeadline(float):
     """A deadline that expires only in real time, so that advancing a test clock does not time out a broker request."""
 
     __slots__ = ()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from jmsish._clock import RealMoment
+from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake, links
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
@@ -210,7 +210,7 @@ class ClientConnection:
         """Return a deadline that ignores a virtual clock, because advancing one does not make the broker faster."""
         if timeout is None or self.options.clock is None:
             return self._deadline(timeout)
-        return RealMoment(self.now - self.clock_offset + timeout)
+        return RealTimeDeadline(self.now - self.clock_offset + timeout)
 
     def _deadline(self, timeout: float | None) -> float | None:
         return None if timeout is None else self.now + timeout

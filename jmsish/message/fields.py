@@ -27,14 +27,14 @@ PROPERTY_COUNT = 13
 
 # Message annotations of the JMS mapping.
 MESSAGE_TYPE = "x-opt-jms-msg-type"
-DESTINATION_KIND = "x-opt-jms-dest"
-REPLY_TO_KIND = "x-opt-jms-reply-to"
+DESTINATION_TYPE = "x-opt-jms-dest"
+REPLY_TO_TYPE = "x-opt-jms-reply-to"
 DELIVERY_TIME = "x-opt-delivery-time"
-LEGACY_DESTINATION_KIND = "x-opt-to-type"
-LEGACY_REPLY_TO_KIND = "x-opt-reply-type"
+LEGACY_DESTINATION_TYPE = "x-opt-to-type"
+LEGACY_REPLY_TO_TYPE = "x-opt-reply-type"
 
 JMS_ANNOTATIONS = frozenset(
-    {MESSAGE_TYPE, DESTINATION_KIND, REPLY_TO_KIND, DELIVERY_TIME, LEGACY_DESTINATION_KIND, LEGACY_REPLY_TO_KIND}
+    {MESSAGE_TYPE, DESTINATION_TYPE, REPLY_TO_TYPE, DELIVERY_TIME, LEGACY_DESTINATION_TYPE, LEGACY_REPLY_TO_TYPE}
 )
 """Annotations that mirror JMS headers. Forwarding a message regenerates them instead of copying them."""
 

@@ -54,8 +54,8 @@ def _parse_annotations(annotations: Mapping[str, Any]) -> JMSAnnotations:
         raise MessageFormatError(f"{fields.MESSAGE_TYPE} is {code!r}: expected 0 to 5")
     return JMSAnnotations(
         None if code is None else int(code),
-        _destination_type(annotations, fields.DESTINATION_KIND, fields.LEGACY_DESTINATION_KIND),
-        _destination_type(annotations, fields.REPLY_TO_KIND, fields.LEGACY_REPLY_TO_KIND),
+        _destination_type(annotations, fields.DESTINATION_TYPE, fields.LEGACY_DESTINATION_TYPE),
+        _destination_type(annotations, fields.REPLY_TO_TYPE, fields.LEGACY_REPLY_TO_TYPE),
         annotations.get(fields.DELIVERY_TIME),
     )
 

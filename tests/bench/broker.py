@@ -8,8 +8,9 @@ from collections.abc import Callable
 from statistics import median
 
 from jmsish.broker.server.broker import Broker
+from jmsish.codec.states import ACCEPTED, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
-from jmsish.codec.transactions import ACCEPTED, Declare, Discharge, TransactionalState, encode_control
+from jmsish.codec.transactions import Declare, Discharge, encode_control
 from jmsish.engine.native.delivery import Delivery
 from tests.bench import report
 from tests.bench.clients.profilers import Sampler

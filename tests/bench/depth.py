@@ -15,7 +15,7 @@ from statistics import median
 from typing import Any
 
 from jmsish.broker.server.broker import Broker
-from jmsish.codec.transactions import MODIFIED_FAILED, RELEASED
+from jmsish.codec.states import MODIFIED_FAILED, RELEASED
 from tests.bench import filtering, report
 from tests.bench.inmemory import Peer, payload
 

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from statistics import median
 from typing import Any, Protocol
 
+from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
-from jmsish.codec.transactions import ACCEPTED
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link

@@ -9,7 +9,7 @@ from typing import Any
 from jmsish.broker.server.broker import Broker
 from jmsish.codec import NULL, encode_described, encode_int, encode_list, encode_map, encode_string
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_after
-from jmsish.codec.transactions import ACCEPTED, RELEASED
+from jmsish.codec.states import ACCEPTED, RELEASED
 from jmsish.message.fields import AMQP_VALUE, GROUP_ID
 from tests.bench.inmemory import TEXT, Peer, payload
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from jmsish.broker.server.broker import Broker
 from jmsish.codec.message import MessageTemplate
+from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
-from jmsish.codec.transactions import ACCEPTED
 from jmsish.destination import Queue
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine

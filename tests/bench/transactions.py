@@ -12,8 +12,9 @@ from statistics import median
 from typing import Any
 
 from jmsish.broker.server.broker import Broker
-from jmsish.codec.termini import Source
-from jmsish.codec.transactions import ACCEPTED, Coordinator, Declare, Discharge, TransactionalState, encode_control
+from jmsish.codec.states import ACCEPTED, TransactionalState
+from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.transactions import Declare, Discharge, encode_control
 from jmsish.engine.native.link import Link
 from tests.bench import report
 from tests.bench.depth import allocated

@@ -6,7 +6,7 @@ from time import thread_time
 from typing import Any
 
 from jmsish.codec.message import AMQP_VALUE, encode_message
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.world import World, body_of, in_transaction
 
 BYSTANDER_QUEUES: dict[str, dict[str, Any]] = {"quiet": {}, "quiet-copies": {}}

@@ -15,7 +15,7 @@ from typing import Any
 from jmsish.broker.router.control import CONTROL, Update, encode_update
 from jmsish.broker.router.link_routes import ROUTE
 from jmsish.broker.router.roles import CAPABILITIES, identity_properties
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from jmsish.types import Symbol
 from tests.fuzz.conversations import ConversationGenerator
 from tests.fuzz.frame_specs import Composite, FrameSpec, IssuedIds, encode_frame, frame_spec

@@ -16,22 +16,18 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from jmsish.codec import encode_binary, encode_described, encode_map, encode_symbol
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,
     RELEASED,
-    Coordinator,
-    Declare,
     Declared,
     DeliveryState,
-    Discharge,
     Modified,
     Rejected,
-    Source,
-    Target,
-    encode_control,
 )
+from jmsish.codec.termini import Coordinator, Source, Target
+from jmsish.codec.transactions import Declare, Discharge, encode_control
 from jmsish.types import Described, Symbol, ULong
 from tests.property.transaction_model import (
     DEAD,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsish.codec.transactions import ACCEPTED, RELEASED, DeliveryState, Modified, Rejected, Released
+from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState, Modified, Rejected, Released
 
 LIMIT = 3
 """The maximum delivery attempts on queue "q". Queue "p" has no limit."""

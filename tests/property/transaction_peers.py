@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from jmsish.codec.decoder import decode
-from jmsish.codec.transactions import TransactionalState
+from jmsish.codec.states import TransactionalState
 from jmsish.engine import events
 from tests.property.transaction_model import DeliveryModel, LinkModel, Model, Txn
 from tests.support.broker.world import Peer, Receiver, World, body_of, count_of

@@ -20,7 +20,7 @@ from jmsish.codec.encoder import (
 )
 from jmsish.codec.message.sections import MESSAGE_ANNOTATIONS, PROPERTIES, Header, encode_header
 from jmsish.destination import Destination, Prefixes, wire_name
-from jmsish.message.fields import DESTINATION_KIND, MESSAGE_TYPE, OCTET_STREAM, REPLY_TO_KIND
+from jmsish.message.fields import DESTINATION_TYPE, MESSAGE_TYPE, OCTET_STREAM, REPLY_TO_TYPE
 from jmsish.modes import DeliveryMode
 
 BYTES_MESSAGE = 3
@@ -39,9 +39,9 @@ def encode_send_header(delivery_mode: int, priority: int, ttl: int) -> bytes:
 
 def jms_annotations(type_code: int, destination_type: int, reply_to_type: int | None = None) -> list[bytes]:
     """Return the encoded JMS annotations as alternating keys and values."""
-    parts = [_MESSAGE_TYPE, bytes((0x51, type_code)), _DESTINATION_KIND, bytes((0x51, destination_type))]
+    parts = [_MESSAGE_TYPE, bytes((0x51, type_code)), _DESTINATION_TYPE, bytes((0x51, destination_type))]
     if reply_to_type is not None:
-        parts += (_REPLY_TO_KIND, bytes((0x51, reply_to_type)))
+        parts += (_REPLY_TO_TYPE, bytes((0x51, reply_to_type)))
     return parts
 
 
@@ -53,8 +53,8 @@ def annotations_section(type_code: int, destination_type: int, reply_to_type: in
 
 
 _MESSAGE_TYPE = encode_symbol(MESSAGE_TYPE)
-_DESTINATION_KIND = encode_symbol(DESTINATION_KIND)
-_REPLY_TO_KIND = encode_symbol(REPLY_TO_KIND)
+_DESTINATION_TYPE = encode_symbol(DESTINATION_TYPE)
+_REPLY_TO_TYPE = encode_symbol(REPLY_TO_TYPE)
 
 
 def escape_format(data: bytes) -> bytes:

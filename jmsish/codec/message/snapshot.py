@@ -67,9 +67,9 @@ def _header(message: Message) -> Header:
 def _annotations(message: Message) -> dict[str, Any]:
     annotations: dict[str, Any] = {fields.MESSAGE_TYPE: Byte(message.type_code)}
     if message.jms_destination is not None:
-        annotations[fields.DESTINATION_KIND] = Byte(message.jms_destination.kind_byte)
+        annotations[fields.DESTINATION_TYPE] = Byte(message.jms_destination.kind_byte)
     if message.jms_reply_to is not None:
-        annotations[fields.REPLY_TO_KIND] = Byte(message.jms_reply_to.kind_byte)
+        annotations[fields.REPLY_TO_TYPE] = Byte(message.jms_reply_to.kind_byte)
     if message._delivery_time > message._timestamp:
         annotations[fields.DELIVERY_TIME] = Long(message._delivery_time)
     return annotations

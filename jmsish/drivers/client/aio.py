@@ -83,7 +83,7 @@ class LoopDriver(BaseDriver):
     def attach(self, transport: AsyncTransport) -> None:
         """Start using a transport whose handshakes are complete."""
         self.transport = transport
-        if self._reconnecting is None:  # otherwise `_dial` does this, once the core has its new engine
+        if self._reconnecting is None:  # otherwise `_open_transport` does this, once the core has its new engine
             transport.on_attached()
             self.tick()
 
@@ -286,7 +286,7 @@ class LoopDriver(BaseDriver):
                 result, error = None, None
                 try:
                     if future is self.core.connect_request:
-                        await self._dial()
+                        await self._open_transport()
                     else:
                         result = await self.wait(future, deadline)
                 except asyncio.CancelledError:
@@ -305,7 +305,7 @@ class LoopDriver(BaseDriver):
             self.flush()
             self.tick()
 
-    async def _dial(self) -> None:
+    async def _open_transport(self) -> None:
         target = self.core.connect_request.target
         assert self._connect is not None
         self._retire()

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from time import monotonic
 
-from jmsish._clock import RealMoment
+from jmsish._clock import RealTimeDeadline
 from jmsish.drivers.interfaces import ClientCore, SteppedClock
 
 #: Buffered output is written once it reaches this size, which spreads a write's 5 µs over about 60 small messages.
@@ -62,7 +62,7 @@ class BaseDriver(ABC):
             self._shift = self.core.clock_offset = self._stepped() - self._clock_start
 
     def _to_real_time(self, deadline: float | None) -> float | None:
-        return deadline if deadline is None or type(deadline) is RealMoment else deadline - self._shift
+        return deadline if deadline is None or type(deadline) is RealTimeDeadline else deadline - self._shift
 
     def _to_driver_time(self, deadline: float | None) -> float | None:
-        return deadline + self._shift if type(deadline) is RealMoment else deadline
+        return deadline + self._shift if type(deadline) is RealTimeDeadline else deadline

@@ -528,16 +528,16 @@ class ThreadedDriver(BaseDriver):
             self.flush(self.time())
         self._close_transport()
         try:
-            self.run(self.core.reconnect(), self._dial_or_wait)
+            self.run(self.core.reconnect(), self._connect_or_wait)
         except _Stopped:
             return
         with self.lock:
             self._wake()
         self._hand_off_reading()
 
-    def _dial_or_wait(self, future: Future[Any], deadline: float | None) -> Any:
+    def _connect_or_wait(self, future: Future[Any], deadline: float | None) -> Any:
         if future is self.core.connect_request:
-            return self._dial()
+            return self._open_transport()
         if future is self.core.close_requested and self._has_transport:
             # The failed attempt's transport is not read during the pause, so flush and close it.
             with suppress(JMSError):
@@ -556,7 +556,7 @@ class ThreadedDriver(BaseDriver):
             self._standby_signal.acquire(timeout=TICK if remaining is None else min(remaining, TICK))
         return future.result()
 
-    def _dial(self) -> None:
+    def _open_transport(self) -> None:
         self._dispatch_callbacks()
         target = self.core.connect_request.target
         assert self._connect is not None

@@ -21,7 +21,8 @@ from jmsish.broker.router.link_routes import ROUTE
 from jmsish.broker.router.roles import identity_properties
 from jmsish.broker.router.routing_table import HOPS_LIMIT
 from jmsish.codec import encode
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Coordinator, Source, Target
+from jmsish.codec.states import ACCEPTED, RELEASED
+from jmsish.codec.termini import Coordinator, Source, Target
 from tests.support.broker.world import Peer, in_transaction, message
 from tests.support.router.messages import bodies
 from tests.support.router.neighbour import FakeNeighbour, accepting

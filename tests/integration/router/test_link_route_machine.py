@@ -8,17 +8,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    MODIFIED_FAILED,
-    RELEASED,
-    AmqpError,
-    Declare,
-    Declared,
-    Discharge,
-    Rejected,
-    TransactionalState,
-)
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Declared, Rejected, TransactionalState
+from jmsish.codec.transactions import Declare, Discharge
 from tests.support.broker.world import Controller, Peer, Receiver, Sender, message
 from tests.support.router.messages import bodies
 from tests.support.router.network import Network, RouterAdapter

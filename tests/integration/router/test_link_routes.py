@@ -9,16 +9,9 @@ import pytest
 from jmsish.broker import Broker, BrokerConfig
 from jmsish.broker.router.node import RouterNode
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED, EngineStateError
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    MODIFIED_FAILED,
-    RELEASED,
-    Coordinator,
-    Discharge,
-    Source,
-    Target,
-    TransactionalState,
-)
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, TransactionalState
+from jmsish.codec.termini import Coordinator, Source, Target
+from jmsish.codec.transactions import Discharge
 from tests.support.broker.world import in_transaction
 from tests.support.protocol.frames import read
 from tests.support.router.messages import bodies

@@ -8,7 +8,8 @@ import pytest
 
 from jmsish.broker.router.management import REQUEST_LIMIT
 from jmsish.codec.message import ReceivedMessage
-from jmsish.codec.transactions import ACCEPTED, Rejected, Source, Target
+from jmsish.codec.states import ACCEPTED, Rejected
+from jmsish.codec.termini import Source, Target
 from tests.support.broker.policies import config
 from tests.support.broker.world import Peer
 from tests.support.router.messages import deliver_split, request

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected, Target
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
+from jmsish.codec.termini import Target
 from tests.support.broker.world import message
 from tests.support.router.messages import bodies, message_to
 from tests.support.router.network import Network

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.codec.conditions import CONNECTION_FORCED, MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, Rejected
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, Rejected
 from tests.support.router.messages import bodies, deliver_split
 from tests.support.router.network import Network
 from tests.support.router.sizes import is_too_large, of_size

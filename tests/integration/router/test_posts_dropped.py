@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from jmsish.broker.router.link_routes import RelayConnector
-from jmsish.codec.transactions import Rejected, TransactionalState
+from jmsish.codec.states import Rejected, TransactionalState
 from tests.support.broker.world import Peer, in_transaction, message
 from tests.support.router.network import Network
 

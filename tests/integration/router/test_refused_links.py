@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.broker.router.ingress import LINGER, RETRY_DELAY
-from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, Modified, Rejected, Target
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, Modified, Rejected
+from jmsish.codec.termini import Target
 from tests.support.router.messages import bodies, message_to
 from tests.support.router.neighbour import FakeNeighbour, accepting, refusing
 from tests.support.router.network import Network

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from jmsish.codec import encode_described, encode_list, encode_string
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
 from tests.support.broker.world import Peer, Receiver, Sender, message
 from tests.support.router.messages import bodies
 from tests.support.router.network import Network

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode_described, encode_list, encode_string
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from jmsish.engine.native.transfers import SHARED_WINDOWS
 from tests.support.broker.world import Receiver, Sender
 from tests.support.router.messages import bodies

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.codec.transactions import ACCEPTED, Modified, Source
+from jmsish.codec.states import ACCEPTED, Modified
+from jmsish.codec.termini import Source
 from jmsish.destination import Queue
 from jmsish.errors import ConnectionLostError
 from jmsish.modes import AcknowledgeMode

@@ -14,7 +14,7 @@ from jmsish.client.producer import ClientProducer
 from jmsish.client.vendors.cbs import LIFETIME, CbsClient
 from jmsish.codec import NULL, encode, encode_described, encode_list, encode_map, encode_string
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import ACCEPTED, AmqpError
+from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.destination import Queue
 from jmsish.errors import ConnectionLostError, JMSSecurityError
 from jmsish.modes import AcknowledgeMode

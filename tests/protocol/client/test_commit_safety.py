@@ -3,7 +3,7 @@
 import pytest
 
 import jmsish
-from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, Rejected, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, Rejected, TransactionalState
 from tests.support.protocol.peer import Peer, message
 
 FULL = Rejected(AmqpError("amqp:resource-limit-exceeded", "queue is full"))

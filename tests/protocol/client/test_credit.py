@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.client.drain import LATE_RESPONSE_SECONDS
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.transfers import OutgoingStream
 from jmsish.errors import InvalidDestinationError, OperationTimeoutError

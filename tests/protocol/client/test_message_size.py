@@ -13,7 +13,7 @@ from jmsish.client.send_tracker import Completion
 from jmsish.client.streamed_send import StreamedSend
 from jmsish.client.subscriptions import Subscription
 from jmsish.client.transaction import MAX_COMMAND_SIZE
-from jmsish.codec.transactions import AmqpError, Rejected
+from jmsish.codec.states import AmqpError, Rejected
 from jmsish.destination import Queue, Topic
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.transfers import OutgoingStream

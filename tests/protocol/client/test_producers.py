@@ -11,7 +11,8 @@ from jmsish.client.errors import error_for_outcome
 from jmsish.client.producer import MAX_CACHED_LINKS, ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.streamed_send import StreamedSend
-from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, Modified, Rejected, Target, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, Modified, Rejected, TransactionalState
+from jmsish.codec.termini import Target
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import (
     ConnectionLostError,

@@ -9,7 +9,7 @@ import pytest
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
 from jmsish.client.subscriptions import Subscription
-from jmsish.codec.transactions import Modified
+from jmsish.codec.states import Modified
 from jmsish.destination import Queue, Topic
 from jmsish.engine.native.link import Link
 from jmsish.errors import OperationTimeoutError, UnsupportedFeatureError

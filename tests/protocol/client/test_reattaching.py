@@ -8,7 +8,7 @@ import pytest
 
 from jmsish.client.operations import StepFuture
 from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine.native.link import Link
 from jmsish.errors import ConnectionLostError, JMSError
 from jmsish.events import DeliveriesLost, LinkReattached

@@ -11,7 +11,8 @@ import pytest
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
-from jmsish.codec.transactions import AmqpError, Modified, Source
+from jmsish.codec.states import AmqpError, Modified
+from jmsish.codec.termini import Source
 from jmsish.destination import Destination, Queue, TemporaryTopic, Topic
 from jmsish.engine.native.link import Link
 from jmsish.errors import (

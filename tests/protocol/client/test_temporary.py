@@ -8,7 +8,8 @@ import pytest
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
-from jmsish.codec.transactions import AmqpError, Source, Target
+from jmsish.codec.states import AmqpError
+from jmsish.codec.termini import Source, Target
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.engine.native.link import Link
 from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError, ResourceAllocationError

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, AmqpError, Modified, Rejected, Source
+from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected
+from jmsish.codec.termini import Source
 from jmsish.engine.native.link import Link
 from jmsish.errors import (
     IllegalStateError,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, Discharge
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED
+from jmsish.codec.transactions import Discharge
 from tests.support.broker.world import in_transaction, message
 from tests.support.transactions.harness import ROLLBACK, RecordingHarness, TxnClient, properties_to
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED
 from tests.support.broker.world import World, in_transaction
 
 UNKNOWN = "amqp:transaction:unknown-id"

@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode
-from jmsish.codec.transactions import ACCEPTED, Coordinator, Declare, Declared, Discharge
+from jmsish.codec.states import ACCEPTED, Declared
+from jmsish.codec.termini import Coordinator
+from jmsish.codec.transactions import Declare, Discharge
 from jmsish.types import Array, Symbol
 from tests.support.broker.world import in_transaction, message
 from tests.support.protocol.frames import SENDER, Raw, composite

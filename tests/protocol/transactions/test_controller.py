@@ -7,16 +7,9 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    AmqpError,
-    Coordinator,
-    Declare,
-    Discharge,
-    Rejected,
-    Source,
-    decode_control,
-)
+from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
+from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.transactions import Declare, Discharge, decode_control
 from jmsish.errors import (
     ConnectionLostError,
     JMSError,

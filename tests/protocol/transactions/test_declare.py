@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode, encode_described, encode_list
-from jmsish.codec.transactions import ACCEPTED, Coordinator, Declare, Declared, Discharge
+from jmsish.codec.states import ACCEPTED, Declared
+from jmsish.codec.termini import Coordinator
+from jmsish.codec.transactions import Declare, Discharge
 from tests.support.broker.world import in_transaction
 from tests.support.protocol.frames import composite
 from tests.support.transactions.harness import (

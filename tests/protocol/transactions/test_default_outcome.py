@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, Declare, Discharge
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.transactions import Declare, Discharge
 from tests.support.broker.world import in_transaction, message
 from tests.support.transactions.harness import (
     ACCEPTED_ONLY,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.world import in_transaction
 from tests.support.transactions.harness import RecordingHarness, TxnClient
 

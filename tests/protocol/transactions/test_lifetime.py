@@ -6,7 +6,8 @@ import logging
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, Declare
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED
+from jmsish.codec.transactions import Declare
 from tests.support.broker.world import in_transaction
 from tests.support.protocol.frames import composite
 from tests.support.transactions.harness import UNKNOWN_ID, RecordingHarness, TxnClient, condition_of

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED
 from tests.support.broker.world import in_transaction
 from tests.support.transactions.harness import ROLLBACK, RecordingHarness, TxnClient
 from tests.support.transactions.partial import PartlySent

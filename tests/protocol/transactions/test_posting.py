@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode_string
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Discharge, Rejected, Source, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, Rejected, TransactionalState
+from jmsish.codec.termini import Source
+from jmsish.codec.transactions import Discharge
 from tests.support.broker.world import in_transaction, message, properties
 from tests.support.protocol.frames import composite
 from tests.support.transactions.harness import (

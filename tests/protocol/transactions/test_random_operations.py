@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED
 from tests.support.broker.world import Controller, Peer, body_of, in_transaction, message
 from tests.support.transactions.harness import SYMBOL_TXN_ID, RecordingHarness, state_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, Received
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, Received
 from tests.support.broker.world import in_transaction
 from tests.support.transactions.harness import ROLLBACK, UNKNOWN_ID, RecordingHarness, TxnClient, condition_of, state_of
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.world import in_transaction
 from tests.support.transactions.harness import TIMEOUT, UNKNOWN_ID, RecordingHarness, TxnClient
 

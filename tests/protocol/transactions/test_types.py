@@ -6,7 +6,8 @@ import pytest
 
 from jmsish.broker.links.coordinator import CAPABILITIES
 from jmsish.codec import encode
-from jmsish.codec.transactions import ACCEPTED, Declare, Declared
+from jmsish.codec.states import ACCEPTED, Declared
+from jmsish.codec.transactions import Declare
 from jmsish.types import Symbol, ULong
 from tests.support.broker.world import in_transaction
 from tests.support.protocol.frames import composite

@@ -8,7 +8,7 @@ from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.freeze import Freeze
 from jmsish.broker.exchanges.gates import Gate
 from jmsish.codec import encode_string
-from jmsish.codec.transactions import Target
+from jmsish.codec.termini import Target
 from tests.support.broker.world import Peer, Sender, World, message, properties
 
 TYPES = ("direct", "topic", "fanout", "headers")

@@ -6,7 +6,7 @@ from typing import Any
 
 from jmsish.broker import SubscriptionView
 from jmsish.codec import NULL, encode_string
-from jmsish.codec.transactions import Source, Target
+from jmsish.codec.termini import Source, Target
 from jmsish.types import Described, Symbol, ULong
 from tests.support.broker.world import (
     ALL_OUTCOMES,

@@ -11,7 +11,7 @@ from jmsish.broker.queues.dispatch import Consumer, add_consumer, remove_consume
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.broker.queues.settlement import Settlement
-from jmsish.codec.transactions import MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE
+from jmsish.codec.states import MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE
 
 
 class FakeHost:

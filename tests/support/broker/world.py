@@ -10,20 +10,9 @@ from jmsish.broker import QueueView
 from jmsish.broker.emulation.broker import create_broker
 from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.message import Header, encode_header, split_header
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    AmqpError,
-    Coordinator,
-    Declare,
-    Declared,
-    DeliveryState,
-    Discharge,
-    Rejected,
-    Source,
-    Target,
-    TransactionalState,
-    encode_control,
-)
+from jmsish.codec.states import ACCEPTED, AmqpError, Declared, DeliveryState, Rejected, TransactionalState
+from jmsish.codec.termini import Coordinator, Source, Target
+from jmsish.codec.transactions import Declare, Discharge, encode_control
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslClient

@@ -148,7 +148,7 @@ class CuttingRig:
         while self._wait is not None:
             future, deadline = self._wait
             if isinstance(future, ConnectRequest) and not future.done():
-                self._dial(future)
+                self._open_transport(future)
             if future.done():
                 error = future.exception()
                 self._step(None if error else future.result(), error)
@@ -163,7 +163,7 @@ class CuttingRig:
         except StopIteration:
             self._steps = self._wait = None
 
-    def _dial(self, dial: ConnectRequest) -> None:
+    def _open_transport(self, dial: ConnectRequest) -> None:
         if self.server is not None:
             self.server.receive_eof()
         if self.down:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish.codec.transactions import Source, Target
+from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link

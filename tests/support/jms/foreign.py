@@ -6,8 +6,8 @@ import socket
 from collections.abc import Callable
 from types import TracebackType
 
+from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
-from jmsish.codec.transactions import ACCEPTED
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery

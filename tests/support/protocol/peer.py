@@ -13,15 +13,9 @@ from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
 from jmsish.client.session import ClientSession
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    AmqpError,
-    Coordinator,
-    Declare,
-    Declared,
-    TransactionalState,
-    decode_control,
-)
+from jmsish.codec.states import ACCEPTED, AmqpError, Declared, TransactionalState
+from jmsish.codec.termini import Coordinator
+from jmsish.codec.transactions import Declare, decode_control
 from jmsish.destination import Queue
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine

@@ -7,7 +7,8 @@ from typing import Any
 
 from jmsish.broker.router.control import CONTROL, Update, encode_update
 from jmsish.broker.router.roles import CAPABILITIES, identity_properties
-from jmsish.codec.transactions import AmqpError, Source, Target
+from jmsish.codec.states import AmqpError
+from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
 from tests.support.broker.world import Peer
 from tests.support.router.network import Network, RouterAdapter

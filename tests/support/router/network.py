@@ -157,7 +157,7 @@ class Network:
         """Exchange data until the network is idle."""
         moved = True
         while moved:
-            moved = self._dial()
+            moved = self._open_transport()
             for peer in self.peers:
                 moved = peer.flush() or moved
             self._step()
@@ -177,7 +177,7 @@ class Network:
         alive = {end for bridge in self.bridges if not bridge.is_cut for end in (bridge.near, bridge.far)}
         self.ready &= alive | {peer.connection for peer in self.peers}
 
-    def _dial(self) -> bool:
+    def _open_transport(self) -> bool:
         dialled = False
         for node in self.nodes.values():
             for dial in node.take_dials():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.transactions import Rejected
+from jmsish.codec.states import Rejected
 from tests.support.broker.world import message
 
 TOPOLOGY = "EA1-INT.A-INT.B-EB1"

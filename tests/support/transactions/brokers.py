@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish.codec.transactions import ACCEPTED, AmqpError, Coordinator, Declare, Declared, Source, decode_control
+from jmsish.codec.states import ACCEPTED, AmqpError, Declared
+from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.transactions import Declare, decode_control
 from jmsish.engine.native.link import Link
 from tests.support.protocol.peer import Peer
 

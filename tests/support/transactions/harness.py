@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish.codec import encode_string
-from jmsish.codec.transactions import Rejected, TransactionalState
+from jmsish.codec.states import Rejected, TransactionalState
 from jmsish.types import Symbol
 from tests.support.broker.world import Controller, Peer, Receiver, Sender, World, properties
 from tests.support.protocol.frames import Frame, Raw, composite, read

@@ -2,7 +2,8 @@
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, Source, Target
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.termini import Source, Target
 from jmsish.embedded.memory import cgroup_limits
 from tests.support.broker.world import World, in_transaction
 

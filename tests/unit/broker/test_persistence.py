@@ -3,17 +3,9 @@
 import pytest
 
 from jmsish.codec import encode, encode_described
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    MODIFIED_FAILED,
-    RELEASED,
-    AmqpError,
-    Discharge,
-    Modified,
-    Rejected,
-    Source,
-    Target,
-)
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Modified, Rejected
+from jmsish.codec.termini import Source, Target
+from jmsish.codec.transactions import Discharge
 from jmsish.errors import IllegalStateError
 from jmsish.types import Described, Symbol
 from tests.support.broker.stored import StoredWorld

@@ -16,7 +16,7 @@ import pytest
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import StepFuture
-from jmsish.codec.transactions import Accepted
+from jmsish.codec.states import Accepted
 from jmsish.destination import Queue
 from jmsish.engine.native.connection import Engine
 from jmsish.errors import ConnectionLostError, IllegalStateError, OperationTimeoutError

@@ -4,29 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec import decode, encode
-from jmsish.codec.states import decode_state
-from jmsish.codec.termini import to_terminus
-from jmsish.codec.transactions import (
+from jmsish.codec import DecodeError, decode, encode
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,
     RELEASED,
     AmqpError,
-    Coordinator,
-    Declare,
-    DecodeError,
-    Discharge,
     Modified,
     Received,
     Rejected,
-    Source,
-    Target,
     TransactionalState,
     UnknownState,
-    decode_control,
-    encode_control,
+    decode_state,
 )
+from jmsish.codec.termini import Coordinator, Source, Target, to_terminus
+from jmsish.codec.transactions import Declare, Discharge, decode_control, encode_control
 from jmsish.types import Described, Symbol, UInt, ULong
 from tests.support.protocol.frames import Raw, composite
 

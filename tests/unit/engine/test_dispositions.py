@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     RELEASED,

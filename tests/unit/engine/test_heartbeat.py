@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine import events
 from tests.support.engine.pair import Pair, RawPeer, expect
 from tests.support.protocol.frames import read, wrap

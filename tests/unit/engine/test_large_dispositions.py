@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError
 from jmsish.engine import events
 from jmsish.engine.limits import Limits
 from jmsish.engine.native.delivery import Delivery

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import MODIFIED_FAILED, AmqpError, Coordinator, Source, Target, UnknownState
+from jmsish.codec.states import MODIFIED_FAILED, AmqpError, UnknownState
+from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine import events
 from jmsish.types import Described, Symbol, UInt, ULong
 from tests.support.engine.pair import SOURCE, TARGET, Pair, RawPeer, event_names, expect

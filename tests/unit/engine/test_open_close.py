@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine import events
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.types import Symbol

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, AmqpError, Rejected, Source, Target
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, AmqpError, Rejected
+from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
 from jmsish.sasl.negotiation import SaslClient, SaslServer
 from tests.support.engine.pair import create_engine

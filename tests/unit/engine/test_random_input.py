@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.negotiation import SaslServer

@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, TransactionalState
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import ACCEPTED, AmqpError
+from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.engine import events
 from tests.support.engine.markers import native_only
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect

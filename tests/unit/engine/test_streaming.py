@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import ACCEPTED, TransactionalState
+from jmsish.codec.states import ACCEPTED, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.transactions import ACCEPTED, AmqpError, Rejected, TransactionalState
+from jmsish.codec.states import ACCEPTED, AmqpError, Rejected, TransactionalState
 from jmsish.engine import events
 from tests.support.engine.markers import native_only
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiving, sending

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode_binary, encode_described, encode_list, encode_string
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Rejected, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, Rejected, TransactionalState
 from jmsish.testing import RouterNetwork
 from tests.support.broker.policies import CONNECTION, LINK, as_user, config, error_fields, group, is_admitted
 from tests.support.broker.world import Peer, in_transaction, message

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.policies import config
 from tests.support.router.network import Network
 

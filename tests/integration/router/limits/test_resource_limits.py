@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, NORMAL
-from jmsish.codec.transactions import ACCEPTED, Source, Target
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.termini import Source, Target
 from tests.support.broker.world import End, Receiver
 from tests.support.protocol.frames import AMQP_HEADER, read
 from tests.support.router.messages import deliver_split

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec.conditions import CONNECTION_FORCED, MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.router.network import Network
 from tests.support.router.sizes import ALLOWED, BLOCKED, LIMITS, TOPOLOGY, is_too_large, of_size
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.broker import Broker, BrokerConfig, ConfigurationError, ListenerConfig, QueueSettings, User
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from jmsish.errors import InvalidDestinationError
 from tests.support.broker.world import Clock, World
 

@@ -10,17 +10,8 @@ from jmsish.broker.emulation.profiles import EMULATIONS
 from jmsish.codec import NULL, encode, encode_described, encode_map, encode_string, encode_symbol, encode_timestamp
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    MODIFIED_FAILED,
-    RELEASED,
-    Coordinator,
-    Modified,
-    Rejected,
-    Released,
-    Source,
-    Target,
-)
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, Modified, Rejected, Released
+from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.profiles import NAMES as PROFILE_NAMES
 from jmsish.profiles import recognise
 from jmsish.types import Described, Long, Symbol, ULong

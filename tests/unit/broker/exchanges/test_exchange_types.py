@@ -12,7 +12,8 @@ from jmsish.broker import Broker
 from jmsish.broker.config.exchanges import PREDECLARED
 from jmsish.codec import encode, encode_described, encode_map, encode_string
 from jmsish.codec.message import message_annotations_at, split_header
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Rejected, Released, Source, Target, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, Rejected, Released, TransactionalState
+from jmsish.codec.termini import Source, Target
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
 from tests.support.broker.pubsub import condition, send_one, subject
 from tests.support.broker.topology import TYPES, Topology, app_properties, arguments_for, encode_text, names, put

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode_string
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Accepted, Target
+from jmsish.codec.states import ACCEPTED, RELEASED, Accepted
+from jmsish.codec.termini import Target
 from jmsish.errors import FreezeTimeoutError
 from tests.support.broker.frozen import TYPES, FreezeWorld, feed_partial, numbers_from
 from tests.support.broker.pubsub import attach, durable, shared_durable, subscriber

@@ -9,7 +9,7 @@ import pytest
 from jmsish import InvalidDestinationError
 from jmsish.broker.exchanges import freeze as freezes
 from jmsish.broker.links import attach
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.frozen import FreezeWorld
 from tests.support.broker.pubsub import subject, subscriber
 from tests.support.broker.world import message

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.broker.exchanges.freeze import DRAIN_BATCH
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Discharge, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, TransactionalState
+from jmsish.codec.transactions import Discharge
 from jmsish.errors import (
     FreezeExpiredError,
     FreezeReentryError,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from jmsish.errors import FreezeReentryError, FreezeTimeoutError, IllegalStateError
 from tests.support.broker.frozen import FreezeWorld, fanout
 from tests.support.broker.pubsub import subscriber

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from jmsish.broker.exchanges.freeze import Freeze
-from jmsish.codec.transactions import ACCEPTED, Discharge
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.transactions import Discharge
 from jmsish.errors import FreezeReentryError
 from tests.support.broker.frozen import FreezeWorld
 from tests.support.broker.pubsub import subscriber

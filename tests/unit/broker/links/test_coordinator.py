@@ -5,20 +5,19 @@ from __future__ import annotations
 import pytest
 
 from jmsish.codec import FALSE, NULL, TRUE, encode_binary, encode_uint
-from jmsish.codec.states import composite
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     RELEASED,
     AmqpError,
-    Coordinator,
-    Declare,
     Declared,
-    Discharge,
     Modified,
     Rejected,
     TransactionalState,
+    composite,
 )
+from jmsish.codec.termini import Coordinator
+from jmsish.codec.transactions import Declare, Discharge
 from jmsish.types import Symbol
 from tests.support.broker.world import SETTLED, World, in_transaction
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec.message.sections import delivery_count_of
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,
@@ -18,10 +18,10 @@ from jmsish.codec.transactions import (
     Modified,
     Received,
     Rejected,
-    Source,
     TransactionalState,
     UnknownState,
 )
+from jmsish.codec.termini import Source
 from jmsish.types import Symbol, ULong
 from tests.support.broker.world import SETTLED, Receiver, World, in_transaction
 

@@ -9,7 +9,7 @@ import pytest
 from jmsish.broker.queues.selection import SCAN_BUDGET
 from jmsish.broker.server.broker import SCANS_PER_STEP
 from jmsish.codec import NULL, encode_described, encode_int, encode_map, encode_string, encode_uint
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED
 from jmsish.types import Described, Symbol, ULong
 from tests.support.broker.world import SETTLED, Peer, Receiver, Sender, World, in_transaction, message, properties
 

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.codec import NULL, encode, encode_described, encode_map, encode_string
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Modified, Rejected, Source, Target, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, Modified, Rejected, TransactionalState
+from jmsish.codec.termini import Source, Target
 from jmsish.types import Byte, Described, Symbol, UInt, ULong
 from tests.support.broker.frozen import FreezeWorld
 from tests.support.broker.pubsub import (

@@ -18,17 +18,16 @@ from jmsish.codec import (
     encode_symbol,
     encode_uint,
 )
-from jmsish.codec.states import composite
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED_UNDELIVERABLE,
     RELEASED,
     Rejected,
-    Source,
-    Target,
     TransactionalState,
     UnknownState,
+    composite,
 )
+from jmsish.codec.termini import Source, Target
 from jmsish.types import Byte, Described, Symbol, ULong
 from tests.support.broker.world import (
     ALL_OUTCOMES,

@@ -10,7 +10,7 @@ from jmsish.broker.queues.settlement import MAX_ANNOTATION_BYTES
 from jmsish.codec.encoder import encode_described, encode_map, encode_string
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.performatives import encode_disposition
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,

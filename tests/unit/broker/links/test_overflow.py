@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from jmsish.codec import NULL, encode_string
-from jmsish.codec.transactions import ACCEPTED, Rejected, Target
+from jmsish.codec.states import ACCEPTED, Rejected
+from jmsish.codec.termini import Target
 from tests.support.broker.world import Sender, World, in_transaction, message, properties
 
 LIMIT = 3

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, RELEASED, DeliveryState, Discharge, Rejected
+from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState, Rejected
+from jmsish.codec.transactions import Discharge
 from jmsish.types import Symbol
 from tests.support.broker.world import World, in_transaction
 

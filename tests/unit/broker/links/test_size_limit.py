@@ -9,16 +9,9 @@ import pytest
 from jmsish.broker.queues.selection import SCAN_BUDGET
 from jmsish.broker.server.base_connection import CLOSE_TIMEOUT
 from jmsish.codec import NULL, encode_described, encode_string
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    AmqpError,
-    Declare,
-    Modified,
-    Rejected,
-    Source,
-    Target,
-    TransactionalState,
-)
+from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected, TransactionalState
+from jmsish.codec.termini import Source, Target
+from jmsish.codec.transactions import Declare
 from tests.support.broker.management import request
 from tests.support.broker.pubsub import subscriber
 from tests.support.broker.sizes import closed_for_size, post, sized

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.policies import OPEN, as_user
 from tests.support.broker.sizes import closed_for_size, post
 from tests.support.broker.world import Peer, World

@@ -10,7 +10,7 @@ import pytest
 from jmsish.broker.management.leases import MAX_ENDED_LEASES
 from jmsish.broker.management.operations import process_request
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, ReceivedMessage, encode_message
-from jmsish.codec.transactions import ACCEPTED
+from jmsish.codec.states import ACCEPTED
 from tests.support.broker.management import manage, request
 from tests.support.broker.world import Peer, Sender, World, in_transaction
 

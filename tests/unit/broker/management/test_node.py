@@ -11,7 +11,8 @@ from jmsish.broker.management.operations import _TYPE_HANDLERS, process_request
 from jmsish.broker.management.request import EntityType
 from jmsish.broker.router import entities as router_entities
 from jmsish.codec.message import CORRELATION_ID, DATA, ReceivedMessage, encode_message
-from jmsish.codec.transactions import ACCEPTED, Target
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.termini import Target
 from jmsish.types import Int, ULong
 from tests.support.broker.management import NODE, manage, request
 from tests.support.broker.world import Sender, World, in_transaction, message

@@ -10,7 +10,7 @@ from jmsish.broker.management.entities import QueueEntity
 from jmsish.broker.management.operations import process_request
 from jmsish.broker.management.query import ROW_COST
 from jmsish.codec.message import ReceivedMessage
-from jmsish.codec.transactions import Target
+from jmsish.codec.termini import Target
 from tests.support.broker.management import NODE, request
 from tests.support.broker.world import Peer, Receiver, Sender, World
 

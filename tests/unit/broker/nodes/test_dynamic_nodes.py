@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import Target
+from jmsish.codec.termini import Target
 from jmsish.types import Array, Described, Symbol, ULong
 from tests.support.broker.pubsub import attach, condition
 from tests.support.broker.world import Peer, World

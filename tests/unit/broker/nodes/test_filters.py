@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec import encode, encode_described, encode_map, encode_string
-from jmsish.codec.transactions import Modified
+from jmsish.codec.states import Modified
 from jmsish.types import Described, Symbol, ULong
 from tests.support.broker.pubsub import (
     NO_LOCAL_CODE,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsish.codec.transactions import Source
+from jmsish.codec.termini import Source
 from tests.support.broker.world import End
 
 

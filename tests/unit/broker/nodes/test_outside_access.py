@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import Source, Target
+from jmsish.codec.termini import Source, Target
 from tests.support.broker.management import request
 from tests.support.broker.pubsub import (
     NamedReceiver,

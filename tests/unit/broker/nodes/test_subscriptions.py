@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, RELEASED, Modified, Source
+from jmsish.codec.states import ACCEPTED, RELEASED, Modified
+from jmsish.codec.termini import Source
 from tests.support.broker.pubsub import (
     attach,
     condition,

@@ -8,7 +8,8 @@ import pytest
 
 from jmsish.codec import NULL, encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import Header, split_header
-from jmsish.codec.transactions import ACCEPTED, Modified, Rejected, Source, Target, TransactionalState
+from jmsish.codec.states import ACCEPTED, Modified, Rejected, TransactionalState
+from jmsish.codec.termini import Source, Target
 from jmsish.types import Byte
 from tests.support.broker.pubsub import attach, condition, durable, publisher, send_one, subject, subscriber
 from tests.support.broker.world import World, in_transaction, message, properties

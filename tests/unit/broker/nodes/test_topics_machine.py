@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, multiple, precondition, rule
 
 from jmsish.broker.common.topic_trie import matches
-from jmsish.codec.transactions import RELEASED
+from jmsish.codec.states import RELEASED
 from tests.support.broker.pubsub import condition, durable, look_up, publisher, shared_durable
 from tests.support.broker.world import World, body_of, in_transaction
 from tests.support.effort import examples

@@ -12,15 +12,8 @@ from jmsish.broker.config.settings import ONE_YEAR, QueueSettings
 from jmsish.codec import NULL, encode_described, encode_list, encode_string, encode_timestamp, encode_uint
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import without_expiry
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE, RELEASED, AmqpError, Rejected
 from jmsish.codec.termini import Target
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    MODIFIED_FAILED,
-    MODIFIED_FAILED_UNDELIVERABLE,
-    RELEASED,
-    AmqpError,
-    Rejected,
-)
 from tests.support.broker.world import Receiver, World, message, properties
 
 PREFIX = "x-opt-dead-letter-"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.codec import NULL, encode_described, encode_long, encode_map, encode_string, encode_symbol
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, Rejected
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, Rejected
 from tests.support.broker.management import request
 from tests.support.broker.world import World, message, properties
 

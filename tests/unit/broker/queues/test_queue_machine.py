@@ -15,16 +15,16 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     MODIFIED_FAILED_UNDELIVERABLE,
     RELEASED,
     DeliveryState,
-    Discharge,
     Modified,
     Rejected,
 )
+from jmsish.codec.transactions import Discharge
 from tests.support.broker.stored import StoredWorld
 from tests.support.broker.world import Controller, Peer, Receiver, Sender, World, body_of, count_of, in_transaction
 from tests.support.effort import examples

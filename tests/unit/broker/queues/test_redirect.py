@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jmsish.broker.management.operations import process_request
 from jmsish.codec import encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import ReceivedMessage
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
 from jmsish.errors import IllegalStateError, InvalidDestinationError
 from tests.support.broker.management import request
 from tests.support.broker.world import Sender, World, in_transaction, message, properties

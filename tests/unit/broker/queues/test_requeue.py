@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, DeliveryState, Modified
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, DeliveryState, Modified
 from tests.support.broker.world import World, in_transaction
 
 

@@ -9,7 +9,7 @@ import pytest
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec import NULL, encode, encode_described, encode_long, encode_map, encode_symbol, encode_timestamp
 from jmsish.codec.message import ReceivedMessage, split_header
-from jmsish.codec.transactions import MODIFIED_FAILED, RELEASED, Rejected
+from jmsish.codec.states import MODIFIED_FAILED, RELEASED, Rejected
 from tests.support.broker.pubsub import attach
 from tests.support.broker.world import SETTLED, World, in_transaction, properties
 

@@ -1,6 +1,6 @@
 """A message that no client can decode does not stay in its queue for ever."""
 
-from jmsish.codec.transactions import Modified
+from jmsish.codec.states import Modified
 from tests.support.broker.world import message
 
 UNREADABLE = Modified(delivery_failed=True, undeliverable_here=True)

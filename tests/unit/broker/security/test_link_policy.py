@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from jmsish.codec import NULL, encode_described, encode_string
-from jmsish.codec.transactions import ACCEPTED, Rejected, Source, Target
+from jmsish.codec.states import ACCEPTED, Rejected
+from jmsish.codec.termini import Source, Target
 from jmsish.types import Described, Symbol
 from tests.support.broker.management import request
 from tests.support.broker.policies import (

@@ -8,7 +8,8 @@ import pytest
 
 from jmsish.broker.management.operations import REQUIRED_PERMISSIONS
 from jmsish.codec.message import ReceivedMessage
-from jmsish.codec.transactions import ACCEPTED, Rejected, Source, Target
+from jmsish.codec.states import ACCEPTED, Rejected
+from jmsish.codec.termini import Source, Target
 from tests.support.broker.management import manage_as, request
 from tests.support.broker.policies import (
     LINK,

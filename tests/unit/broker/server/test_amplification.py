@@ -26,7 +26,9 @@ from jmsish.broker.server.broker import DEAD_LETTERS_PER_STEP, SCANS_PER_STEP
 from jmsish.codec import encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.message.selectors import MAX_SCANNED_BYTES
-from jmsish.codec.transactions import ACCEPTED, CONTROL_LIMIT, AmqpError, Modified, Rejected, Target
+from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected
+from jmsish.codec.termini import Target
+from jmsish.codec.transactions import CONTROL_LIMIT
 from jmsish.types import Described, Int, Symbol, ULong
 from tests.support.broker.management import manage, request
 from tests.support.broker.world import Peer, Receiver, Sender, World, in_transaction, message

@@ -13,7 +13,7 @@ from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.server import broker as broker_module
 from jmsish.broker.server.connection import DISPOSITION_BATCH
 from jmsish.codec import encode_described, encode_long, encode_map, encode_symbol
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     RELEASED,

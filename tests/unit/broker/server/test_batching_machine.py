@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from jmsish.codec.transactions import ACCEPTED, MODIFIED_FAILED, RELEASED, DeliveryState, Rejected
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, DeliveryState, Rejected
 from tests.support.broker.world import Peer, Receiver, World, body_of
 from tests.support.effort import examples
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import World
 

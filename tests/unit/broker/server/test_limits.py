@@ -8,7 +8,9 @@ import pytest
 
 from jmsish.broker.config import BrokerConfig, ConfigurationError
 from jmsish.broker.config.limits import LimitsConfig
-from jmsish.codec.transactions import ACCEPTED, Declare, Rejected, Source, Target
+from jmsish.codec.states import ACCEPTED, Rejected
+from jmsish.codec.termini import Source, Target
+from jmsish.codec.transactions import Declare
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import End, World
 

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from jmsish.broker import Broker
-from jmsish.codec.transactions import ACCEPTED, RELEASED, DeliveryState, Source, Target
+from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState
+from jmsish.codec.termini import Source, Target
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.engine import events
 from jmsish.engine.native.connection import Engine
