@@ -33,7 +33,7 @@ class RoundTrip:
     java: dict[str, Any] = field(default_factory=dict)
     returned: dict[str, Description] = field(default_factory=dict)
     refused: list[str] = field(default_factory=list)
-    """The cases that the broker rejected."""
+    """The cases that the broker rejected or does not support."""
 
 
 def run_round_trip(url: str, prefix: str = "") -> RoundTrip:
@@ -71,7 +71,7 @@ def _send_and_receive(
         message = case.message(session)
         try:
             producer.send(message, **case.options)
-        except jmsish.SendRejectedError:
+        except (jmsish.SendRejectedError, jmsish.UnsupportedFeatureError):
             trip.refused.append(case.name)
             continue
         except jmsish.ConnectionLostError as lost:
