@@ -50,6 +50,7 @@ _ALL = (
         },
         queue_prefix="queue://",
         topic_prefix="topic://",
+        allows_early_settlement=False,  # The link stalls, as on Artemis.
         accepts_streamed_sends=False,
         outcomes_in_transaction=("accepted",),
     ),
@@ -63,6 +64,7 @@ _ALL = (
         rejected="requeued",
         is_delay_per_link=True,
         coordinator_credit=1,
+        allows_early_settlement=False,  # A rollback during a streamed receive ends in a session window violation.
     ),
     Profile(
         name="qpidd",

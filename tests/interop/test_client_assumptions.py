@@ -221,11 +221,12 @@ class TestReceiving:
                 with consumer.receive(timeout=TIMEOUT).open() as stream:
                     assert (stream.read(size) if size < len(body) else stream.read()) == body[:size]
 
-    @on_brokers("artemis", *slow("classic", "broker-j"))
+    @on_brokers("artemis", *slow("classic", "broker-j", "rabbitmq"))
     @pytest.mark.parametrize("transacted", [False, True])
     def test_consumer_continues_after_settling_a_partly_read_stream(self, server, queue, transacted):
         """The body is larger than the socket buffers, so the broker would still be sending it."""
-        size = 25_000_000
+        size = 16_000_000 if server.name == "rabbitmq" else 25_000_000  # RabbitMQ's limit is 16 MiB.
+        transacted = transacted and server.transactions
         fill(server.url, queue, [bytes(size)])
         with jmsish.connect(server.url, stream_threshold=50_000) as connection:
             session = connection.create_session(transacted, AcknowledgeMode.CLIENT)

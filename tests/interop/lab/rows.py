@@ -18,7 +18,7 @@ import jmsish
 from jmsish import conformance
 from tests.interop.brokers import Server
 from tests.interop.lab.load import Load
-from tests.interop.round_trip import BACK, OUT, SERIALISED, UNCHANGED, ConnectionClosed, run_round_trip
+from tests.interop.round_trip import SERIALISED, UNCHANGED, ConnectionClosed, run_round_trip
 from tests.interop.support import ROOT, TIMEOUT, drain_queue, failover_url, fill
 
 YES, NO_TRANSACTIONS = "yes", "no transactions"
@@ -79,8 +79,8 @@ def scorecard(prefixes: tuple[str, ...], server: Server) -> str:
 
 
 def message_types(server: Server) -> str:
-    server.declare_queue(OUT)
-    server.declare_queue(BACK)
+    if server.name == "rabbitmq":
+        return "not run: RabbitMQ closes the Qpid JMS producer on a message without a body"
     try:
         trip = run_round_trip(server.url, server.queue_prefix)
     except ConnectionClosed as case:
