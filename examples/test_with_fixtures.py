@@ -1,10 +1,6 @@
-"""Testing a program that uses JMS: the fixtures give each test a fresh broker in memory.
+"""Test a transacted consumer with the pytest fixtures, which give each test its own broker.
 
-The program is `Dispatcher`: it takes an order, sends it on to the warehouse, and commits. The tests show the things
-that are hard to see from outside: that a failure leaves nothing half done, and where an order goes that always
-fails.
-
-Run it:  pytest examples/test_with_fixtures.py
+Usage: pytest examples/test_with_fixtures.py
 """
 
 from __future__ import annotations
@@ -35,7 +31,7 @@ def orders(jms_session: jmsish.Session) -> jmsish.MessageProducer:
     return jms_session.create_producer(jms_session.create_queue("orders"))
 
 
-def test_an_order_goes_to_the_warehouse(
+def test_order_is_forwarded(
     jms_broker: jmsish.EmbeddedBroker, orders: jmsish.MessageProducer, jms_transacted_session: jmsish.Session
 ) -> None:
     orders.send("3 lamps")
@@ -44,7 +40,7 @@ def test_an_order_goes_to_the_warehouse(
     assert [message.body for message in jms_broker.queue("warehouse").messages()] == ["pick 3 lamps"]
 
 
-def test_a_failure_leaves_nothing_half_done(
+def test_failure_rolls_back(
     jms_broker: jmsish.EmbeddedBroker, orders: jmsish.MessageProducer, jms_transacted_session: jmsish.Session
 ) -> None:
     orders.send("a fragile lamp")
@@ -56,7 +52,7 @@ def test_a_failure_leaves_nothing_half_done(
 
 
 @pytest.mark.jms_broker(config={"queues": {"orders": {"max_delivery_attempts": 2, "dead_letter": "orders.dead"}}})
-def test_an_order_that_always_fails_is_put_aside(
+def test_poison_order_is_dead_lettered(
     jms_broker: jmsish.EmbeddedBroker, orders: jmsish.MessageProducer, jms_transacted_session: jmsish.Session
 ) -> None:
     orders.send("a fragile lamp")

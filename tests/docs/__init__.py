@@ -1,1 +1,1 @@
-"""The rules of the house, as tests; `figures.py` prints its measures."""
+"""Checks that the manual and the examples agree with the code."""

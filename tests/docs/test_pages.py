@@ -1,100 +1,54 @@
-"""What the documentation says to type works when it is typed."""
-
-from __future__ import annotations
+"""Check the code, commands, configuration and links on every page."""
 
 import re
-from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from pathlib import Path
-from typing import Any
+import shlex
 
 import pytest
 
 import jmsish
-from tests.support.docs.source import ROOT
+from jmsish.cli.main import build_parser
+from tests.support.docs.pages import PAGES, PYTEST, ROOT, code_blocks, pages_with, read, run_python
+
+# tests/integration/app runs these with real web servers and worker processes.
+APPLICATION_GUIDES = ("docs/how-to/worker.md", "docs/how-to/web-applications.md")
 
 
-def blocks(page: Path, language: str = "python") -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+def jmsish_commands(page):
+    lines = re.findall(r"^\$ jmsish (.*)", "".join(code_blocks(page, "console")), re.MULTILINE)
+    return [shlex.split(line, comments=True) for line in lines]
 
 
-def run(page: Path, sources: list[str]) -> None:
-    namespace: dict[str, object] = {"__name__": page.stem}
-    for number, source in enumerate(sources, 1):
-        exec(compile(source, f"{page.name} block {number}", "exec"), namespace)  # noqa: S102
+@pytest.mark.parametrize("page", [page for page in pages_with("python") if page not in APPLICATION_GUIDES])
+def test_python_blocks_run(page, tmp_path):
+    if page == "docs/how-to/security.md":  # Its commands create the certificates and the user.
+        for arguments in jmsish_commands(page):
+            run_python("-m", "jmsish", *arguments, cwd=tmp_path, input="secret\n")
+    source = "\n".join(code_blocks(page, "python"))
+    (tmp_path / "page.py").write_text(source, encoding="utf-8")
+    runner = (*PYTEST, "--rootdir=.") if "\ndef test_" in source else ()
+    assert "Traceback" not in run_python("-W", "error", *runner, "page.py", cwd=tmp_path).stderr
 
 
-def test_the_first_thing_a_reader_sees_runs() -> None:
-    run(ROOT / "README.md", blocks(ROOT / "README.md")[:1])
+@pytest.mark.parametrize("page", [page for page in PAGES if jmsish_commands(page)])
+def test_commands_parse(page):
+    for arguments in jmsish_commands(page):
+        assert callable(build_parser().parse_args(arguments).run)
 
 
-def test_getting_started_runs_from_top_to_bottom() -> None:
-    page = ROOT / "docs/getting-started.md"
-    run(page, blocks(page))
+@pytest.mark.parametrize("page", pages_with("toml"))
+def test_configurations_are_valid(page, tmp_path):
+    path = tmp_path / "broker.toml"
+    for block in code_blocks(page, "toml"):
+        path.write_text(block, encoding="utf-8")
+        jmsish.EmbeddedBroker(config=path)  # Raises ConfigurationError if it is invalid. It is never started.
 
 
-def test_the_page_about_messages_runs() -> None:
-    page = ROOT / "docs/messages.md"
-    run(page, blocks(page))
+@pytest.mark.parametrize("page", PAGES)
+def test_linked_files_exist(page):
+    links = [link for link in re.findall(r"\]\(([^)#]+)[^)]*\)", read(page)) if "://" not in link]
+    assert [link for link in links if not ((ROOT / page).parent / link).exists()] == []
 
 
-@pytest.mark.parametrize(
-    "name",
-    ["exchanges", "freeze", "management", "message-size", "policy", "producing", "queues", "topics", "websocket"],
-)
-def test_a_page_that_begins_with_its_broker_runs(name: str) -> None:
-    page = ROOT / f"docs/{name}.md"
-    run(page, blocks(page))
-
-
-def test_the_simplified_api_runs_from_top_to_bottom() -> None:
-    page = ROOT / "docs/simplified-api.md"
-    run(page, blocks(page))
-
-
-MIGRATIONS = sorted((ROOT / "docs").glob("from-*.md"))
-
-
-def invoices_by(source: str, page: Path) -> list[tuple[Any, Any]]:
-    """What the program has made of two orders, of which it left none."""
-    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
-        session = connection.create_session()
-        producer = session.create_producer(session.create_queue("orders"))
-        for name in ("lamp", "chair"):
-            producer.send(name, properties={"customer": f"who wants a {name}"})
-        exec(compile(source, page.name, "exec"), {"url": broker.url})  # noqa: S102
-        assert broker.queue("orders").depth == 0
-        made = broker.queue("invoices").messages()
-        return [(message.body, message.properties["customer"]) for message in made]
-
-
-@pytest.fixture(scope="module")
-def invoices() -> Iterator[dict[Path, list[Future[Any]]]]:
-    """By all programs of the migration pages at once: each waits a second for more orders."""
-    with ThreadPoolExecutor(16) as pool:
-        yield {
-            page: [pool.submit(invoices_by, block, page) for block in blocks(page) if block.startswith("# jmsish\n")]
-            for page in MIGRATIONS
-        }
-
-
-@pytest.mark.parametrize("page", MIGRATIONS, ids=lambda page: page.stem)
-def test_the_program_of_a_migration_page_runs(page: Path, invoices: dict[Path, list[Future[Any]]]) -> None:
-    """Those blocks of it that are ours: each makes invoices of the orders, and leaves none of these."""
-    assert invoices[page]
-    for made in invoices[page]:
-        assert made.result() == [(f"invoice for {name}", f"who wants a {name}") for name in ("lamp", "chair")]
-
-
-@pytest.mark.parametrize("command", ["run", "test"])
-def test_readme_has_its_two_command_lines(command: str) -> None:
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    (block,) = re.findall(rf"<!-- command: {command} -->\n```bash\n(.*?)```", text, re.DOTALL)
-    assert block.count("\n") == 1, "one command line"
-
-
-@pytest.mark.parametrize("page", sorted((ROOT / "docs").glob("*.md")) + [ROOT / "README.md", ROOT / "CONTRIBUTING.md"])
-def test_links_lead_somewhere(page: Path) -> None:
-    targets = re.findall(r"\]\(([^)#]+?)(?:#[^)]*)?\)", page.read_text(encoding="utf-8"))
-    missing = [t for t in targets if "://" not in t and not (page.parent / t).exists()]
-    assert missing == []
+@pytest.mark.parametrize("name", ["run", "test"])
+def test_readme_command_is_one_line(name):
+    assert len(re.findall(rf"<!-- command: {name} -->\n```bash\n.+\n```", read("README.md"))) == 1

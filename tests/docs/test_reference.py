@@ -1,0 +1,59 @@
+"""Compare the reference pages with the code."""
+
+import dataclasses
+import pkgutil
+import re
+
+import pytest
+
+import jmsish
+from jmsish.broker.common.selectors import MAX_SELECTOR_SIZE
+from jmsish.broker.config.settings import GroupSettings, VhostSettings
+from jmsish.selector.lexer import DEPTH_LIMIT, LENGTH_LIMIT
+from jmsish.selector.like import PATTERN_LIMIT
+from tests.support.docs.pages import PAGES, ROOT, code_blocks, read, run_python
+
+SELECTORS = "docs/reference/selectors.md"
+
+
+def test_generated_tables_are_current():
+    run_python(ROOT / "tools/generate_docs.py", "--check")
+
+
+def test_every_export_is_in_the_api_reference():
+    text = "".join(read(page) for page in PAGES if "/api/" in page)
+    assert set(jmsish.__all__) - set(re.findall(r":: jmsish\.(\w+)", text)) == {"__version__"}
+
+
+def test_every_policy_key_is_documented():
+    keys = {field.name for cls in (GroupSettings, VhostSettings) for field in dataclasses.fields(cls)}
+    assert keys <= set(re.findall(r"`(\w+)`", read("docs/reference/policy.md")))
+
+
+def test_every_logger_is_documented():
+    source = "".join(read(path) for path in (ROOT / "jmsish").rglob("*.py"))
+    documented = re.findall(r"^\| `(jmsish\.\w+)`", read("docs/reference/observability.md"), re.MULTILINE)
+    assert set(re.findall(r'getLogger\("(jmsish\.[\w.]+)"', source)) == set(documented)
+
+
+def test_architecture_page_names_real_functions():
+    steps = re.findall(r"`([\w.]+)`\s+in\s+`([\w/]+)\.py`", read("docs/explanation/architecture.md"))
+    assert steps
+    for name, path in steps:
+        assert callable(pkgutil.resolve_name(f"jmsish.{path.replace('/', '.')}:{name}"))
+
+
+@pytest.mark.parametrize("selector", code_blocks(SELECTORS, "sql")[0].splitlines())
+def test_selector_example_is_valid(selector):
+    assert jmsish.Selector(selector).identifiers
+
+
+def test_selector_limits_match():
+    documented = re.findall(r"^\| ([\d,]+) (?:characters|levels)", read(SELECTORS), re.MULTILINE)
+    assert documented == [f"{limit:,}" for limit in (LENGTH_LIMIT, DEPTH_LIMIT, MAX_SELECTOR_SIZE, PATTERN_LIMIT)]
+
+
+def test_selector_error_matches():
+    with pytest.raises(jmsish.InvalidSelectorError) as raised:
+        jmsish.Selector("colour = AND weight > 10")
+    assert code_blocks(SELECTORS, "text") == [f"InvalidSelectorError: {raised.value}\n"]

@@ -1,0 +1,39 @@
+"""Read the manual's pages and run their code."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+PAGES = sorted(
+    path.relative_to(ROOT).as_posix()
+    for pattern in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "docs/**/*.md", "examples/**/*.md")
+    for path in ROOT.glob(pattern)
+    if "_build" not in path.parts
+)
+PYTEST = ("-m", "pytest", "-q", "-p", "jmsish.pytest_plugin", "-p", "no:cacheprovider", "-c", os.devnull)
+
+
+def read(page):
+    return (ROOT / page).read_text(encoding="utf-8")
+
+
+def code_blocks(page, language):
+    """Return a page's code blocks, except those that follow a "not run" comment."""
+    blocks = re.findall(rf"^(<!-- not run: [^\n]+\n)?```{language}\n(.*?)^```$", read(page), re.MULTILINE | re.DOTALL)
+    return [code for skipped, code in blocks if not skipped]
+
+
+def pages_with(language):
+    return [page for page in PAGES if code_blocks(page, language)]
+
+
+def run_python(*arguments, **options):
+    """Run Python on this source tree and assert that it succeeds."""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, *arguments]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=200, env=environment, **options)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result
