@@ -249,8 +249,8 @@ def create_context(
         session_mode: How messages are acknowledged, or ``AcknowledgeMode.TRANSACTED``.
 
     Returns:
-        A context that starts with its first consumer. With ``jmsish.aio``, await the result or use it in ``async
-            with``.
+        A context that starts with its first consumer. With ``jmsish.aio``, await the result or use it in
+        ``async with``.
     """
     mode = AcknowledgeMode(session_mode)
     target = parse_url(url, username=username, password=password, client_id=client_id, **options)

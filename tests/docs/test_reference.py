@@ -17,7 +17,7 @@ SELECTORS = "docs/reference/selectors.md"
 
 
 def test_generated_tables_are_current():
-    run_python(ROOT / "tools/generate_docs.py", "--check")
+    run_python(ROOT / "docs/generate_docs.py", "--check")
 
 
 def test_every_export_is_in_the_api_reference():

@@ -16,7 +16,7 @@ from jmsish.broker.config.policy import POLICY_KEYS
 from jmsish.options import QPID_NAMES, QPID_UNSUPPORTED, WITHOUT_EFFECT, ConnectionOptions, FailoverOptions
 from jmsish.profiles import PROFILES
 
-REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
+REFERENCE = Path(__file__).resolve().parent / "reference"
 REGION = re.compile(r"(<!-- generated: (\w+) -->\n).*?(<!-- end generated -->)", re.DOTALL)
 
 
@@ -87,7 +87,7 @@ def main():
         new = REGION.sub(lambda match: f"{match[1]}\n{tables[match[2]]}\n\n{match[3]}", old)
         if new != old:
             if "--check" in sys.argv:
-                sys.exit(f"{page.name} is out of date: run python tools/generate_docs.py")
+                sys.exit(f"{page.name} is out of date: run python docs/generate_docs.py")
             page.write_text(new, encoding="utf-8")
 
 
