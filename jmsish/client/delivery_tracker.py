@@ -54,7 +54,10 @@ _REDELIVERY_OUTCOMES = {
     "modified_failed_undeliverable": MODIFIED_FAILED_UNDELIVERABLE,
 }
 
-_AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
+# Before Python 3.12, looking up an enum member is too slow to repeat for every message.
+_AUTO, _DUPS_OK = AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK
+_NONE, _TRANSACTED = AcknowledgeMode.NONE, AcknowledgeMode.TRANSACTED
+_AUTOMATIC_MODES = (_AUTO, _DUPS_OK)
 
 
 class DeliveryTracker:
@@ -153,22 +156,22 @@ class DeliveryTracker:
             trace.log_delivery("handed_over", delivery, consumer.destination, consumer)
         if delivery.remote_settled:
             pass
-        elif consumer.browsing or mode is AcknowledgeMode.NONE:
+        elif consumer.browsing or mode is _NONE:
             self.send_outcome(delivery, ACCEPTED)
-        elif mode is AcknowledgeMode.TRANSACTED:
+        elif mode is _TRANSACTED:
             self._enlist(consumer, delivery)
         elif to_listener and mode in _AUTOMATIC_MODES:
             consumer.unsettled += 1
             self.in_listener = delivery
         elif stream is not None and mode in _AUTOMATIC_MODES:
             consumer.unsettled += 1  # Settled when the body has been read.
-        elif mode is AcknowledgeMode.AUTO:
+        elif mode is _AUTO:
             if self._is_servicebus:
                 self._report_expired_lock(delivery)
             session.engine_session.disposition(delivery, ACCEPTED, True)
         else:
             consumer.unsettled += 1
-            if mode is AcknowledgeMode.DUPS_OK:
+            if mode is _DUPS_OK:
                 self._acknowledge_lazily(delivery)
             else:
                 self.delivered[delivery.id] = delivery
@@ -260,7 +263,7 @@ class DeliveryTracker:
         if delivery is not None and self.session.failure is None:
             consumer: ClientConsumer = delivery.link.context
             consumer.failure_streak = None
-            if self.session.mode is AcknowledgeMode.DUPS_OK and not consumer.closed:
+            if self.session.mode is _DUPS_OK and not consumer.closed:
                 self._acknowledge_lazily(delivery)
             else:
                 self.settle(delivery, ACCEPTED)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from struct import Struct
 from typing import Any, NamedTuple
 
 from jmsish.codec import (
@@ -24,6 +25,7 @@ from jmsish.codec import (
     encode_ulong,
     encode_ushort,
 )
+from jmsish.codec.frames import read_fields
 from jmsish.codec.states import (
     UINT_MAX,
     AmqpError,
@@ -110,6 +112,24 @@ class Attach:
     properties: Mapping[Any, Any] | None
 
 
+# A flow that only grants credit is written as seven full-width uints, which are quick to encode and to decode.
+_NO_OPTIONS = ((None, None, None, None), (None, False, None, None))
+_CREDIT_LIST = b"\xc0\x24\x07"
+_CREDIT_FORMAT = b"\x00\x53\x13" + _CREDIT_LIST + b"\x70%b" * 7
+_CREDIT_FIELDS = Struct(">3x" + "xI" * 7)
+_pack_uint = Struct(">I").pack
+
+
+def read_flow(buf: bytes, pos: int, end: int) -> list[Any]:
+    """Return the validated fields of the flow in ``buf[pos:end]``, in the order of :class:`Flow`."""
+    if end - pos == _CREDIT_FIELDS.size and buf.startswith(_CREDIT_LIST, pos) and buf[pos + 3 : end : 5] == b"\x70" * 7:
+        return [*_CREDIT_FIELDS.unpack_from(buf, pos), None, None, None, None]
+    fields, pos = read_fields(buf, pos, end)
+    if pos != end:
+        raise DecodeError("unexpected bytes after the fields of flow", pos)
+    return check_fields(fields, FLOW_FIELDS, "flow")
+
+
 class Flow(NamedTuple):
     """The fields of a flow frame."""
 
@@ -126,6 +146,8 @@ class Flow(NamedTuple):
     properties: Mapping[Any, Any] | None = None
 
     def encode(self) -> bytes:
+        if self[7:] in _NO_OPTIONS and None not in self[:7]:
+            return _CREDIT_FORMAT % tuple(map(_pack_uint, self[:7]))
         return composite(FLOW, *self.encoded_fields())
 
     def encoded_fields(self) -> tuple[bytes, ...]:

@@ -56,12 +56,18 @@ PYTHON_CLIENTS = {
     "jmsish": ("jmsish_sync", "jmsish"),
     "asyncio": ("jmsish_aio", "jmsish"),
     "uvloop": ("jmsish_uvloop", "uvloop"),
+    "presettled": ("jmsish_presettled", "jmsish"),
     "proton": ("proton_python", "proton"),
     "proton-examples": ("proton_examples", "proton"),
     "stomp.py": ("stomp_python", "stomp"),
     "echo": ("socket_echo", "socket"),
 }
-SINGLE_WORKLOAD = {"proton-examples": "transacted", "stomp.py": "sync_send", "echo": "sync_send"}
+LIMITED_TO = {
+    "presettled": ["transacted_single", "transacted"],
+    "proton-examples": ["transacted"],
+    "stomp.py": ["sync_send"],
+    "echo": ["sync_send"],
+}
 TITLES = {
     "tcp": "Bundled broker over TCP",
     "vm": "Embedded broker over vm:// (CPU time includes the broker)",
@@ -160,7 +166,7 @@ def start_contenders(stack, broker, options):
     url, pid = start_broker()
     helper = programs.python_client("helper", "jmsish_sync", url)
     for name in ["jmsish"] if broker == "vm" else options.clients:
-        if name in ("qpid-jms", "stomp.py") and broker != "artemis":
+        if name in ("qpid-jms", "stomp.py", "presettled") and broker != "artemis":
             continue
         if name == "qpid-jms":
             yield contender(programs.java_client(url), helper, pid)
@@ -186,7 +192,7 @@ def measure(contenders, name, options):
     results = {
         contender.client.name: Series(contender, workload, count)
         for contender in contenders
-        if SINGLE_WORKLOAD.get(contender.client.name, name) == name
+        if name in LIMITED_TO.get(contender.client.name, WORKLOADS)
     }
     if not options.n:
         for series in results.values():
@@ -222,6 +228,7 @@ def add_arguments(parser):
     parser.add_argument("--seconds", type=float, default=1.0, help="duration of a run")
     parser.add_argument("--warm-up", type=float, default=60.0, help="longest warm-up of a client, in seconds")
     parser.add_argument("--repeat", type=int, default=5, help="measured runs")
+    parser.add_argument("--passes", type=int, default=1, help="passes over all workloads; the first warms up Artemis")
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="workloads")
     parser.add_argument("--clients", nargs="+", choices=clients, default=clients, help="clients")
     parser.add_argument("--at", nargs="*", choices=TITLES, default=["tcp", "vm"], help="brokers")
@@ -243,8 +250,9 @@ def run(options):
             except fetch.Missing as missing:
                 print(f"skipped: {missing}")
                 continue
-            for name in options.only:
+            for name in options.only * options.passes:
                 results = measure(contenders, name, options)
                 print(format_results(WORKLOADS[name], results), end="\n\n", flush=True)
-                figures.setdefault(broker, {})[name] = {client: series.as_json() for client, series in results.items()}
+                passes = figures.setdefault(broker, {}).setdefault(name, [])
+                passes.append({client: series.as_json() for client, series in results.items()})
                 report.write_json(options.json, figures)

@@ -240,11 +240,11 @@ class IncomingLink:
 
     def posted(self, delivery: Delivery) -> None:
         """Handle a complete message."""
-        link = self._link
+        payload = delivery.payload
         try:
-            if not delivery.payload or delivery.message_format:
+            if not payload or delivery.message_format:
                 return self._refuse_format(delivery)
-            arrival = self._parser.read(delivery.payload)
+            arrival = self._parser.read(payload)
             queue = self.queue
             target: Sink
             if queue is None:
@@ -256,9 +256,9 @@ class IncomingLink:
                 if queue.limited or queue.deleted:
                     self._check_capacity(queue, delivery, arrival)
             memory = self.memory
-            memory.headroom -= len(delivery.payload) + MESSAGE_OVERHEAD
+            memory.headroom -= len(payload) + MESSAGE_OVERHEAD
             if memory.headroom < 0:
-                self._check_memory(target, delivery.payload)
+                self._check_memory(target, payload)
         except ValueError as error:
             self.reject(delivery, AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
             return
@@ -272,12 +272,12 @@ class IncomingLink:
             self._post_with_state(target, arrival, delivery)
         elif self._store is None or not self._send_through_store(target, arrival, delivery):
             if isinstance(arrival, int):
-                target.append(delivery.payload, arrival)
+                target.append(payload, arrival)
             else:
                 target.add(arrival)
             if not delivery.remote_settled:
                 second = self._settles_second if delivery.rcv_settle_mode is None else delivery.rcv_settle_mode
-                link.session.disposition(delivery, ACCEPTED, not second)
+                self._link.session.disposition(delivery, ACCEPTED, not second)
         if not self._needs_top_up:
             self._needs_top_up = True
             self._connection.needs_credit.append(self)

@@ -45,7 +45,6 @@ from jmsish.codec.performatives import (
     DISPOSITION,
     DISPOSITION_FIELDS,
     FLOW,
-    FLOW_FIELDS,
     TRANSFER,
     TRANSFER_FIELDS,
     Attach,
@@ -55,6 +54,7 @@ from jmsish.codec.performatives import (
     decode_list,
     read_attach,
     read_detach,
+    read_flow,
 )
 from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState, decode_state
 from jmsish.codec.termini import Terminus
@@ -679,12 +679,8 @@ class EngineSession(Endpoint):
 
     def _on_flow(self, data: bytes, pos: int, end: int) -> None:
         """Update the window and link credit, then send what they allow (Part 2, 2.5.6 and 2.6.7)."""
-        fields, pos = read_fields(data, pos, end)
-        if pos != end:
-            raise DecodeError("unexpected bytes after the fields of flow", pos)
-        next_id, window, peer_outgoing_id, _, handle, count, credit, available, drain, echo, properties = check_fields(
-            fields, FLOW_FIELDS, "flow"
-        )
+        fields = read_flow(data, pos, end)
+        next_id, window, peer_outgoing_id, _, handle, count, credit, available, drain, echo, properties = fields
         # Some peers send an inaccurate next-outgoing-id in link flows, so only session flows are checked.
         # The local count is always right on an ordered connection.
         if handle is None and serial_difference(peer_outgoing_id, self.next_incoming_id) < 0:

@@ -46,6 +46,7 @@ from jmsish.engine.proton.patching import FIELDS_OFFSET, patch_frame, patch_list
 from jmsish.engine.proton.transport import ProtonTransport
 
 _MASK = 0xFFFFFFFF
+_MAX_TXN_ID = 64  # For the fast path. The specification allows 32 bytes, but Artemis uses 36.
 _TRANSFER_OVERHEAD = 96  # Upper bound for one of Proton's transfer frames, excluding its payload and state.
 
 
@@ -360,7 +361,7 @@ class ProtonBackend(Backend):
             or size + _TRANSFER_OVERHEAD > link.session.engine.max_frame_out
             or not (
                 state is None
-                or (type(state) is TransactionalState and state.outcome is None and len(state.txn_id) <= 32)
+                or (type(state) is TransactionalState and state.outcome is None and len(state.txn_id) <= _MAX_TXN_ID)
             )
         ):
             return self._write_patched_transfer(pn_session, pn_link, delivery, payload, more)
