@@ -27,7 +27,10 @@ class TextMessage(Message):
 
     def __init__(self, text: str | None = None) -> None:
         super().__init__()
-        self.text = text
+        if type(text) is str:
+            self._body = text
+        else:
+            self.text = text
 
     @property
     def text(self) -> str | None:

@@ -47,6 +47,9 @@ _PREFIX_CACHE: dict[bytes, Prefix] = {}
 _PREFIX_CACHE_SIZE = 512
 _PREFIX_SIZE_LIMIT = 512
 _BODY_DESCRIPTORS = (b"\x00Su", b"\x00Sv", b"\x00Sw")
+_PROPERTY_MAPS = (b"\x00St\xc1", b"\x00St\xd1")
+# The start of a string or data body, and the number of bytes before its content.
+_SIMPLE_BODIES = {b"\x00Sw\xa1": 5, b"\x00Sw\xb1": 8, b"\x00Su\xa0": 5, b"\x00Su\xb0": 8}
 
 
 def _decode_prefix(data: bytes) -> Prefix:
@@ -66,7 +69,16 @@ class ReceivedMessage:
     Each call decodes again, so the caller may modify the result.
     """
 
-    __slots__ = ("_body_offset", "bare", "has_application_properties", "payload", "prefix", "text")
+    __slots__ = (
+        "_body_offset",
+        "_content_offset",
+        "_map_offset",
+        "bare",
+        "has_application_properties",
+        "payload",
+        "prefix",
+        "text",
+    )
 
     prefix: Prefix
     text: str | None
@@ -81,6 +93,7 @@ class ReceivedMessage:
         else:
             self.bare, self.prefix = parsed_prefix
         self._body_offset = -1
+        self._content_offset = 0  # Set, along with `_map_offset`, only for a simple body.
         self.has_application_properties = False
         self.text = None
 
@@ -112,7 +125,7 @@ class ReceivedMessage:
                 self.text = str(payload[pos + 5 :], "utf-8")
             except UnicodeDecodeError as error:
                 raise DecodeError("the body text is not utf-8", pos + 5 + error.start) from None
-        else:
+        elif not self._match_simple_body(pos):
             check_sections(payload, pos, PROPERTIES)
             if payload.startswith(_BODY_DESCRIPTORS, pos):
                 self._body_offset = pos
@@ -121,6 +134,21 @@ class ReceivedMessage:
             self.has_application_properties = end > pos
             # Leave anything but a compact body descriptor to body_offset().
             self._body_offset = end if payload.startswith(_BODY_DESCRIPTORS, end) else -1
+
+    def _match_simple_body(self, pos: int) -> bool:
+        """Recognize optional application properties followed by one string or data section that ends the message."""
+        payload = self.payload
+        try:
+            start = skip(payload, pos + 3) if payload.startswith(_PROPERTY_MAPS, pos) else pos
+            head_size = _SIMPLE_BODIES.get(payload[start : start + 4])
+            if head_size is None or skip(payload, start + 3) != len(payload):
+                return False
+        except (IndexError, struct_error):
+            return False
+        self._body_offset, self._content_offset = start, start + head_size
+        self._map_offset = pos + 3
+        self.has_application_properties = start > pos
+        return True
 
     def header(self) -> Header:
         """Return the header, with AMQP defaults for missing fields."""
@@ -160,10 +188,12 @@ class ReceivedMessage:
         return fields + [None] * (PROPERTY_COUNT - len(fields))
 
     def application_properties(self) -> dict[str, Any]:
-        data = self.encoded_application_properties()
-        if not data:
+        if self._content_offset and self.has_application_properties:
+            properties, _ = decode(self.payload[self._map_offset : self._body_offset])
+        elif data := self.encoded_application_properties():
+            properties, _ = decode(data, section_at(data, 0)[1])
+        else:
             return {}
-        properties, _ = decode(data, section_at(data, 0)[1])
         if not isinstance(properties, dict):
             raise DecodeError("the application properties are not a map", self.bare)
         for name in properties:
@@ -233,14 +263,13 @@ class ReceivedMessage:
         if self.text is not None:
             return AMQP_VALUE, self.text
         payload, pos = self.payload, self.body_offset()
-        # Fast path: a short string that ends the message.
-        try:
-            if payload[pos : pos + 4] == b"\x00Sw\xa1" and pos + 5 + payload[pos + 4] == len(payload):
-                return AMQP_VALUE, str(payload[pos + 5 :], "utf-8")
-        except UnicodeDecodeError as error:
-            raise DecodeError("the body text is not utf-8", pos + 5 + error.start) from None
-        except IndexError:
-            raise DecodeError("the message ends inside the body", pos) from None
+        if start := self._content_offset:
+            if payload[pos + 2] == DATA:
+                return DATA, payload[start:]
+            try:
+                return AMQP_VALUE, str(memoryview(payload)[start:], "utf-8")
+            except UnicodeDecodeError as error:
+                raise DecodeError("the body text is not utf-8", start + error.start) from None
         section = self.body_section()
         if section == 0:
             return 0, None

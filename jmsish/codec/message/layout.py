@@ -97,11 +97,11 @@ class Layout:
 
     def fill(self, message_id: bytes, timestamp: int, expiration: int) -> bytes:
         """Return the bytes that precede one message's body. Arguments without a placeholder are ignored."""
-        times: tuple[bytes, ...] = ()
-        if self._ttl:
-            times = (pack_time(expiration), pack_time(timestamp)) if self._stamped else (pack_time(expiration),)
-        elif self._stamped:
-            times = (pack_time(timestamp),)
+        if self._has_id and self._stamped and not self._ttl:
+            return self.format % (message_id, pack_time(timestamp))
+        times: tuple[bytes, ...] = (pack_time(expiration),) if self._ttl else ()
+        if self._stamped:
+            times += (pack_time(timestamp),)
         return self.format % ((message_id, *times) if self._has_id else times)
 
 
