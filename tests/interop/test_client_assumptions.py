@@ -320,3 +320,16 @@ class TestTransactions:
             producer.send(stream=io.BytesIO(bytes(400_000)))
             finish()
         assert [len(body) for body in drain_queue(server.url, queue, 2)] == [300_000, 400_000]
+
+
+@on_brokers("rabbitmq:classic")
+@pytest.mark.parametrize("target", ["forbidden", "missing"])
+def test_refusals_do_not_use_up_channels(server, queue, target):
+    """RabbitMQ allows 64 sessions, and ends the session for some refusals."""
+    refused = server.create_queue(target)
+    with jmsish.JMSTemplate(server.url, timeout=TIMEOUT) as jms:
+        for _ in range(100):
+            with pytest.raises((jmsish.JMSSecurityError, jmsish.InvalidDestinationError)):
+                jms.send(refused, "refused")
+        jms.send(queue, "accepted")
+    assert drain_queue(server.url, queue, 1) == ["accepted"]

@@ -93,7 +93,7 @@ class RabbitMQ(_Node):
             # Sends to queues are authorised against the default exchange, so they cannot be forbidden per queue.
             "default_permissions.write = ^(?!forbidden).*",
             "default_permissions.configure = .*",
-            "default_permissions.read = .*",
+            "default_permissions.read = ^(?!forbidden).*",  # 4.2.5 swaps the default read and write permissions.
         )
         if self._seed is self:
             self._start_epmd(fetch.rabbitmq() / "bin/epmd")
