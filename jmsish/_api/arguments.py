@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import timedelta
+from functools import lru_cache
 from types import EllipsisType
 from typing import Any, Protocol
 
@@ -43,6 +44,8 @@ Duration = float | timedelta
 """Seconds, or a timedelta."""
 
 _MAX_SECONDS = 2**62 / 1000  # a deadline must fit AMQP's 64-bit millisecond timestamp
+
+_parse_destination = lru_cache(maxsize=1024)(parse_destination)  # applications name the destination in every send
 
 
 def to_seconds(duration: Duration, name: str) -> float:
@@ -87,7 +90,7 @@ def to_destination(destination: object) -> Destination:
     if isinstance(destination, Destination):
         return destination
     if isinstance(destination, str):
-        return parse_destination(destination)
+        return _parse_destination(destination)
     raise InvalidDestinationError(f"invalid destination {destination!r}: expected a Queue, a Topic or a name")
 
 

@@ -93,8 +93,11 @@ class MessageConsumer(BaseConsumer, Closeable):
         """
         async with self._session._exclusive:
             self._check_no_listener()
-            async with self._receiving:
-                delivery = await self._session._driver.run(self._core.receive(None, wait=False), cancellable=True)
+            driver = self._session._driver
+            delivery = None if driver.is_stale else self._receive_now()
+            if delivery is None:
+                async with self._receiving:
+                    delivery = await driver.run(self._core.receive(None, wait=False), cancellable=True)
         return None if delivery is None else self._to_message(delivery)
 
     async def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:

@@ -11,7 +11,7 @@ from typing_extensions import Unpack
 from jmsish._api.arguments import Body, Duration, compose_message, to_destination
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError
-from jmsish.message import Message, body_to_message
+from jmsish.message import Message, body_to_message, json_message
 from jmsish.modes import DeliveryMode
 
 
@@ -119,7 +119,11 @@ class ListenerContext:
             check_send_options(options)
             if properties := options.get("properties"):
                 options["properties"] = dict(properties)
-        content = body if isinstance(body, str) and json is ... else snapshot_message(body, json)
+        content: Message | str
+        if body is ... and json is not ...:
+            content = json_message(json)
+        else:
+            content = body if isinstance(body, str) and json is ... else snapshot_message(body, json)
         self.sent.append(OutgoingMessage(to_destination(destination), content, options))
         return COMPLETED
 

@@ -81,7 +81,13 @@ class MessageConsumer(BaseConsumer, Closeable):
         with self._session._exclusive:
             self._check_no_listener()
             with self._receiving:
-                delivery = self._session._driver.run(self._core.receive(None, wait=False))
+                driver = self._session._driver
+                driver.refresh()
+                delivery = driver.step(self._core.receive_now)
+                if delivery is not None:
+                    self._session._schedule_flush()
+                else:
+                    delivery = driver.run(self._core.receive(None, wait=False))
         return None if delivery is None else self._to_message(delivery)
 
     def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
