@@ -27,23 +27,13 @@ class Handler:
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
         signature = inspect.signature(function)
         parameters = list(signature.parameters.values())
-        self._context = next(filter(_is_context, parameters[1:]), None)
+        context = next(filter(_is_context, parameters[1:]), None)
         try:
-            self._invoke(signature.bind, None, ListenerContext())
+            _adapt(signature.bind, parameters, context)(None, ListenerContext())
         except TypeError:
             raise TypeError(f"handler {self.name}{signature} must accept (body) or (body, context)") from None
+        self.call = _adapt(function, parameters, context)
         self.decode = _decoder_for(self._resolve(parameters[0].annotation))
-
-    def call(self, body: object, context: ListenerContext) -> Any:
-        return self._invoke(self._function, body, context)
-
-    def _invoke(self, function: Callable[..., Any], body: object, context: ListenerContext) -> Any:
-        parameter = self._context
-        if parameter is None:
-            return function(body)
-        if parameter.kind is parameter.POSITIONAL_ONLY:
-            return function(body, context)
-        return function(body, **{parameter.name: context})
 
     def _resolve(self, annotation: object) -> object:
         """Evaluate one annotation. The others may use names that exist only for type checkers."""
@@ -57,6 +47,17 @@ class Handler:
                 f"cannot resolve the annotation {annotation!r} of handler {self.name}: "
                 "define or import the type at module level, above the handler"
             ) from error
+
+
+def _adapt(
+    function: Callable[..., Any], parameters: list[inspect.Parameter], context: inspect.Parameter | None
+) -> Callable[[object, ListenerContext], Any]:
+    """Return a callable that takes the body and context, and passes on those that the function accepts."""
+    if context is None:
+        return lambda body, _: function(body)
+    if context is parameters[1] and context.kind is not context.KEYWORD_ONLY:
+        return function
+    return lambda body, value: function(body, **{context.name: value})
 
 
 def _is_context(parameter: inspect.Parameter) -> bool:
@@ -107,15 +108,14 @@ def _as_bytes(message: Message) -> bytes:
 
 
 def _as_json(target: object, message: Message) -> object:
-    body = message.body
-    if isinstance(body, (dict, list)):  # a map, stream or object message
+    if type(message) is not TextMessage and isinstance(body := message.body, (dict, list)):
         return copy.deepcopy(body) if type(body) is target else json_message(body).json(target)
     return message.json(target)
 
 
 def create_reply(request: Message, result: object) -> OutgoingMessage | None:
-    """Return the reply that carries a handler's result, or None if there is no result or no reply-to."""
-    if result is None or request.jms_reply_to is None:
+    """Return the reply that carries a handler's result, or None if there is no reply-to."""
+    if request.jms_reply_to is None:
         return None
     reply = snapshot_message(result, ...) if isinstance(result, (Message, str, bytes)) else json_message(result)
     reply.jms_correlation_id = request.jms_correlation_id or request.jms_message_id

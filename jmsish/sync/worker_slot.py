@@ -215,11 +215,12 @@ class Slot:
 
     def _process(self, message: Message, batch: _Batch) -> None:
         """Return once the message has been handled or dead-lettered, so that it can be committed."""
-        if not message.delivery_count:  # see MessageConsumer.include_unreadable
+        deliveries = message.delivery_count
+        if not deliveries:  # see MessageConsumer.include_unreadable
             return self._reject(message, batch, MessageFormatError("malformed message; the body is its raw AMQP"))
         retry = self._settings.retry
         batch.attempts, error = retry.history(message)
-        if message.delivery_count > retry.max_deliveries:
+        if deliveries > retry.max_deliveries:
             error = error or JMSError(f"delivered {batch.attempts} times without a commit; it may crash the worker")
             return self._reject(message, batch, error)
         if error is None and batch.attempts > 1:  # a single redelivery is normal after a restart
@@ -261,9 +262,10 @@ class Slot:
         """Call the handler and add its sends to ``unsent``. Return its reply if that must wait for the commit."""
         context = ListenerContext(message, attempt)
         try:
-            reply = create_reply(message, call_handler(self._handler, body, context))
+            result = call_handler(self._handler, body, context)
         finally:
             context.close()
+        reply = None if result is None else create_reply(message, result)
         unsent += context.sent
         if reply is None or reply.destination.is_temporary:
             return reply
@@ -315,7 +317,9 @@ class Slot:
                 unsent.popleft()
             return
         # Attach first: a refused destination then leaves the transaction intact.
-        producers = [self._session.producer(outgoing.destination) for outgoing in unsent]
+        producers = []
+        for outgoing in unsent:
+            producers.append(self._session.producer(outgoing.destination))
         try:
             for producer in producers:
                 _, content, options = unsent.popleft()

@@ -156,8 +156,8 @@ def measure_memory(url, count):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--count", type=int, default=3000, help="messages per run")
-    parser.add_argument("--rounds", type=int, default=5, help="number of paired runs")
+    parser.add_argument("--count", type=int, default=1000, help="messages per run")
+    parser.add_argument("--rounds", type=int, default=21, help="number of paired runs")
     parser.add_argument("--memory", type=int, metavar="N", help="measure memory over N messages instead")
     arguments = parser.parse_args()
     with broker_process() as url:

@@ -383,3 +383,10 @@ def test_invalid_listener_settings(destination, options, named):
 def test_invalid_handlers(handler):
     with pytest.raises(TypeError, match="handler"):
         jmsish.Worker("vm://unused").listener("in")(handler)
+
+
+def test_context_can_be_a_keyword_parameter(worker, jms, broker):
+    worker.listener("in")(lambda message, suffix="!", *, context: context.send("out", message.body + suffix))
+    jms.send("in", "a")
+    run_until(worker, processed=1)
+    assert take_bodies(broker.url, "out") == ["a!"]
