@@ -38,7 +38,7 @@ _ALL = (
         outcomes_in_transaction=("accepted",),
         redeliveries="10, then to the dead-letter queue",
         answers_drains_late=True,
-        allows_early_settlement=False,  # Artemis stops in the middle of a large message, and the link stalls.
+        allows_early_settlement=False,  # The link stalls if a large message is settled mid-transfer.
     ),
     Profile(
         name="activemq",
@@ -93,6 +93,7 @@ _ALL = (
         encoded=("/queues/", "/exchanges/"),
         redeliveries="20 on quorum queues, then to the dead-letter exchange, or deleted if there is none",
         counts_releases=True,
+        allows_early_settlement=False,  # The link stalls, as on Artemis.
         accepts_streamed_sends=False,
         rejected="dead letter",
     ),
