@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from sys import maxsize
 from typing import Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, Rejection
+from jmsish.broker.common.errors import Rejection
+from jmsish.codec.conditions import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.message import encode_header, split_header, with_annotations, with_header
 from jmsish.codec.transactions import AmqpError, DeliveryState, Modified, TransactionalState
 

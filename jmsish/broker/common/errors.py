@@ -1,21 +1,12 @@
-"""AMQP error conditions and the exceptions with which the broker rejects a request."""
+"""The exceptions with which the broker rejects a request."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
+from jmsish.codec.conditions import NOT_FOUND
 from jmsish.codec.transactions import AmqpError
-
-INVALID_FIELD: Final = "amqp:invalid-field"
-NOT_ALLOWED: Final = "amqp:not-allowed"
-NOT_FOUND: Final = "amqp:not-found"
-NOT_IMPLEMENTED: Final = "amqp:not-implemented"
-PRECONDITION_FAILED: Final = "amqp:precondition-failed"
-RESOURCE_DELETED: Final = "amqp:resource-deleted"
-RESOURCE_LIMIT_EXCEEDED: Final = "amqp:resource-limit-exceeded"
-RESOURCE_LOCKED: Final = "amqp:resource-locked"
-UNAUTHORIZED_ACCESS: Final = "amqp:unauthorized-access"
 
 
 class Rejection(Exception):

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Rejection
+from jmsish.broker.common.errors import Rejection
+from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.errors import InvalidSelectorError
 from jmsish.selector import Selector
 

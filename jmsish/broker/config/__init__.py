@@ -1,4 +1,4 @@
-"""Immutable broker settings and their validation. Each section has a module, and ``root`` combines them."""
+"""Immutable broker settings and their validation. Each larger section has a module, and ``root`` combines them."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ MAX_CHANNEL: Final = (1 << 16) - 1
 @allow_added_fields
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitsConfig:
-    """Connection limits and timeouts. 0 disables a limit, except for the last three."""
+    """Connection limits and timeouts. 0 disables a limit, except for frame size, sessions and name length."""
 
     handshake_timeout: float = 15.0
     """Seconds allowed for the TLS and WebSocket handshakes."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from jmsish._pickling import allow_added_fields
+from jmsish.broker.common.names import check_queue_name
 from jmsish.broker.config.authentication import AuthenticationConfig, read_authentication
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.credentials import User
@@ -14,7 +15,6 @@ from jmsish.broker.config.exchanges import ExchangeConfig, read_bindings, read_e
 from jmsish.broker.config.limits import LimitsConfig, read_limits
 from jmsish.broker.config.listeners import ListenerConfig, read_listeners
 from jmsish.broker.config.policy import MAX_TRANSACTION_SIZE, read_policy
-from jmsish.broker.config.queues import read_queues
 from jmsish.broker.config.reader import ConfigTable, ErrorCollector
 from jmsish.broker.config.router import (
     ConnectorConfig,
@@ -115,7 +115,7 @@ class BrokerConfig:
         errors = ErrorCollector()
         root = ConfigTable(config, "the configuration", errors)
         root.check_keys(SECTIONS)
-        queues, non_durable = read_queues(root)
+        queues, non_durable = _read_queues(root)
         exchanges = read_exchanges(root)
         router = read_router(root)
         connectors = read_connectors(root, router)
@@ -144,6 +144,25 @@ class BrokerConfig:
             errors.add(f"[policy] max_queues is {parsed.max_queues}, but [queues] has {len(queues)}")
         errors.raise_if_any()
         return parsed
+
+
+def _read_queues(config: ConfigTable) -> tuple[dict[str, QueueSettings], frozenset[str]]:
+    """Parse the ``[queues]`` section. Also return the names of the queues that are explicitly not durable."""
+    queues = {}
+    non_durable = set()
+    for name, table in config.subtables("queues").items():
+        with table.errors.collect():
+            check_queue_name(name, table.location)
+        valid = {}
+        for key, value in table.values.items():
+            with table.errors.collect():
+                QueueSettings.from_mapping({key: value}, table.location)  # one at a time, to report every error
+                valid[key] = value
+        with table.errors.collect():
+            queues[name] = QueueSettings.from_mapping(valid, table.location)
+        if table.get("durable") is False:
+            non_durable.add(name)
+    return queues, frozenset(non_durable)
 
 
 def _read_store(root: ConfigTable, router: RouterConfig) -> str | None:

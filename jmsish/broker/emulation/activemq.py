@@ -6,10 +6,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
-from jmsish.broker.common.errors import (
-    UNAUTHORIZED_ACCESS,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.emulation.connection import EmulatedConnection
@@ -20,6 +17,7 @@ from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.transactions import (
     TransactionalState,
 )

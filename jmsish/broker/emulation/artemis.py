@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from jmsish.broker.common.errors import (
-    INVALID_FIELD,
-    NOT_FOUND,
-    UNAUTHORIZED_ACCESS,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.exchanges.exchange import Exchange
@@ -15,6 +10,7 @@ from jmsish.broker.nodes.filters import DEFAULT_KEYS
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS
 
 
 class ArtemisNodes(EmulatedNodes):

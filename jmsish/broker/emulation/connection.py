@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
-from jmsish.broker.common.errors import (
-    NOT_IMPLEMENTED,
-    Rejection,
-)
-from jmsish.broker.emulation.idle import IdleLinkTimer
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.parser import EmulatedParser
 from jmsish.broker.emulation.profiles import Emulation
 from jmsish.broker.links.coordinator import ControlLink
-from jmsish.broker.links.incoming import DECODE_ERROR, IncomingLink
+from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.links.transactions import UNKNOWN_ID, Enlistment
 from jmsish.broker.queues.entries import ACQUIRED, Entry
@@ -22,6 +18,7 @@ from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import HANDLERS, SOLE_CONNECTION, ServerConnection
 from jmsish.codec import DecodeError
+from jmsish.codec.conditions import DECODE_ERROR, NOT_IMPLEMENTED
 from jmsish.codec.transactions import (
     MODIFIED_FAILED,
     RELEASED,
@@ -39,6 +36,39 @@ from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
+
+_CHECKS_PER_TIMEOUT: Final = 10
+
+
+class IdleLinkTimer:
+    """Detaches an idle link, as Service Bus does. It polls, so that transfers do not have to reset a timer."""
+
+    __slots__ = ("_connection", "_delivery_count", "_last_activity", "_link", "_timeout")
+
+    def __init__(self, connection: ServerConnection, link: Link, timeout: float) -> None:
+        self._connection = connection
+        self._link = link
+        self._timeout = timeout
+        self._last_activity = connection.broker.now()
+        self._delivery_count = link.delivery_count
+
+    def schedule(self, now: float) -> None:
+        self._connection.broker.call_at(now + self._timeout / _CHECKS_PER_TIMEOUT, self)
+
+    def on_timer(self, now: float) -> None:
+        link, handler = self._link, self._link.context
+        if not link.attached or not isinstance(handler, (IncomingLink, OutgoingLink)):
+            return
+        if link.delivery_count != self._delivery_count:
+            self._delivery_count, self._last_activity = link.delivery_count, now
+        if now - self._last_activity < self._timeout:
+            self.schedule(now)
+            return
+        minutes, seconds = divmod(int(self._timeout), 60)
+        details = f"IdleTimerExpired: Idle timeout: 00:{minutes:02}:{seconds:02}"
+        description = f"The link '{link.name}' is force detached. Details: {details}."
+        handler.detach(AmqpError("amqp:link:detach-forced", description))
+        self._connection.touched()
 
 
 class EmulatedControlLink(ControlLink):

@@ -6,10 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, replace
 from typing import Any
 
-from jmsish.broker.common.errors import (
-    INVALID_FIELD,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import TOPIC, parse_binding
@@ -21,6 +18,7 @@ from jmsish.broker.nodes.registry import NodeRegistry, Topic
 from jmsish.broker.nodes.subscriptions import NodeHost
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.conditions import INVALID_FIELD
 from jmsish.engine.native.link import Link
 
 

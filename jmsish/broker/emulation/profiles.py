@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
-from jmsish.broker.common.errors import NOT_IMPLEMENTED, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.settings import QueueSettings, near_miss
+from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.types import Symbol
 
 _SOLE: Final = "sole-connection-for-container"

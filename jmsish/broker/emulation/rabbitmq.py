@@ -7,15 +7,10 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import unquote
 
-from jmsish.broker.common.errors import (
-    INVALID_FIELD,
-    NOT_FOUND,
-    NOT_IMPLEMENTED,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.links.incoming import DECODE_ERROR, IncomingLink
+from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.dispatch import Consumer
@@ -23,6 +18,7 @@ from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS, Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.transactions import (
     MODIFIED_FAILED,

@@ -13,11 +13,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from jmsish.broker.common.annotations import for_delivery
-from jmsish.broker.common.errors import (
-    NOT_FOUND,
-    RESOURCE_LIMIT_EXCEEDED,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS
 from jmsish.broker.emulation.connection import EmulatedConnection
@@ -35,6 +31,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 from jmsish.broker.server.broker import Broker
 from jmsish.codec import DecodeError
+from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.message import Header, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.transactions import (
@@ -95,7 +92,7 @@ class _ServiceBusRequestNode(ManagementNode):
     def check(self, connection: ManagedConnection, *, receives: bool) -> None:
         pass
 
-    def answer(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes]:
+    def execute(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes]:
         request = ReceivedMessage(payload)
         try:
             request.check()

@@ -11,14 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from jmsish.broker.common.annotations import check_default_annotations
-from jmsish.broker.common.errors import (
-    INVALID_FIELD,
-    NOT_FOUND,
-    NOT_IMPLEMENTED,
-    RESOURCE_LOCKED,
-    UNAUTHORIZED_ACCESS,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.selectors import check_selector_quota
 from jmsish.broker.config.bindings import DIRECT, HEADERS, TOPIC
 from jmsish.broker.exchanges.exchange import DISCARD, REJECT, Exchange
@@ -42,10 +35,12 @@ from jmsish.broker.nodes.registry import KINDS, QUEUE, Topic, kind_of
 from jmsish.broker.nodes.subscriptions import LookupLink, Subscription, SubscriptionSpec
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue
+from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
 from jmsish.codec.transactions import (
     Accepted,
     AmqpError,
     Coordinator,
+    Declared,
     DeliveryState,
     Modified,
     Rejected,
@@ -71,7 +66,9 @@ class PendingAttach(Waiter):
     __slots__ = ("_answer", "_connection", "_flow", "_link", "created_node", "ended")
     kind: ClassVar[int] = WRITER
 
-    def __init__(self, connection: LinkHost, link: Link, answer: Callable[[LinkHost, Link], Any]) -> None:
+    def __init__(
+        self, connection: LinkHost, link: Link, answer: Callable[[LinkHost, Link], LinkHandler | None]
+    ) -> None:
         super().__init__()
         self._connection = connection
         self._link = link
@@ -259,7 +256,7 @@ def _attach_responses(
     if previous is not None:
         connection.temporaries.release(previous[0])  # the link is reused for another purpose
     queue = connection.broker.nodes.create_unlisted(connection)
-    request_node.receives(connection, link, queue)
+    request_node.add_reply_link(connection, link, queue)
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
     consumer = ResponseLink(connection, link, queue, copies=False, number=connection.broker.next_number())
@@ -349,7 +346,7 @@ def check_default_outcome(outcome: DeliveryState | None) -> None:
         if not _is_standard(outcome.descriptor):
             description = f"default-outcome: the outcome {outcome.descriptor!r} is not supported"
             raise Rejection(NOT_IMPLEMENTED, description, info)
-    elif type(outcome).__name__ == "Declared":
+    elif isinstance(outcome, Declared):
         raise Rejection(NOT_IMPLEMENTED, "default-outcome: declared is not supported for messages", info)
     raise Rejection(INVALID_FIELD, "default-outcome: expected accepted, rejected, released or modified", info)
 
@@ -382,7 +379,7 @@ def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
     incoming.created_node = created
     incoming.unroutable = None if queue is not None else _unroutable_policy(target)
     if request_node is not None:
-        incoming.sink = request_node.requests(connection)
+        incoming.sink = request_node.create_sink(connection)
     granted = replace(
         target,
         address=target.address if created is None else created.name,
@@ -410,7 +407,7 @@ class _ResolvedTerminus:
 
 def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: str) -> _ResolvedTerminus:
     kind = kind_of(terminus.capabilities)
-    router = connection.broker.nodes
+    nodes = connection.broker.nodes
     if terminus.dynamic:
         if terminus.address is not None:
             # The address of a dynamic terminus "MUST NOT be set" (AMQP 3.5.3, 3.5.4).
@@ -418,7 +415,7 @@ def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: 
         # Only its own connection may consume from a JMS temporary destination. Other dynamic nodes are open to all.
         exclusive = any(name.startswith("temporary-") for name in terminus.capabilities)
         options = NodeOptions.read(
-            terminus.dynamic_node_properties, topic=kind == TOPIC, exclusive=exclusive, exchanges=router.exchanges
+            terminus.dynamic_node_properties, topic=kind == TOPIC, exclusive=exclusive, exchanges=nodes.exchanges
         )
         check_node_options(connection, options)
         created = connection.temporaries.create(link, options, connection)
@@ -429,7 +426,7 @@ def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: 
         )
     if terminus.address is None:
         return _ResolvedTerminus()
-    node = router.resolve(terminus.address, kind, connection.grant)
+    node = nodes.resolve(terminus.address, kind, connection.grant)
     # A link that re-attaches after a non-closing detach is still the node's creator.
     named = node.exchange if isinstance(node, Topic) else node
     if connection.temporaries.is_creator(link, named):

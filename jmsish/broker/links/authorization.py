@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.config.acl import AddressPredicate
@@ -23,6 +23,7 @@ from jmsish.broker.config.exchanges import AMQ_TOPIC
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.queue import Arrival
+from jmsish.codec.conditions import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message import USER_ID, bare_offset, property_at
 from jmsish.codec.message.sections import check_order
 from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target

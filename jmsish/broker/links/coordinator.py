@@ -7,8 +7,8 @@ from functools import partial
 from secrets import token_bytes
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Transaction
+from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.transactions import (
     ACCEPTED,
     AmqpError,

@@ -14,15 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.common.errors import (
-    NOT_IMPLEMENTED,
-    PRECONDITION_FAILED,
-    RESOURCE_DELETED,
-    RESOURCE_LIMIT_EXCEEDED,
-    UNAUTHORIZED_ACCESS,
-    Rejection,
-    Unroutable,
-)
+from jmsish.broker.common.errors import Rejection, Unroutable
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.common.topic_trie import MAX_WORDS, has_too_many_words
 from jmsish.broker.exchanges.bindings import TargetQueues
@@ -34,6 +26,14 @@ from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transac
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.queues.parser import address_of, subject_of
 from jmsish.broker.queues.queue import EMPTY, Arrival, Queue
+from jmsish.codec.conditions import (
+    DECODE_ERROR,
+    NOT_IMPLEMENTED,
+    PRECONDITION_FAILED,
+    RESOURCE_DELETED,
+    RESOURCE_LIMIT_EXCEEDED,
+    UNAUTHORIZED_ACCESS,
+)
 from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, Source, TransactionalState
 
 if TYPE_CHECKING:
@@ -132,7 +132,6 @@ SMALL_CREDIT: Final = 10
 one peer from monopolising the broker.
 """
 
-DECODE_ERROR: Final = "amqp:decode-error"
 _INVALID_STATE: Final = AmqpError("amqp:invalid-field", "the state of a transfer must be transactional-state or absent")
 
 
@@ -327,7 +326,7 @@ class IncomingLink:
             )
         request_node = self._connection.request_node(address)
         if request_node is not None:
-            return request_node.requests(self._connection)
+            return request_node.create_sink(self._connection)
         try:
             node = self._connection.broker.nodes.resolve(address, kind, self._connection.grant)
         except Rejection as rejection:

@@ -71,10 +71,10 @@ class RequestNode(Protocol[_Connection_contra]):
     def check(self, connection: _Connection_contra, *, receives: bool) -> None:
         """Raise ``LinkDenied`` unless the connection may use the node."""
 
-    def requests(self, connection: _Connection_contra) -> Sink:
+    def create_sink(self, connection: _Connection_contra) -> Sink:
         """Return the sink for the connection's requests."""
 
-    def receives(self, connection: _Connection_contra, link: Link, queue: Queue) -> None:
+    def add_reply_link(self, connection: _Connection_contra, link: Link, queue: Queue) -> None:
         """Send responses addressed to the link's target into ``queue``."""
 
 

@@ -590,7 +590,7 @@ def _refuse_unknown(connection: LinkHost, deliveries: list[Delivery], settled: b
                 settlement.apply_default(consumer, entry, None if isinstance(default, Accepted) else default, seen=True)
         if isinstance(consumer, OutgoingLink):
             links[consumer] = None
-    error: Any = AmqpError(UNKNOWN_ID, "the disposition names a transaction that this connection does not have")
+    error = AmqpError(UNKNOWN_ID, "the disposition names a transaction that this connection does not have")
     for consumer in links:
         if consumer.ended:
             consumer.abandon_unsettled()

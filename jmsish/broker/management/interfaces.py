@@ -15,6 +15,7 @@ from jmsish.codec.transactions import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.management.leases import Leases
+    from jmsish.broker.management.query import QueryRunner
 
 
 class ManagedConnection(AddressSubject, ViewableConnection, Protocol):
@@ -38,6 +39,7 @@ class ManagedBroker(Protocol):
     denials: Denials
     freezes: FreezeManager
     nodes: NodeRegistry
+    queries: QueryRunner
 
     @property
     def store_version(self) -> int: ...

@@ -38,11 +38,11 @@ class ManagementNode:
         """Raise LinkDenied unless the peer may use the node."""
         check_management(connection, receives=receives)
 
-    def requests(self, connection: ManagedConnection) -> RequestSink:
+    def create_sink(self, connection: ManagedConnection) -> RequestSink:
         """Return the sink for a connection's requests."""
         return RequestSink(self, connection)
 
-    def receives(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
+    def add_reply_link(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
         """Register a reply link's private queue under the link's target address."""
         connection.reply_queues = {
             name: replies for name, replies in connection.reply_queues.items() if not replies.deleted
@@ -54,7 +54,7 @@ class ManagementNode:
     def handle(self, connection: ManagedConnection, payload: bytes) -> None:
         """Execute a request and send the response when it is ready."""
         version = self._broker.store_version
-        reply_to, response = self.answer(connection, payload)
+        reply_to, response = self.execute(connection, payload)
         if reply_to is None:
             return
 
@@ -68,7 +68,7 @@ class ManagementNode:
         else:
             response.add_done_callback(lambda done: respond(done.result()))
 
-    def answer(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes | Future[bytes]]:
+    def execute(self, connection: ManagedConnection, payload: bytes) -> tuple[str | None, bytes | Future[bytes]]:
         """Execute a request; return the reply address and the encoded response or its future."""
         return process_request(self._broker, payload, connection)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from functools import partial
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -22,7 +23,8 @@ from jmsish.broker.management.entities import (
     TopicEntity,
 )
 from jmsish.broker.management.exchanges import BindingEntity, ExchangeEntity
-from jmsish.broker.management.policy import GroupEntity, PolicyEntity, VhostEntity
+from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
+from jmsish.broker.management.policy import GroupEntity, PolicyEntity, PolicyOwner, VhostEntity
 from jmsish.broker.management.query import Query
 from jmsish.broker.management.request import (
     BAD_REQUEST,
@@ -36,6 +38,7 @@ from jmsish.broker.management.request import (
     NOT_IMPLEMENTED,
     OK,
     TIMED_OUT,
+    EntityRequest,
     EntityType,
     ManagementError,
     Request,
@@ -97,13 +100,29 @@ MAX_REQUEST_SIZE: Final = 1 << 20
 """In bytes. A request blocks the broker, and a REBIND of this size (10,000 bindings) takes almost a second."""
 
 
-def process_request(
-    node: Any, payload: bytes, connection: Requester | None = None, entity_types: EntityTypes = BROKER_ENTITY_TYPES
-) -> tuple[str | None, bytes | Future[bytes]]:
-    """Execute a request; return the reply address (or None) and the encoded response or its future.
+Reply = tuple[str | None, bytes | Future[bytes]]
+"""The reply address, if there is one, and the encoded response or its future."""
 
-    ``node`` is the broker or router being managed, and ``entity_types`` are the types it supports.
-    """
+
+def process_request(broker: ManagedBroker, payload: bytes, connection: ManagedConnection | None = None) -> Reply:
+    """Execute a request to a broker."""
+    return _process(payload, BROKER_ENTITY_TYPES, partial(_dispatch, broker, connection))
+
+
+def process_router_request(
+    router: PolicyOwner, payload: bytes, connection: Requester, entity_types: EntityTypes
+) -> Reply:
+    """Execute a request to a router, which has no freezes or large tables and therefore responds at once."""
+
+    def dispatch(request: Request) -> Response:
+        if request.operation == "QUERY":
+            return _create_query(router, entity_types, request).run()
+        return _execute(router, EntityRequest(_authorize(entity_types, request, connection), request))
+
+    return _process(payload, entity_types, dispatch)
+
+
+def _process(payload: bytes, entity_types: EntityTypes, dispatch: Callable[[Request], ResponseOrFuture]) -> Reply:
     try:
         message = ReceivedMessage(payload)
         message.check()
@@ -116,7 +135,8 @@ def process_request(
     try:
         if len(payload) > MAX_REQUEST_SIZE:
             raise ValueError(f"the request has {len(payload)} bytes; the limit is {MAX_REQUEST_SIZE}")
-        response = _dispatch(node, entity_types, _parse_request(message, entity_types), connection)
+        request = _parse_request(message, entity_types)
+        response = _discover(entity_types, request) if request.operation in DISCOVERY_OPERATIONS else dispatch(request)
     except Exception as error:
         response = _error_response(error)
     if isinstance(response, Response):
@@ -179,30 +199,39 @@ def _parse_request(message: ReceivedMessage, entity_types: EntityTypes) -> Reque
     return Request(operation, entity_type, properties, body if section == AMQP_VALUE else None)
 
 
-def _dispatch(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> ResponseOrFuture:
-    if request.operation in DISCOVERY_OPERATIONS:
-        return _discover(entity_types, request)
+def _dispatch(broker: ManagedBroker, connection: ManagedConnection | None, request: Request) -> ResponseOrFuture:
     if request.operation == "QUERY":
-        return _query(node, entity_types, request, connection)
+        query = _create_query(broker, BROKER_ENTITY_TYPES, request)
+        broker.queries.add(query, connection)
+        return query.done
+    entity_type = _authorize(BROKER_ENTITY_TYPES, request, connection)
+    context = RequestContext(entity_type, request, broker, connection)
+    handler = _TYPE_HANDLERS.get((entity_type.name, request.operation)) or _HANDLERS.get(request.operation)
+    if handler is not None:
+        return handler(context)
+    if request.operation in ("CREATE", "UPDATE"):
+        check_targets(connection, entity_type.routing_targets(context.attributes))
+    return _execute(broker, context)
+
+
+def _authorize(entity_types: EntityTypes, request: Request, connection: Requester | None) -> EntityType[Any]:
+    """Return the request's entity type, if it supports the operation and the connection may use that."""
     entity_type = _find_type(entity_types, request.type)
-    operation = _TYPE_HANDLERS.get((entity_type.name, request.operation)) or _HANDLERS.get(request.operation)
-    if operation is None or request.operation not in entity_type.operations:
+    if request.operation not in entity_type.operations:
         known = ", ".join(entity_type.operations)
         raise ManagementError(
             NOT_IMPLEMENTED, f"{request.operation} is not supported for {request.type}; use one of: {known}"
         )
     _check_permission(connection, entity_type, request.operation)
-    return operation(RequestContext(node, connection, entity_type, request))
+    return entity_type
 
 
 def _check_permission(connection: Requester | None, entity_type: EntityType[Any], operation: str) -> None:
     """Require the permission for an operation. Direct calls without a connection are unrestricted."""
     if connection is None:
         return
-    grant, permission = (
-        connection.grant,
-        entity_type.permissions.get(operation) or REQUIRED_PERMISSIONS.get(operation, "may_manage"),
-    )
+    grant = connection.grant
+    permission = entity_type.permissions.get(operation) or REQUIRED_PERMISSIONS.get(operation, "may_manage")
     if not getattr(grant, permission):
         action = f"{operation} on {entity_type.name}"
         raise ManagementError(
@@ -234,30 +263,32 @@ def _known_types(entity_types: EntityTypes) -> str:
 # --- operations on one entity
 
 
-def _create(context: RequestContext) -> Response:
-    check_targets(context.connection, context.entity_type.routing_targets(context.attributes))
-    return Response(CREATED, "Created", context.entity_type.create(context.broker, context.name, context.attributes))
-
-
-def _read(context: RequestContext) -> Response:
-    return Response(OK, "OK", context.entity_type.read(context.broker, context.name))
-
-
-def _update(context: RequestContext) -> Response:
-    check_targets(context.connection, context.entity_type.routing_targets(context.attributes))
-    return Response(OK, "OK", context.entity_type.update(context.broker, context.name, context.attributes))
+def _execute(node: ManagedBroker | PolicyOwner, context: EntityRequest) -> Response:
+    """Handle the operations that brokers and routers share."""
+    entity_type = context.entity_type
+    match context.request.operation:
+        case "CREATE":
+            return Response(CREATED, "Created", entity_type.create(node, context.name, context.attributes))
+        case "READ":
+            return Response(OK, "OK", entity_type.read(node, context.name))
+        case "UPDATE":
+            return Response(OK, "OK", entity_type.update(node, context.name, context.attributes))
+        case "DELETE":
+            context.check_arguments("timeout")
+            entity_type.delete(node, context.name)
+        case "RESET":
+            context.check_arguments()
+            node.denials.reset()
+        case operation:
+            raise ManagementError(NOT_IMPLEMENTED, f"{operation} is not supported for {entity_type.name}")
+    return Response(NO_CONTENT, "No Content", {})
 
 
 def _delete(context: RequestContext) -> ResponseOrFuture:
     """Handle DELETE. Deleting an exchange frozen by another owner waits for the thaw."""
     context.check_arguments("timeout")
-    broker, entity_type, name = context.broker, context.entity_type, context.name
-
-    def delete() -> Response:
-        entity_type.delete(broker, name)
-        return Response(NO_CONTENT, "No Content", {})
-
-    exchange = entity_type.blocking_exchange(broker, name)
+    broker, delete = context.broker, partial(_execute, context.broker, context)
+    exchange = context.entity_type.blocking_exchange(broker, context.name)
     if exchange is None or context.connection is not None and broker.freezes.is_held_by(exchange, context.connection):
         return delete()
     return broker.freezes.write(exchange, delete, context.connection, timeout=context.seconds("timeout")).done
@@ -279,13 +310,6 @@ def _redirect(context: RequestContext) -> Response:
     return Response(OK, "OK", {"redirected_to": None, "moved": context.broker.end_redirect(context.name)})
 
 
-def _reset(context: RequestContext) -> Response:
-    """Handle RESET by zeroing the denial counters."""
-    context.check_arguments()
-    context.broker.denials.reset()
-    return Response(NO_CONTENT, "No Content", {})
-
-
 def _statistics(context: RequestContext) -> Response:
     return Response(OK, "OK", context.entity_type.statistics(context.broker))
 
@@ -295,14 +319,10 @@ def _thaw(context: RequestContext) -> Response:
 
 
 _HANDLERS: Final[dict[str, Callable[[RequestContext], ResponseOrFuture]]] = {
-    "CREATE": _create,
-    "READ": _read,
-    "UPDATE": _update,
     "DELETE": _delete,
     "PURGE": _purge,
     "REDIRECT": _redirect,
     "getStatistics": _statistics,
-    "RESET": _reset,
     "BIND": bindings.bind,
     "UNBIND": bindings.unbind,
     "REBIND": bindings.rebind,
@@ -322,19 +342,15 @@ _TYPE_HANDLERS: Final[dict[tuple[str, str], Callable[[RequestContext], ResponseO
 # --- operations on the node
 
 
-def _query(node: Any, entity_types: EntityTypes, request: Request, connection: Any) -> ResponseOrFuture:
-    """Handle QUERY (section 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
+def _create_query(node: object, entity_types: EntityTypes, request: Request) -> Query:
+    """Prepare a QUERY (section 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
     requested = _requested_attributes(request.body)
     entity_types = (
         entity_types if _requested_type(request) is None else (_find_type(entity_types, str(_requested_type(request))),)
     )
     columns = requested or tuple(dict.fromkeys(name for entity_type in entity_types for name in entity_type.attributes))
     offset, count = _read_count(request, "offset", 0), _read_count(request, "count", maxsize)
-    query = Query(entity_types, node, columns, min(offset, maxsize), min(offset + count, maxsize))
-    if node.queries is None:
-        return query.run()
-    node.queries.add(query, connection)
-    return query.done
+    return Query(entity_types, node, columns, min(offset, maxsize), min(offset + count, maxsize))
 
 
 def _requested_type(request: Request) -> str | None:

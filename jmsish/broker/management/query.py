@@ -29,7 +29,7 @@ class Query:
     """Builds the result table of one query incrementally."""
 
     def __init__(
-        self, entity_types: Sequence[EntityType[Any]], node: Any, columns: Sequence[str], first: int, last: int
+        self, entity_types: Sequence[EntityType[Any]], node: object, columns: Sequence[str], first: int, last: int
     ) -> None:
         self.done: Future[Response] = Future()
         self._entity_types = entity_types

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Container, Iterable, Mapping
+from dataclasses import dataclass
 from math import isfinite
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
@@ -108,11 +109,10 @@ class Response(NamedTuple):
     body: Any
 
 
-class RequestContext(NamedTuple):
-    """A request together with its broker, connection and entity type."""
+@dataclass(frozen=True, slots=True)
+class EntityRequest:
+    """Reads the name, attributes and arguments of a request for one entity."""
 
-    broker: ManagedBroker
-    connection: ManagedConnection | None
     entity_type: EntityType[Any]
     request: Request
 
@@ -209,6 +209,14 @@ class RequestContext(NamedTuple):
         if not (isfinite(number) and number >= 0):
             raise ManagementError(BAD_REQUEST, f"{name} must be a number of seconds, 0 or more, not {value!r}")
         return number
+
+
+@dataclass(frozen=True, slots=True)
+class RequestContext(EntityRequest):
+    """A request to a broker, and the connection that sent it."""
+
+    broker: ManagedBroker
+    connection: ManagedConnection | None
 
 
 def parse_json_string(value: Any, label: str) -> Any:

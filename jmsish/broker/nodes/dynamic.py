@@ -11,11 +11,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC, TYPES
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, near_miss
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.queue import Queue
+from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND
 from jmsish.types import Array, Described, Symbol, ULong
 
 if TYPE_CHECKING:

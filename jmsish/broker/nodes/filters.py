@@ -13,13 +13,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from jmsish.broker.common.errors import INVALID_FIELD, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.header_match import X_MATCH, Criteria
 from jmsish.broker.common.selectors import parse_selector, selector_size
 from jmsish.broker.common.topic_trie import ANY, matcher, normalised
 from jmsish.broker.config.bindings import DIRECT, FANOUT, HEADERS, TOPIC
 from jmsish.broker.config.bindings import SELECTOR as SELECTOR_ARGUMENT
 from jmsish.broker.queues.parser import subject_of
+from jmsish.codec.conditions import INVALID_FIELD
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message.selectors import Predicate, predicate
 from jmsish.errors import InvalidSelectorError

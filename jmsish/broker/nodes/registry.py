@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from secrets import token_hex
 from typing import Any, Final
 
-from jmsish.broker.common.errors import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY, check_queue_name
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import TOPIC
@@ -21,6 +21,7 @@ from jmsish.broker.queues.dead_letters import EXPIRED, dead_letter
 from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS
 from jmsish.codec.transactions import AmqpError
 from jmsish.errors import ResourceAllocationError
 

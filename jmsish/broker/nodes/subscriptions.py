@@ -15,13 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import quote
 
-from jmsish.broker.common.errors import (
-    NOT_ALLOWED,
-    PRECONDITION_FAILED,
-    RESOURCE_LOCKED,
-    UNAUTHORIZED_ACCESS,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.common.names import SUBSCRIPTION
 from jmsish.broker.common.selectors import parse_selector
@@ -32,6 +26,7 @@ from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, SubscriptionBinding
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue, QueueHost
+from jmsish.codec.conditions import NOT_ALLOWED, PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message.selectors import predicate
 from jmsish.codec.transactions import AmqpError, Source
 

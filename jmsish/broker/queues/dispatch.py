@@ -50,7 +50,7 @@ class Consumer:
         self.drain_pending = False
         """It has requested a drain that has not been answered."""
         self.barred_from: Position = FRONT
-        """All barred places before this one are barred for this consumer."""
+        """Every barred message before this position is known to exclude this consumer."""
         self.next_position: Position = FRONT
         """A browser's cursor."""
 

@@ -36,7 +36,7 @@ ACQUIRED: Final = 1
 RETURNED: Final = 2
 ARCHIVED: Final = 3
 DEAD: Final = 4
-"""Waiting to be dead-lettered. It still counts as acquired, but no consumer can settle it."""
+"""Waiting to be dead-lettered, or for the store. It still counts as acquired, but no consumer can settle it."""
 
 Position = tuple[int, int, int]
 """(negated priority, block number, index). Sorts in delivery order."""

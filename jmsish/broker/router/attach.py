@@ -6,8 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import MANAGEMENT
+from jmsish.broker.config.bindings import TOPIC
+from jmsish.broker.links.attach import OUTCOMES
 from jmsish.broker.links.authorization import LinkDenied, check_link_limits
 from jmsish.broker.router.authorization import check_length
 from jmsish.broker.router.control import CONTROL, ControlReceiver
@@ -15,14 +17,12 @@ from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.ingress import STREAM_FROM, Ingress
 from jmsish.broker.router.management import RequestLink, attach_response_link
 from jmsish.broker.router.relay import RelayIn
+from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.transactions import Coordinator, Source, Target
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
     from jmsish.engine.native.link import Link
-
-TOPIC = "topic"
-OUTCOMES = ("amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list")
 
 
 def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | ControlReceiver | RelayIn:

@@ -8,20 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.router import ADDRESS_LIMIT
+from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message import USER_ID
 from jmsish.codec.message.sections import SectionValidator, bare_offset, check_order, property_at
 
 if TYPE_CHECKING:
     from jmsish.broker.router.interfaces import LinkHost
     from jmsish.engine.native.delivery import Delivery
-
-TO: Final = 2
-"""The index of ``to`` in the properties."""
-DECODE_ERROR: Final = "amqp:decode-error"
 
 
 def checks_user_id(connection: LinkHost) -> bool:

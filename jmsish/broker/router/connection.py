@@ -84,7 +84,7 @@ class RouterConnection(BaseConnection):
         self.neighbour: Hello | None = None
         self.control_sender: ControlSender | None = None
         self.control_receiver: ControlReceiver | None = None
-        self.answers: dict[str, ResponseLink] = {}
+        self.reply_links: dict[str, ResponseLink] = {}
         """Links that receive management responses, by target address."""
         self.sessions: list[EngineSession] = []
         self._relay_sessions: dict[EngineSession, Callable[[AmqpError], None]] = {}
@@ -118,6 +118,9 @@ class RouterConnection(BaseConnection):
         return NORMAL if self.neighbour is None else self.neighbour.role
 
     # --- output and backpressure
+
+    def touched(self) -> None:
+        self.node.with_output[self] = None
 
     def take_output(self) -> bytes:
         """Return the pending output and resume the senders that waited for buffer space."""
@@ -513,7 +516,7 @@ class RouterConnection(BaseConnection):
         sessions, self.sessions = self.sessions, []
         for session in sessions:
             self._lose_session(session, AmqpError("amqp:not-found", f"the route to the broker was lost: {reason}"))
-        for table in (self._stalled, self._held, self.answers):
+        for table in (self._stalled, self._held, self.reply_links):
             table.clear()
         self.control_sender = self.control_receiver = None
         if self.connector is not None:

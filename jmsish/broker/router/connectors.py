@@ -17,7 +17,6 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.config.router import redact_url
-from jmsish.broker.router.roles import EDGE, INTER_ROUTER, NORMAL
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 DOWN, DIALLING, OPENING, UP, CLOSED = range(5)
 STATES: Final = ("down", "dialling", "opening", "up", "closed")
 DUE, DIALLED, FAILED, OPENED, LOST, CLOSE = range(6)
-INPUTS: Final = ("due", "dialled", "failed", "opened", "lost", "close")
+
 
 TRANSITIONS: Final[tuple[tuple[int | None, ...], ...]] = (
     (DIALLING, None, None, None, None, CLOSED),  # DOWN
@@ -144,6 +143,3 @@ class Connector:
         if connection is not None:
             connection.close(None)
         self.node.connector_closed(self)
-
-
-CONNECTOR_ROLES: Final = (NORMAL, INTER_ROUTER, EDGE)

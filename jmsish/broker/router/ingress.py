@@ -10,17 +10,10 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.errors import (
-    NOT_IMPLEMENTED,
-    PRECONDITION_FAILED,
-    RESOURCE_LIMIT_EXCEEDED,
-    UNAUTHORIZED_ACCESS,
-    Rejection,
-)
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.router.authorization import (
-    TO,
     check_to,
     check_user,
     checks_user_id,
@@ -29,7 +22,14 @@ from jmsish.broker.router.authorization import (
 )
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.forwarding import DirectForward, ForwardedMessage
-from jmsish.codec.conditions import EngineStateError
+from jmsish.codec.conditions import (
+    NOT_IMPLEMENTED,
+    PRECONDITION_FAILED,
+    RESOURCE_LIMIT_EXCEEDED,
+    UNAUTHORIZED_ACCESS,
+    EngineStateError,
+)
+from jmsish.codec.message import TO
 from jmsish.codec.transactions import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.native.transfers import IncomingStream
 

@@ -13,10 +13,11 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from jmsish.broker.common.errors import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.router.relay import ROUTE, RelayEnd, RelayLink, RelayPath, RelaySession
 from jmsish.broker.router.roles import EDGE, NORMAL
 from jmsish.broker.router.routing_table import CONNECTOR, PREFIX, SEPARATOR
+from jmsish.codec.conditions import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.transactions import AmqpError
 
 if TYPE_CHECKING:

@@ -12,14 +12,15 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.common.errors import NOT_IMPLEMENTED, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.log_limiter import shortened
-from jmsish.broker.management.operations import process_request
+from jmsish.broker.management.operations import process_router_request
 from jmsish.broker.router.authorization import check_user, may_send
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.entities import ENTITY_TYPES
 from jmsish.broker.router.forwarding import ForwardedMessage
 from jmsish.broker.router.ingress import Ingress
+from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.codec.transactions import ACCEPTED, AmqpError, DeliveryState, Source
 from jmsish.engine.native.delivery import UNSENT, Delivery
 
@@ -73,7 +74,7 @@ class RequestLink(Ingress):
 
 def execute_request(connection: RouterConnection, ingress: Ingress, delivery: Delivery) -> None:
     """Execute a request and send the response. The delivery is accepted even if the operation fails."""
-    reply_to, response = process_request(connection.node, delivery.payload, connection, ENTITY_TYPES)
+    reply_to, response = process_router_request(connection.node, delivery.payload, connection, ENTITY_TYPES)
     if connection.ended:
         return  # The request deleted its own connection.
     if not delivery.remote_settled:
@@ -89,7 +90,7 @@ def execute_request(connection: RouterConnection, ingress: Ingress, delivery: De
 def _reply(connection: RouterConnection, ingress: Ingress, reply_to: str, response: bytes) -> bool:
     """Send a response. Return False if the reply address is unreachable or not permitted."""
     delivery = Delivery(ingress.link, UNSENT, None, response, False, True)
-    reply_link = connection.answers.get(reply_to)
+    reply_link = connection.reply_links.get(reply_to)
     if reply_link is not None and reply_link.egress is not None:
         ingress.in_flight += 1
         ForwardedMessage(ResponseUpstream(ingress), delivery).start([reply_link.egress])
@@ -137,7 +138,7 @@ class ResponseLink:
         self._connection = connection
         self._reply_to = str(getattr(link.remote_target, "address", None) or "")
         self.egress: Egress | None = Egress(connection, link, self, is_local=True)
-        connection.answers[self._reply_to] = self
+        connection.reply_links[self._reply_to] = self
 
     @property
     def is_idle(self) -> bool:
@@ -149,8 +150,8 @@ class ResponseLink:
             self.egress.flush()
 
     def remove_receiver(self, egress: Egress) -> None:
-        if self._connection.answers.get(self._reply_to) is self:
-            del self._connection.answers[self._reply_to]
+        if self._connection.reply_links.get(self._reply_to) is self:
+            del self._connection.reply_links[self._reply_to]
         self.egress = None
 
 

@@ -1,7 +1,7 @@
 """The router's state machine: connections, addresses, routing table and timers, without I/O.
 
 A driver uses it like a broker. It feeds bytes to the connections, calls :meth:`RouterNode.step` and
-:meth:`RouterNode.tick`, and opens the connections that :meth:`RouterNode.take_dials` returns.
+:meth:`RouterNode.tick`, and opens the connections requested in ``dials``.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL,
 from jmsish.broker.router.routing_table import ADDRESS, PREFIX, RoutingTable, join_key
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
+from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import REFUSED_PROPERTY, product_properties
 from jmsish.broker.server.memory import estimate_blocks
@@ -69,9 +70,6 @@ _log = logging.getLogger("jmsish.broker")
 class RouterNode:
     """One router of a network."""
 
-    queries = None
-    """A router has no large tables, so management queries are not run incrementally."""
-
     def __init__(
         self,
         name: str,
@@ -99,7 +97,7 @@ class RouterNode:
         self.link_routes = LinkRoutes(self)
         self.authentication = Authentication(config.authentication, config.users, authenticator)
         self.login_throttle = LoginThrottle()
-        self.questions: list[tuple[RouterConnection, DeferredStep]] = []
+        self.questions: list[tuple[LoginConnection, DeferredStep]] = []
         """Credential checks for the driver to run outside the lock."""
         self.high_water = HIGH_WATER
         self.admission = Admission(config, self.denials)
@@ -107,7 +105,7 @@ class RouterNode:
         self._addresses: dict[str, Address] = {}
         self._scheduled: deque[Address] = deque()
         self._draining: list[Egress] = []
-        self._touched: dict[RouterConnection, None] = {}
+        self.with_output: dict[RouterConnection, None] = {}
         self._timers = Timers()
         self._waiters: list[tuple[Callable[[], bool], Future[None]]] = []
         self._numbers = count(1)
@@ -165,7 +163,7 @@ class RouterNode:
         )
         connection = RouterConnection(self, engine, next(self._numbers), peer=peer, connector=connector)
         engine.open()
-        self.touch(connection)
+        connection.touched()
         return self._add(connection)
 
     def _is_exposed(self, scheme: str, host: str | None) -> bool:
@@ -209,8 +207,8 @@ class RouterNode:
                 neighbour.control_sender.send_updates()
         if self._waiters:
             self._check_waiters()
-        touched, self._touched = self._touched, {}
-        return [connection for connection in touched if connection.engine.output_size or connection.closed]
+        connections, self.with_output = self.with_output, {}
+        return [connection for connection in connections if connection.engine.output_size or connection.closed]
 
     @property
     def unfinished(self) -> bool:
@@ -415,9 +413,6 @@ class RouterNode:
     def schedule_drain(self, egress: Egress) -> None:
         """Complete the link's drain once its address has no dispatch pending."""
         self._draining.append(egress)
-
-    def touch(self, connection: RouterConnection) -> None:
-        self._touched[connection] = None
 
     def call_at(self, due: float, timed: TimerTarget) -> None:
         self._timers.add(due, timed)

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from jmsish.broker.common.names import ID_PROPERTY
 from jmsish.broker.config.router import router_id_error
 from jmsish.engine.native.transfers import SHARED_WINDOWS
 from jmsish.types import Symbol
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
 
 INTERIOR: Final = "interior"
 EDGE: Final = "edge"
-STANDALONE: Final = "standalone"
-MODES: Final = (INTERIOR, EDGE, STANDALONE)
 
 NORMAL: Final = "normal"
 INTER_ROUTER: Final = "inter-router"
@@ -28,7 +27,6 @@ ROLES: Final = (NORMAL, INTER_ROUTER, EDGE)
 """``edge`` is the role of both an edge router's uplink and the interior router's listener for it."""
 
 CAPABILITIES: Final = {INTER_ROUTER: "jmsish:inter-router", EDGE: "jmsish:edge"}
-ID_PROPERTY: Final = Symbol("router-id")
 MODE_PROPERTY: Final = Symbol("router-mode")
 
 

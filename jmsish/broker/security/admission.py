@@ -16,7 +16,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Protocol
 
-from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.common.names import check_text
 from jmsish.broker.config import BrokerConfig, ConfigTable, ErrorCollector
@@ -32,8 +31,9 @@ from jmsish.broker.config.settings import (
     near_miss,
 )
 from jmsish.broker.config.vhosts import read_group, read_vhost
-from jmsish.broker.security.interfaces import SecurityContext
+from jmsish.broker.security.login import SecurityContext
 from jmsish.broker.security.permissions import Grant
+from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.transactions import AmqpError
 
 

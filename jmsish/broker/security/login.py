@@ -5,14 +5,27 @@ from __future__ import annotations
 import logging
 from typing import Final, Protocol
 
-from jmsish.broker.security.interfaces import SecurityContext
-from jmsish.broker.security.throttle import throttle_key
+from jmsish.broker.common.log_limiter import LogRateLimiter
+from jmsish.broker.common.scheduler import TimerTarget
+from jmsish.broker.security.throttle import LoginThrottle, throttle_key
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, DeferredStep, Verdict
 
 _log = logging.getLogger("jmsish.broker")
 
 THROTTLED: Final = Verdict(None, code=TEMPORARY_ERROR, reason="too many attempts from this host are pending")
+
+
+class SecurityContext(Protocol):
+    """The clock, timers and rate limiters of a broker or router."""
+
+    questions: list[tuple[LoginConnection, DeferredStep]]
+    """Slow credential checks for the driver to run, each with its connection."""
+    login_throttle: LoginThrottle
+    log_limiter: LogRateLimiter
+
+    def now(self) -> float: ...
+    def call_at(self, due: float, timer: TimerTarget, /) -> None: ...
 
 
 class LoginConnection(Protocol):

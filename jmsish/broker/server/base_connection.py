@@ -9,17 +9,20 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
 from jmsish.broker.config.remote_hosts import host_of
 from jmsish.broker.links.authorization import SESSION_DISALLOWED, record_session_denied
+from jmsish.broker.links.interfaces import PolicyContext
 from jmsish.broker.links.size_limit import OversizeTracker
-from jmsish.broker.security.login import Login
+from jmsish.broker.security.admission import Admission
+from jmsish.broker.security.login import Login, SecurityContext
 from jmsish.broker.security.permissions import PERMISSIVE, Grant
 from jmsish.codec.conditions import CONNECTION_FORCED
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.cleanup import DeferredCleanup
 from jmsish.engine.native.connection import Engine
+from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
 
 if TYPE_CHECKING:
@@ -35,13 +38,26 @@ GRACE: Final = 1.0
 _log = logging.getLogger("jmsish.broker")
 
 
+class ConnectionOwner(PolicyContext, SecurityContext, Protocol):
+    """The broker or router that a connection belongs to."""
+
+    admission: Admission
+
+
+class ClosedLink(Protocol):
+    """The handler of a closed link whose receiver may still settle deliveries."""
+
+    link: Link
+
+    def abandon_unsettled(self) -> None: ...
+
+
 class BaseConnection:
     """A server-side connection without I/O: it consumes bytes and produces bytes and deadlines."""
 
     handlers: ClassVar[Mapping[int, Callable[..., None]]]
     """The handler for each type of engine event."""
-    broker: Any
-    """The broker or router. Subclasses declare the type."""
+    broker: ConnectionOwner
     is_busy = False
     """A job for this connection is in progress, so the driver should hold back further input."""
 
@@ -59,7 +75,7 @@ class BaseConnection:
         """The admission policy has accepted and counted the connection."""
         self.links_denied = self.sessions_denied = 0
         self.ended = False
-        self._graces: list[tuple[float | None, Any]] = []
+        self._graces: list[tuple[float | None, ClosedLink]] = []
         """Links closed by their receivers, each with the deadline for late dispositions."""
         self._oversize = OversizeTracker()
         self._cleanup = DeferredCleanup()
@@ -97,7 +113,7 @@ class BaseConnection:
 
     def touched(self) -> None:
         """Notify the broker that this connection may have output."""
-        self.broker.touch(self)
+        raise NotImplementedError
 
     def count_links(self, *, receivers: bool) -> int:
         """Count the links on which the peer receives, or else sends. Coordinator links do not count."""
@@ -118,7 +134,7 @@ class BaseConnection:
 
     def process_events(self) -> None:
         """Handle all pending engine events."""
-        self.broker.touch(self)
+        self.touched()
         events = self._batch = self.engine.take_events()
         handlers = self.handlers
         while events:
@@ -168,7 +184,7 @@ class BaseConnection:
         stay beyond the timeout, but from then on it counts toward the connection limits.
         """
         broker = self.broker
-        timeout: float = broker.config.limits.opening_timeout
+        timeout = broker.config.limits.opening_timeout
         if not timeout or self.admitted or self.ended:
             return None
         if self._open_deadline is None:
@@ -185,7 +201,7 @@ class BaseConnection:
         self.engine.fail(CONNECTION_FORCED, reason)
         return None
 
-    def start_grace_period(self, link: Any) -> None:
+    def start_grace_period(self, link: ClosedLink) -> None:
         """Give the receiver of a closed link a short time to settle its remaining deliveries."""
         self._graces.append((None, link))
 
@@ -214,7 +230,7 @@ class BaseConnection:
         self.engine.close(error)
         self.drop_batch()
         self._close_deadline = inf
-        self.broker.touch(self)
+        self.touched()
 
     def close_reason(self, error: AmqpError | None) -> str:
         """Describe a local close for the log."""
@@ -234,7 +250,7 @@ class BaseConnection:
         self._close_deadline = None
         self.engine._stop_reading()
         self._free_ended()
-        self.broker.touch(self)
+        self.touched()
         return None
 
     # --- event handlers shared by broker and router
@@ -256,7 +272,7 @@ class BaseConnection:
         self._is_authenticated = True
         self.identity = identity
 
-    def _too_large_ended(self, link: Any, delivery: Any) -> None:
+    def _too_large_ended(self, link: Link, delivery: Delivery) -> None:
         self._oversize.ended(self, link, delivery)
 
 

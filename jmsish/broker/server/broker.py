@@ -19,7 +19,7 @@ from sys import maxsize
 from typing import Any
 
 from jmsish._version import VERSION
-from jmsish.broker.common.errors import RESOURCE_LIMIT_EXCEEDED, Rejection
+from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.log_limiter import WINDOW_SECONDS, LogRateLimiter
 from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.scheduler import Job, JobScheduler, Timers, TimerTarget
@@ -42,10 +42,12 @@ from jmsish.broker.queues.selection import SCAN_BUDGET
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
+from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, product_properties
 from jmsish.broker.server.memory import estimate_blocks
 from jmsish.broker.store import MAX_STORED_MESSAGE, StoredState
+from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_kind
@@ -94,9 +96,10 @@ class Broker:
         self._backend = load_backend(engine)
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
         self.login_throttle = LoginThrottle()
-        self.questions: list[tuple[ServerConnection, DeferredStep]] = []
+        self.questions: list[tuple[LoginConnection, DeferredStep]] = []
         """Credential checks for the driver to run outside the broker lock."""
-        self.dials: list[Any] = []
+        self.dials: list[object] = []
+        """Always empty: only a router asks the driver for outbound connections."""
         self.denials = Denials()
         self.log_limiter = LogRateLimiter()
         self.admission = Admission(self.config, self.denials)
@@ -105,7 +108,7 @@ class Broker:
         self._containers: dict[str, list[ServerConnection]] = {}
         self._dirty: list[Queue] = []
         self._unfinished: dict[Queue, None] = {}
-        self.touched: dict[ServerConnection, None] = {}
+        self.with_output: dict[ServerConnection, None] = {}
         """Connections that may have output."""
         self._timers = Timers()
         self._numbers = count(1)
@@ -203,8 +206,8 @@ class Broker:
         while self._dirty:
             budget = self._serve(now, budget)
             remaining = self._dead_letter(remaining)
-        busy = [connection for connection in self.touched if connection.engine.output_size or connection.closed]
-        self.touched.clear()
+        busy = [connection for connection in self.with_output if connection.engine.output_size or connection.closed]
+        self.with_output.clear()
         return busy
 
     def _serve(self, now: float, budget: int) -> int:
@@ -393,10 +396,6 @@ class Broker:
 
     def cancel_timers(self, target: TimerTarget) -> None:
         self._timers.cancel(target)
-
-    def touch(self, connection: ServerConnection) -> None:
-        """Note that a connection may have output."""
-        self.touched[connection] = None
 
     def next_number(self) -> int:
         return next(self._numbers)

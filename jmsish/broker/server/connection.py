@@ -204,9 +204,12 @@ class ServerConnection(BaseConnection):
         else:
             super().receive_eof()
 
+    def touched(self) -> None:
+        self.broker.with_output[self] = None
+
     def output_set(self) -> dict[ServerConnection, None]:
         """Return the broker's set of connections with output. Consumers update it directly, to save a call."""
-        return self.broker.touched
+        return self.broker.with_output
 
     @property
     def closed(self) -> bool:
@@ -239,7 +242,7 @@ class ServerConnection(BaseConnection):
         if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
         if self.engine.out_size:
-            self.broker.touch(self)  # the next frames of a large message
+            self.touched()  # the next frames of a large message
         return data
 
     def still_sending(self) -> Iterable[Delivery]:

@@ -22,7 +22,6 @@ from typing import Any, TypeVar
 from jmsish.drivers.forks import brokers
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection, SteppedClock, as_stepped_clock
 from jmsish.drivers.server.auth_pool import BlockingTasks
-from jmsish.drivers.server.deadlines import DeadlineHeap
 from jmsish.drivers.server.scheduler import (
     CONTENTION_WINDOW,
     NON_BLOCKING,
@@ -32,6 +31,7 @@ from jmsish.drivers.server.scheduler import (
     UNCONTENDED_SLICE,
     BlockedConnections,
     ConnectionEntry,
+    DeadlineHeap,
     InputBacklog,
 )
 from jmsish.drivers.threads import log_exception
