@@ -11,13 +11,13 @@ from jmsish.broker.config.credentials import User, scram_key
 from jmsish.broker.config.settings import ExchangeOptions, ExchangeSettings, QueueOptions, QueueSettings
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
 from jmsish.broker.security.admission import Denials, VhostDenials
-from jmsish.broker.security.permissions import Grant
+from jmsish.broker.security.permissions import Permissions
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import ServerConnection
 from jmsish.broker.store import StoreError
 from jmsish.sasl.oauth import read_bearer
 
-Permissions = Grant
+Grant = Permissions  # the name in 0.1.0
 
 __all__ = [
     "Binding",

@@ -364,7 +364,7 @@ class EmbeddedBroker:
             if not self._running:  # a connector can race with stop()
                 raise IllegalStateError(f"the broker {self._name!r} is stopped")
             if self._reactor is None:
-                limits = self._core.config.caps
+                limits = self._core.config.limits
                 self._reactor = SocketReactor(
                     self._driver,
                     self._users_file.refresh,
@@ -454,7 +454,7 @@ class EmbeddedBroker:
         """Return a snapshot of each open connection."""
         return self._call(self._core.connections)
 
-    def _explained(self) -> int:
+    def _estimated_blocks(self) -> int:
         """Estimate the memory blocks used by connections, links, queues and messages."""
         return self._call(self._core.estimated_blocks)
 

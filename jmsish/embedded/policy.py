@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from jmsish.broker.config.remote_hosts import IN_PROCESS_HOST, normalise_host
 from jmsish.broker.router.node import RouterNode
 from jmsish.broker.security.admission import ConnectionDenied, Denials
-from jmsish.broker.security.permissions import Grant
+from jmsish.broker.security.permissions import Permissions
 from jmsish.broker.server.broker import Broker
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import JMSSecurityError
@@ -120,7 +120,7 @@ class Policy:
 
     # Inspection.
 
-    def permissions_for(self, user: str, *, host: str = IN_PROCESS_HOST, vhost: str | None = None) -> Grant:
+    def permissions_for(self, user: str, *, host: str = IN_PROCESS_HOST, vhost: str | None = None) -> Permissions:
         """Evaluate the policy for a connection without opening one.
 
         Args:

@@ -8,7 +8,7 @@ from concurrent.futures import TimeoutError as FutureTimeoutError
 from typing import TypeVar
 
 from jmsish.broker.config.router import ROLES, RouterConfig, connector_error, connector_name_error
-from jmsish.broker.config.settings import near_miss
+from jmsish.broker.config.settings import suggest_name
 from jmsish.broker.router import views
 from jmsish.broker.router.connectors import Connector as CoreConnector
 from jmsish.broker.router.node import RouterNode
@@ -24,7 +24,7 @@ _T = TypeVar("_T")
 def check_role(router: RouterConfig, role: object) -> None:
     """Raise ValueError unless this node may have a listener with the role."""
     if role not in ROLES:
-        raise ValueError(f"unknown role {role!r}: {near_miss(str(role), ROLES)}")
+        raise ValueError(f"unknown role {role!r}: {suggest_name(str(role), ROLES)}")
     if role != NORMAL and router.mode != INTERIOR:
         raise ValueError(f"listener role {role!r} requires an interior router")
 

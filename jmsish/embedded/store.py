@@ -103,20 +103,20 @@ class StoreDriver(BrokerDriver):
         with snapshot(self._store.directory, "read") as database:
             return read_bodies(database, body_ids)
 
-    def stop(self, *, farewell: bool = True) -> None:
+    def stop(self, *, send_close: bool = True) -> None:
         """Answer the operations in flight, close the connections, write what remains and release the store."""
         if self.stopped:
             return
 
         def close() -> None:
-            if farewell:
+            if send_close:
                 self._broker.close()
                 # A send that is stored but never confirmed would be duplicated when its client reconnects.
                 self._journal.cancel_operations("the broker is shutting down")
 
         with suppress(StoreError):
             self._sync_then(close)
-        super().stop(farewell=farewell)
+        super().stop(send_close=send_close)
         super().call(self._closing.set)
         self._has_work.set()
         self._store_thread.join()

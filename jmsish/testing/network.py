@@ -55,7 +55,7 @@ class NetworkRouter(EmbeddedBroker):
 
     def kill(self) -> None:
         """Stop without closing connections cleanly, as a crash would."""
-        self._driver.stop(farewell=False)
+        self._driver.stop(send_close=False)
         self.stop()
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from jmsish.broker.config.reader import ConfigTable
-from jmsish.broker.config.settings import near_miss
+from jmsish.broker.config.settings import suggest_name
 from jmsish.sasl.oauth import TOKEN_MECHANISMS
 from jmsish.sasl.scram import SCRAM_MECHANISMS
 
@@ -41,7 +41,9 @@ def read_authentication(config: ConfigTable) -> AuthenticationConfig:
     names = table.strings("mechanisms", None)
     for name in names or ():
         if name not in MECHANISMS:
-            table.errors.add(f"{table.location} mechanisms: unknown mechanism {name!r}: {near_miss(name, MECHANISMS)}")
+            table.errors.add(
+                f"{table.location} mechanisms: unknown mechanism {name!r}: {suggest_name(name, MECHANISMS)}"
+            )
     if names == ():
         table.errors.add(f"{table.location} mechanisms is empty: list at least one, or omit the key")
     return AuthenticationConfig(

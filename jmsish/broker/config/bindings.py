@@ -9,7 +9,7 @@ from typing import Any, Final
 from jmsish.broker.common.header_match import Criteria
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.common.topic_trie import normalised
-from jmsish.broker.config.settings import MAX_LONG, near_miss
+from jmsish.broker.config.settings import MAX_LONG, suggest_name
 from jmsish.codec.encoder import encode
 from jmsish.codec.message.selectors import Predicate, predicate
 from jmsish.errors import InvalidSelectorError
@@ -95,7 +95,7 @@ def _parse_arguments(type: str, arguments: Mapping[str, Any]) -> BindingOptions:
         known = (SELECTOR, EXCLUSIVE) if type == DIRECT else (SELECTOR,)
         for name in arguments:
             if name not in known:
-                raise ValueError(f"unknown argument {name!r} for a {type} exchange: {near_miss(name, known)}")
+                raise ValueError(f"unknown argument {name!r} for a {type} exchange: {suggest_name(name, known)}")
     for name, value in with_ulongs(arguments).items():
         _check_encodable(name, "the name of an argument")
         _check_encodable(value, f"the argument {name!r}")

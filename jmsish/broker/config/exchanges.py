@@ -9,7 +9,7 @@ from typing import Any, Final
 from jmsish.broker.common.names import MANAGEMENT, check_text
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, TYPES, Binding, parse_binding
 from jmsish.broker.config.reader import ConfigTable
-from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings, near_miss
+from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings, suggest_name
 
 AMQ_TOPIC: Final = "amq.topic"
 PREDECLARED: Final[Mapping[str, str]] = {
@@ -116,14 +116,14 @@ def _check_known(name: object, known: Iterable[str], node_type: str, where: str)
         raise TypeError(f"{where}: the name of the {node_type} must be a string, not {name!r}")
     names = tuple(sorted(known))
     if name not in names:
-        raise ValueError(f"{where}: there is no {node_type} {name!r} in the configuration; {near_miss(name, names)}")
+        raise ValueError(f"{where}: there is no {node_type} {name!r} in the configuration; {suggest_name(name, names)}")
 
 
 def check_type(type: object, where: str) -> None:
     """Raise ValueError for an unknown exchange type."""
     if type not in TYPES:
         known = ", ".join(map(repr, TYPES))
-        suggestion = near_miss(type, TYPES) if isinstance(type, str) else ""
+        suggestion = suggest_name(type, TYPES) if isinstance(type, str) else ""
         hint = f" ({suggestion})" if suggestion.startswith("did") else ""  # the message already lists the known types
         raise ValueError(f"{where}: the type must be one of {known}, not {type!r}{hint}")
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from jmsish.broker.config.settings import MAX_LONG, is_number, near_miss
+from jmsish.broker.config.settings import MAX_LONG, is_number, suggest_name
 from jmsish.errors import InvalidSelectorError
 
 
@@ -89,7 +89,7 @@ class ConfigTable:
         """Record an error for each unknown key."""
         for key in self.values:
             if key not in known:
-                self.errors.add(f"unknown key {key!r} in {self.location}: {near_miss(key, tuple(known))}")
+                self.errors.add(f"unknown key {key!r} in {self.location}: {suggest_name(key, tuple(known))}")
 
     def report_invalid(self, key: str, expected: str) -> None:
         """Record that a key has an invalid value."""

@@ -47,7 +47,7 @@ _SYNONYMS: Final = {
 """For each key, the names that users may know from other brokers and libraries."""
 
 
-def near_miss(name: str, known: tuple[str, ...]) -> str:
+def suggest_name(name: str, known: tuple[str, ...]) -> str:
     """Return a hint for an unknown name: a synonym, a similar spelling, or else all known names."""
     word = name.lower().replace("-", "_").removeprefix("x_")
     matches = [key for key in known if word in _SYNONYMS.get(key, "").split()]
@@ -205,7 +205,7 @@ class QueueSettings:
         """
         for name in settings:
             if name not in SETTING_NAMES:
-                raise ValueError(f"unknown setting {name!r} of {where}: {near_miss(name, SETTING_NAMES)}")
+                raise ValueError(f"unknown setting {name!r} of {where}: {suggest_name(name, SETTING_NAMES)}")
         if "max_bytes" in settings and "max_octets" in settings and settings["max_bytes"] != settings["max_octets"]:
             raise ValueError(f"{where}: max_bytes and max_octets are the same setting but differ; give only max_bytes")
         try:
@@ -266,7 +266,7 @@ class ExchangeSettings:
         """
         for name in settings:
             if name not in EXCHANGE_SETTING_NAMES:
-                raise ValueError(f"unknown setting {name!r} of {where}: {near_miss(name, EXCHANGE_SETTING_NAMES)}")
+                raise ValueError(f"unknown setting {name!r} of {where}: {suggest_name(name, EXCHANGE_SETTING_NAMES)}")
         try:
             return replace(cls() if before is None else before, **settings)
         except (TypeError, ValueError) as error:

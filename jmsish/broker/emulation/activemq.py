@@ -16,7 +16,7 @@ from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.transactions import (
     TransactionalState,
@@ -30,17 +30,17 @@ _VIRTUAL_TOPIC_QUEUE: Final = re.compile(r"Consumer\.[^.]+\.(VirtualTopic\..+)")
 class ActiveMQNodes(EmulatedNodes):
     """Binds each queue named ``Consumer.GROUP.VirtualTopic.NAME`` to the topic ``VirtualTopic.NAME``."""
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         prefix = next((prefix for prefix in _PREFIXES if address.startswith(prefix)), "")
         name, kind = address.removeprefix(prefix), _PREFIXES.get(prefix, kind)
         self._check_supported(name, kind)
         if kind == TOPIC:
             key = _binding_key(name)
             # The permission check saw ">" as an ordinary word.
-            if key != name and not grant.sources(prefix + key):
+            if key != name and not permissions.sources(prefix + key):
                 raise Rejection(UNAUTHORIZED_ACCESS, f"receiving from every topic of {name!r} is not permitted")
-            return super().resolve(key, kind, grant)
-        node = super().resolve(name, kind, grant)
+            return super().resolve(key, kind, permissions)
+        node = super().resolve(name, kind, permissions)
         if isinstance(node, Queue):
             self._bind_to_virtual_topic(node)
         return node

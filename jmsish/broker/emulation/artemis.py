@@ -9,7 +9,7 @@ from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.filters import DEFAULT_KEYS
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS
 
 
@@ -20,7 +20,7 @@ class ArtemisNodes(EmulatedNodes):
     queue belongs to, in a form that is stored and deleted with the queue.
     """
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         address, separator, name = address.partition("::")
         if address in ("activemq.management", "activemq.notifications"):
             raise self.emulation.unsupported(f"the management address {address!r}")
@@ -28,15 +28,15 @@ class ArtemisNodes(EmulatedNodes):
             raise self.emulation.unsupported(f"wildcard queues ({address!r})")
         if not separator:
             alias = None if kind == TOPIC else self._anycast_queue(address)
-            return super().resolve(address, kind, grant) if alias is None else alias
+            return super().resolve(address, kind, permissions) if alias is None else alias
         if not (address and name):
             raise Rejection(INVALID_FIELD, f"invalid name {address + separator + name!r}: expected address::queue")
         queue = self.queues.get(name)
         if queue is None:
-            if not (grant.may_bind and grant.sources(address)):
+            if not (permissions.may_bind and permissions.sources(address)):
                 raise Rejection(UNAUTHORIZED_ACCESS, f"adding a queue to {address!r} needs may_bind and sources")
             create = self._create_anycast if kind == QUEUE else self._create_multicast
-            return create(address, name, grant)
+            return create(address, name, permissions)
         topic = self._multicast_address(address)
         is_anycast = name == address or self._anycast_queue(address) is queue
         if not (is_anycast or self._is_bound(queue, topic.exchange, topic.key)):
@@ -55,22 +55,22 @@ class ArtemisNodes(EmulatedNodes):
     def _multicast_address(self, address: str) -> Topic:
         return self._topic(address) or Topic(self.exchanges.topic, address)
 
-    def _create_anycast(self, address: str, name: str, grant: Grant) -> Queue:
+    def _create_anycast(self, address: str, name: str, permissions: Permissions) -> Queue:
         if self._anycast_queue(address) is not None or address in self.queues:
             raise self.emulation.unsupported(f"several anycast queues on one address ({address!r})")
-        return self._create_bound(name, *self._anycast_binding(address), grant)
+        return self._create_bound(name, *self._anycast_binding(address), permissions)
 
-    def _create_multicast(self, address: str, name: str, grant: Grant) -> Queue:
+    def _create_multicast(self, address: str, name: str, permissions: Permissions) -> Queue:
         topic = self._multicast_address(address)
         key = DEFAULT_KEYS[topic.exchange.type] if topic.key is None else topic.key
-        return self._create_bound(name, topic.exchange, key, grant)
+        return self._create_bound(name, topic.exchange, key, permissions)
 
-    def _create_bound(self, name: str, exchange: Exchange, key: str, grant: Grant) -> Queue:
+    def _create_bound(self, name: str, exchange: Exchange, key: str, permissions: Permissions) -> Queue:
         # The link was authorised for the qualified name only, but the queue is also reachable by its own name.
-        if not (grant.sources(name) or grant.targets(name)):
+        if not (permissions.sources(name) or permissions.targets(name)):
             raise Rejection(UNAUTHORIZED_ACCESS, f"creating the queue {name!r} is not permitted (sources, targets)")
         self._check_bindable(exchange, key)
-        queue = super().resolve(name, QUEUE, grant)
+        queue = super().resolve(name, QUEUE, permissions)
         if isinstance(queue, Topic):
             raise self.emulation.unsupported(f"a queue with the name of an exchange ({name!r})")
         self._bind(queue, exchange, key)

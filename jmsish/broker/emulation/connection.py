@@ -68,7 +68,7 @@ class IdleLinkTimer:
         details = f"IdleTimerExpired: Idle timeout: 00:{minutes:02}:{seconds:02}"
         description = f"The link '{link.name}' is force detached. Details: {details}."
         handler.detach(AmqpError("amqp:link:detach-forced", description))
-        self._connection.touched()
+        self._connection.schedule_output()
 
 
 class EmulatedControlLink(ControlLink):

@@ -17,7 +17,7 @@ from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.registry import NodeRegistry, Topic
 from jmsish.broker.nodes.subscriptions import NodeHost
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import INVALID_FIELD
 from jmsish.engine.native.link import Link
 
@@ -35,10 +35,10 @@ class EmulatedNodes(NodeRegistry):
     def is_resolving_source(self) -> bool:
         return self.attaching is not None and self.attaching.is_sender
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         if kind is None and self.emulation.topic_by_default and address not in self.queues:
             kind = TOPIC
-        return super().resolve(address, kind, grant)
+        return super().resolve(address, kind, permissions)
 
     def declare(self, name: str, settings: Mapping[str, Any]) -> Queue:
         """Declare a queue. A new one takes the emulated broker's defaults for omitted settings."""

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from jmsish.broker.common.errors import Rejection
-from jmsish.broker.config.settings import QueueSettings, near_miss
+from jmsish.broker.config.settings import QueueSettings, suggest_name
 from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.types import Symbol
 
@@ -108,7 +108,7 @@ def find_emulation(name: str | None) -> Emulation | None:
     if name is None or name in ("jmsish", "unknown"):
         return None
     if name not in EMULATIONS:
-        raise ValueError(f"unknown profile {name!r}: {near_miss(name, tuple(EMULATIONS))}")
+        raise ValueError(f"unknown profile {name!r}: {suggest_name(name, tuple(EMULATIONS))}")
     return EMULATIONS[name]
 
 

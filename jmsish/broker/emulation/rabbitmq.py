@@ -17,7 +17,7 @@ from jmsish.broker.queues.dispatch import Consumer
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS, Settlement
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.transactions import (
@@ -41,10 +41,10 @@ _SETTLED: Final = 1
 class RabbitMQ3Nodes(EmulatedNodes):
     """Resolves version 1 addresses, which create queues on demand."""
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         match _split(address):
             case [name] | ["", "queue", name] | ["", "amq", "queue", name]:
-                return super().resolve(name, QUEUE, grant)
+                return super().resolve(name, QUEUE, permissions)
             case ["", "topic", key]:
                 return Topic(self.exchanges.topic, key)
             case ["", "exchange", name, *keys] if len(keys) <= 1:
@@ -61,7 +61,7 @@ class RabbitMQ3Nodes(EmulatedNodes):
 class RabbitMQNodes(RabbitMQ3Nodes):
     """Resolves version 2 addresses, which never create queues, and falls back to version 1."""
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         match _split(address):
             case ["", "queues", name] if name:
                 if name in self.queues:
@@ -73,7 +73,7 @@ class RabbitMQNodes(RabbitMQ3Nodes):
                 return self._resolve_exchange(name, *keys)
             case ["", "management"]:
                 raise self.emulation.unsupported("the management address '/management'")
-        return super().resolve(address, kind, grant)
+        return super().resolve(address, kind, permissions)
 
 
 def _split(address: str) -> list[str]:

@@ -28,7 +28,7 @@ from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.persistence.outgoing import StoredOutgoingLink
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.broker.server.broker import Broker
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED
@@ -58,7 +58,7 @@ _BATCH_FORMAT: Final = 0x80013700
 class ServiceBusNodes(EmulatedNodes):
     """Resolves entity paths and URLs. A topic is an exchange, and a subscription is a queue bound to it."""
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         path = _NAMESPACE_URL.sub("", address)
         queue = None if kind == TOPIC else self._find_queue(path)
         if queue is not None:
@@ -72,7 +72,7 @@ class ServiceBusNodes(EmulatedNodes):
         if "/subscriptions/" in path.lower():
             advice = "declare a queue of that name and bind it to the topic's exchange"
             raise Rejection(NOT_FOUND, f"there is no subscription {path!r}: {advice}")
-        return super().resolve(path, TOPIC if self.exchanges.get(path) is not None else kind, grant)
+        return super().resolve(path, TOPIC if self.exchanges.get(path) is not None else kind, permissions)
 
     def _find_queue(self, path: str) -> Queue | None:
         """Look up a queue, ignoring case as Service Bus does."""
@@ -136,7 +136,7 @@ class _PeekLockLink(OutgoingLink):
         if self.presettled or self.transaction is not None or len(payload) > self._max_size:
             super().deliver(entry)
             return
-        self.connection.touched()
+        self.connection.schedule_output()
         self.connection.output_space -= len(payload) + FRAME_OVERHEAD
         self.link.send(payload, context=entry, tag=uuid4().bytes)
 

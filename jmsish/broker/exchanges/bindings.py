@@ -82,7 +82,7 @@ class TargetQueues:
         self.queues = queues
 
     @property
-    def present(self) -> tuple[Queue, ...]:
+    def live_queues(self) -> tuple[Queue, ...]:
         """The queues that still exist. A deleted queue is not a reason to reject the message."""
         return tuple(queue for queue in self.queues if not queue.deleted)
 

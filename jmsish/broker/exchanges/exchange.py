@@ -28,7 +28,7 @@ RELEASE: Final = "release"
 class Publisher(Protocol):
     """A link that sends to an exchange."""
 
-    def lost_exchange(self) -> None:
+    def exchange_deleted(self) -> None:
         """Handle the deletion of the exchange."""
 
 

@@ -274,10 +274,10 @@ class TimerService(Protocol):
     def now(self) -> float:
         """Return the time in seconds."""
 
-    def call_at(self, due: float, timed: TimerTarget) -> None:
+    def call_at(self, due: float, target: TimerTarget) -> None:
         """Schedule a timer for the time ``due``."""
 
-    def cancel_timers(self, timed: TimerTarget) -> None:
+    def cancel_timers(self, target: TimerTarget) -> None:
         """Cancel a timer."""
 
 

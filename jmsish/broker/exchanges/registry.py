@@ -128,7 +128,7 @@ class ExchangeRegistry:
             exchange.alternate.release_alternate(exchange)
         self.unbind_everywhere(exchange)
         for publisher in list(exchange.publishers):
-            publisher.lost_exchange()
+            publisher.exchange_deleted()
 
     def unbind_everywhere(self, target: Queue | Exchange) -> None:
         """Remove all bindings to a deleted queue or exchange."""

@@ -115,7 +115,7 @@ class PendingAttach(Waiter):
                 handlers.append(handler)
         if link.credit > 0 and isinstance(handler, OutgoingLink):
             handler.flowed(self._flow)
-        connection.touched()
+        connection.schedule_output()
 
     def detached(self, closed: bool) -> None:
         self.lost()
@@ -426,7 +426,7 @@ def _resolve(connection: LinkHost, link: Link, terminus: Source | Target, role: 
         )
     if terminus.address is None:
         return _ResolvedTerminus()
-    node = nodes.resolve(terminus.address, kind, connection.grant)
+    node = nodes.resolve(terminus.address, kind, connection.permissions)
     # A link that re-attaches after a non-closing detach is still the node's creator.
     named = node.exchange if isinstance(node, Topic) else node
     if connection.temporaries.is_creator(link, named):

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from jmsish.broker.nodes.filters import SubscriptionBinding
     from jmsish.broker.nodes.registry import Topic
     from jmsish.broker.nodes.subscriptions import SubscriptionSpec
-    from jmsish.broker.security.permissions import Grant
+    from jmsish.broker.security.permissions import Permissions
     from jmsish.engine.native.link import Link
 
 LINK_DISALLOWED: Final = "link disallowed by local policy"
@@ -59,8 +59,8 @@ def should_log(denials: int) -> bool:
 
 def record_link_denied(connection: PolicySubject, link: Link, denied: Rejection) -> None:
     """Count and log a denied link. The peer controls names and frequency, so both are limited in the log."""
-    grant = connection.grant
-    connection.broker.denials.link_denied(grant.vhost, sender=not link.is_sender)
+    permissions = connection.permissions
+    connection.broker.denials.link_denied(permissions.vhost, sender=not link.is_sender)
     connection.links_denied = denials = connection.links_denied + 1
     if not should_log(denials):
         return
@@ -68,25 +68,26 @@ def record_link_denied(connection: PolicySubject, link: Link, denied: Rejection)
     reason = denied.reason if isinstance(denied, LinkDenied) else denied
     _log.warning(
         "the %s %r of %s is denied to %s: %s%s",
-        role, shortened(link.name), connection.peer, _describe_user(grant), shortened(str(reason)),
+        role, shortened(link.name), connection.peer, _describe_user(permissions), shortened(str(reason)),
         _count_suffix("links", denials),
     )  # fmt: skip
 
 
 def record_session_denied(connection: PolicySubject, count: int) -> None:
     """Count and log a session that was denied because the connection already has ``count``."""
-    grant = connection.grant
-    connection.broker.denials.session_denied(grant.vhost)
+    permissions = connection.permissions
+    connection.broker.denials.session_denied(permissions.vhost)
     connection.sessions_denied = denials = connection.sessions_denied + 1
     if should_log(denials):
         _log.warning(
             "a session of %s is denied to %s: it has %d sessions; the limit is %d%s",
-            connection.peer, _describe_user(grant), count, grant.max_sessions, _count_suffix("sessions", denials),
+            connection.peer, _describe_user(permissions), count, permissions.max_sessions,
+            _count_suffix("sessions", denials),
         )  # fmt: skip
 
 
-def _describe_user(grant: Grant) -> str:
-    return f"the user {shortened(grant.user)!r}, in the group {grant.group!r} of {grant.vhost!r}"
+def _describe_user(permissions: Permissions) -> str:
+    return f"the user {shortened(permissions.user)!r}, in the group {permissions.group!r} of {permissions.vhost!r}"
 
 
 def _count_suffix(role: str, denials: int) -> str:
@@ -97,10 +98,10 @@ def _count_suffix(role: str, denials: int) -> str:
 
 def check_link_limits(connection: PolicySubject, link: Link) -> None:
     """Reject a link that exceeds the limits on link count or name length."""
-    limits = connection.broker.config.caps
+    limits = connection.broker.config.limits
     if limits.max_links and connection.engine.remote_link_count > limits.max_links:
         # A broker limit rather than a policy decision. It is not logged, because a flood would log every frame.
-        connection.broker.denials.link_denied(connection.grant.vhost, sender=not link.is_sender)
+        connection.broker.denials.link_denied(connection.permissions.vhost, sender=not link.is_sender)
         raise Rejection(
             RESOURCE_LIMIT_EXCEEDED, f"a connection may have at most {limits.max_links} links (limits.max_links)"
         )
@@ -108,8 +109,8 @@ def check_link_limits(connection: PolicySubject, link: Link) -> None:
     if length > limits.max_name_length:
         text = f"the link name has {length} bytes; the limit is {limits.max_name_length} (limits.max_name_length)"
         raise Rejection(INVALID_FIELD, text, {"field": "name"})
-    grant = connection.grant
-    limit = grant.max_receivers if link.is_sender else grant.max_senders
+    permissions = connection.permissions
+    limit = permissions.max_receivers if link.is_sender else permissions.max_senders
     if limit is None or isinstance(link.remote_target, Coordinator):
         return
     if connection.engine.remote_link_count <= limit:
@@ -122,10 +123,10 @@ def check_link_limits(connection: PolicySubject, link: Link) -> None:
 
 def check_source(connection: AddressSubject, source: Source) -> None:
     """Require permission to receive from a source."""
-    grant = connection.grant
+    permissions = connection.permissions
     if source.dynamic:
-        _check_dynamic(grant)
-    elif source.address is not None and not grant.sources(source.address):
+        _check_dynamic(permissions)
+    elif source.address is not None and not permissions.sources(source.address):
         if not connection.temporaries.owns(source.address):
             raise LinkDenied(f"it may not receive from {source.address!r}")
 
@@ -136,7 +137,7 @@ def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[
     Permission for a whole exchange covers any binding. Fanout and headers exchanges ignore keys, so an address with
     a key needs permission for the whole exchange.
     """
-    exchange, sources = topic.exchange, connection.grant.sources
+    exchange, sources = topic.exchange, connection.permissions.sources
     if topic.key is None or sources(exchange.name) or connection.temporaries.owns(exchange.name):
         return
     if exchange.type in (FANOUT, HEADERS):
@@ -158,7 +159,7 @@ def check_superseded(connection: AddressSubject, name: str, spec: SubscriptionSp
 
 def may_receive_key(connection: AddressSubject, exchange: Exchange, key: str) -> bool:
     """Return whether the connection may bind to an exchange with this key."""
-    sources = connection.grant.sources
+    sources = connection.permissions.sources
     if sources(exchange.name) or connection.temporaries.owns(exchange.name):
         return True
     return exchange.type not in (FANOUT, HEADERS) and _allows_key(sources, exchange, key)
@@ -176,11 +177,11 @@ def check_node_options(connection: AddressSubject, options: NodeOptions) -> None
 
 def check_target(connection: AddressSubject, target: Target) -> None:
     """Require permission to send to a target."""
-    grant = connection.grant
+    permissions = connection.permissions
     if target.dynamic:
-        _check_dynamic(grant)
+        _check_dynamic(permissions)
     elif target.address is None:
-        if not grant.allow_anonymous_sender:
+        if not permissions.allow_anonymous_sender:
             raise LinkDenied("it may not send without a target (allow_anonymous_sender)")
     elif not may_send(connection, target.address):
         raise LinkDenied(f"it may not send to {target.address!r}")
@@ -188,23 +189,23 @@ def check_target(connection: AddressSubject, target: Target) -> None:
 
 def check_management(connection: AddressSubject, *, receives: bool) -> None:
     """Require permission to use the management node."""
-    grant = connection.grant
-    if not grant.may_use_management(grant.sources if receives else grant.targets):
+    permissions = connection.permissions
+    if not permissions.may_use_management(permissions.sources if receives else permissions.targets):
         raise LinkDenied("it may not manage (may_manage)")
 
 
 def may_send(connection: AddressSubject, address: str) -> bool:
     """Return whether the connection may send to an address."""
-    grant = connection.grant
+    permissions = connection.permissions
     if address == MANAGEMENT:
-        return grant.may_use_management(grant.targets)
-    return grant.targets(address) or connection.temporaries.owns(address)
+        return permissions.may_use_management(permissions.targets)
+    return permissions.targets(address) or connection.temporaries.owns(address)
 
 
-def _check_dynamic(grant: Grant) -> None:
-    if not grant.allow_dynamic_source:
+def _check_dynamic(permissions: Permissions) -> None:
+    if not permissions.allow_dynamic_source:
         raise LinkDenied("it may not have dynamic nodes (allow_dynamic_source)")
-    if not grant.may_create:
+    if not permissions.may_create:
         raise LinkDenied("it may not create queues (may_create)")
 
 

@@ -96,7 +96,7 @@ class ControlLink:
             # A global id needs distributed transactions (AMQP 4.5.2). The condition must be a transaction error (4.2).
             self._refuse(delivery, AmqpError(UNKNOWN_ID, "global-id is not supported: only local transactions are"))
             return
-        limit = self._connection.broker.config.caps.max_transactions
+        limit = self._connection.broker.config.limits.max_transactions
         if limit and len(self._connection.transactions) >= limit:
             text = (
                 f"this connection already has {limit} open transactions, which is the limit (limits.max_transactions)"
@@ -135,7 +135,7 @@ class ControlLink:
     def _discharge_now(self, delivery: Delivery, command: Discharge, transaction: Transaction) -> None:
         """Commit or roll back a transaction that no longer has to wait for parked messages."""
         self._waiting.pop(transaction, None)
-        self._connection.touched()
+        self._connection.schedule_output()
         settlement = self._connection.broker.settlement
         failure = None if command.fail else transaction.commit_error()
         store = self._connection.broker.store

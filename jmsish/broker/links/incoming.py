@@ -189,7 +189,7 @@ class IncomingLink:
         if self._blocked_on:
             self._stop_waiting()
         queue, link = self.queue, self._link
-        limit = self._connection.broker.config.caps.max_unsettled
+        limit = self._connection.broker.config.limits.max_unsettled
         if 0 < limit < len(link.session.incoming):
             text = f"the session has {len(link.session.incoming)} unsettled sends; limits.max_unsettled is {limit}"
             link.session.fail(AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
@@ -212,7 +212,7 @@ class IncomingLink:
 
     def _grant(self, credit: int) -> None:
         self._link.flow(credit)
-        self._connection.touched()
+        self._connection.schedule_output()
 
     def _credit_for(self, queue: Queue) -> int:
         """Return the credit that a blocking queue allows. If it is full, register for a callback."""
@@ -328,7 +328,7 @@ class IncomingLink:
         if request_node is not None:
             return request_node.create_sink(self._connection)
         try:
-            node = self._connection.broker.nodes.resolve(address, kind, self._connection.grant)
+            node = self._connection.broker.nodes.resolve(address, kind, self._connection.permissions)
         except Rejection as rejection:
             error = rejection.error
             raise Rejection(error.condition, error.description or "", {"delivery-tag": delivery.tag}) from None
@@ -372,7 +372,7 @@ class IncomingLink:
             exchange.count_overflow()
             raise Rejection(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
-            _check_delay_allowed(routed.present)
+            _check_delay_allowed(routed.live_queues)
         return routed
 
     def _check_capacity(self, queue: Sink, delivery: Delivery, arrival: int | Arrival) -> None:
@@ -400,7 +400,7 @@ class IncomingLink:
         transaction.memory_size += size
         self.memory.held += size
         if not isinstance(target, Queue):
-            transaction.copies += max(0, len(target.present) - 1)
+            transaction.copies += max(0, len(target.live_queues) - 1)
         transaction.record_activity()
         if not (delivery.remote_settled or self.ended):
             self._answer_in_transaction(transaction, delivery, ACCEPTED)
@@ -530,7 +530,7 @@ class IncomingLink:
                 if not delivery.remote_settled:
                     self._answer(delivery, ACCEPTED)
         parked.leave()
-        self._connection.touched()
+        self._connection.schedule_output()
         if not self.ended:
             self.top_up()
 
@@ -547,7 +547,7 @@ class IncomingLink:
         assert parked.transaction is not None
         if not (self.ended or parked.delivery.remote_settled):
             self._answer(parked.delivery, TransactionalState(parked.transaction.id, ACCEPTED))
-            self._connection.touched()
+            self._connection.schedule_output()
         if not self.ended:
             self.top_up()
 
@@ -593,7 +593,7 @@ class IncomingLink:
         assert self.queue is not None
         self._detach_deleted(f"the queue {self.queue.name!r} was deleted")
 
-    def lost_exchange(self) -> None:
+    def exchange_deleted(self) -> None:
         assert self.topic is not None
         self._detach_deleted(f"the exchange {self.topic.exchange.name!r} was deleted")
 
@@ -601,7 +601,7 @@ class IncomingLink:
         if self._connection.ended:
             return  # the peer gets the connection's close, with no detach for its temporary nodes
         self.detach(AmqpError(RESOURCE_DELETED, description))
-        self._connection.touched()
+        self._connection.schedule_output()
 
     def _unregister(self) -> None:
         self.ended = True

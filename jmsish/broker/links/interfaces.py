@@ -18,7 +18,7 @@ from jmsish.broker.queues.parser import MessageParser
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Denials
-from jmsish.broker.security.permissions import Grant
+from jmsish.broker.security.permissions import Permissions
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery
@@ -46,7 +46,7 @@ class PolicySubject(Protocol):
     """A broker or router connection whose sessions, links and message sizes are limited."""
 
     engine: Engine
-    grant: Grant
+    permissions: Permissions
     peer: str
     links_denied: int
     sessions_denied: int
@@ -54,14 +54,14 @@ class PolicySubject(Protocol):
     @property
     def broker(self) -> PolicyContext: ...
     def count_links(self, *, receivers: bool) -> int: ...
-    def touched(self) -> None: ...
+    def schedule_output(self) -> None: ...
     def close(self, error: AmqpError | None) -> None: ...
 
 
 class AddressSubject(Protocol):
     """A connection whose access to addresses is checked."""
 
-    grant: Grant
+    permissions: Permissions
     temporaries: TemporaryNodes
 
 

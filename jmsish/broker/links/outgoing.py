@@ -82,7 +82,7 @@ class OutgoingLink(Consumer):
         """The subscription that owns the queue, if any."""
         self.by_name = False
         """The link addressed the queue directly, so closing it does not unsubscribe."""
-        self._max_unsettled = unsettled_limit(self.default_outcome, connection.broker.config.caps.max_unsettled)
+        self._max_unsettled = unsettled_limit(self.default_outcome, connection.broker.config.limits.max_unsettled)
         self.ended = False
         """The link or session has ended, so no more frames can be sent."""
         self._returned: list[Entry] | None = None
@@ -287,7 +287,7 @@ class OutgoingLink(Consumer):
             node = f"the exchange {subscription.spec.exchange.name!r}"
         error = AmqpError("amqp:resource-deleted", f"{node} was deleted")
         self.link.detach(closed=True, error=error)
-        self.connection.touched()
+        self.connection.schedule_output()
 
     def detached(self, closed: bool) -> None:
         """Handle the receiver's detach. Deliveries stay with the session, only briefly if the link was closed."""

@@ -54,13 +54,13 @@ class OversizeTracker:
         """Handle a delivery that has just exceeded the limit."""
         if _is_gone(link):
             return
-        grant = connection.grant
+        permissions = connection.permissions
         _log.info(
             "rejecting a message on the link %r of %r: it is larger than %d bytes",
             shortened(link.name), connection, link.max_message_size,
         )  # fmt: skip
-        connection.broker.denials.message_size_denied(grant.vhost)
-        if grant.on_oversize != LINK and link.announced_message_size == link.max_message_size:
+        connection.broker.denials.message_size_denied(permissions.vhost)
+        if permissions.on_oversize != LINK and link.announced_message_size == link.max_message_size:
             _close(connection, link, delivery)
         elif delivery.complete:
             _refuse(connection, link, delivery)
@@ -99,7 +99,7 @@ def _refuse(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
     error = AmqpError(MESSAGE_SIZE_EXCEEDED, DESCRIPTION, info)
     link.context.refuse_oversize(delivery, error)
     link.forget_current()
-    connection.touched()
+    connection.schedule_output()
 
 
 def _close(connection: PolicySubject, link: Link, delivery: Delivery) -> None:

@@ -35,7 +35,7 @@ class VirtualSink(Protocol):
     """A destination other than a single queue: the result of routing, or a request node."""
 
     @property
-    def present(self) -> tuple[Queue, ...]:
+    def live_queues(self) -> tuple[Queue, ...]:
         """The queues behind it that still exist."""
 
     def append(self, payload: bytes, priority: int) -> None:
@@ -54,7 +54,7 @@ Post = tuple[Sink, int | Arrival, bytes]
 
 
 def queues_of(target: Sink) -> tuple[Queue, ...]:
-    return (target,) if isinstance(target, Queue) else target.present
+    return (target,) if isinstance(target, Queue) else target.live_queues
 
 
 def enqueue(target: Sink, arrival: int | Arrival, payload: bytes) -> None:
@@ -316,4 +316,4 @@ class _Timeout:
             return
         state = "idle" if self._idle else "open"
         transaction.time_out(connection.broker.settlement, f"it was {state} longer than {self._seconds:g} s")
-        connection.touched()
+        connection.schedule_output()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]) -> None:
     """Require permission to send to each address."""
-    if connection is None or connection.grant.may_administer:
+    if connection is None or connection.permissions.may_administer:
         return
     for address in addresses:
         if not may_send(connection, address):
@@ -29,7 +29,7 @@ def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]
 
 def check_binding(connection: ManagedConnection | None, exchange: Exchange, key: str, target: str) -> None:
     """Require permission to receive with the key and to send to the target."""
-    if connection is None or connection.grant.may_administer:
+    if connection is None or connection.permissions.may_administer:
         return
     if not may_receive_key(connection, exchange, key):
         raise _forbidden(connection, f"to bind {exchange.name!r} with the key {key!r}", "receive from it")
@@ -38,16 +38,17 @@ def check_binding(connection: ManagedConnection | None, exchange: Exchange, key:
 
 def check_redirect(connection: ManagedConnection | None, *queues: str) -> None:
     """Require permission to send to and receive from both queues of a redirect."""
-    if connection is None or connection.grant.may_administer:
+    if connection is None or connection.permissions.may_administer:
         return
     for queue in queues:
-        if not connection.grant.sources(queue):
+        if not connection.permissions.sources(queue):
             raise _forbidden(connection, f"to redirect {queue!r}", "receive from it")
     check_targets(connection, queues)
 
 
 def _forbidden(connection: ManagedConnection, action: str, permission: str) -> ManagementError:
-    grant = connection.grant
+    permissions = connection.permissions
     return ManagementError(
-        FORBIDDEN, f"the user {grant.user!r} is not allowed {action}: the group {grant.group!r} may not {permission}"
+        FORBIDDEN,
+        f"the user {permissions.user!r} is not allowed {action}: the group {permissions.group!r} may not {permission}",
     )

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, parse_binding
-from jmsish.broker.config.settings import near_miss
+from jmsish.broker.config.settings import suggest_name
 from jmsish.broker.exchanges.bindings import target_id
 from jmsish.broker.management.authorization import check_binding
 from jmsish.broker.management.exchanges import EXCHANGE_PREFIX, BindingEntity, ExchangeEntity, split_binding_identity
@@ -70,7 +70,7 @@ def _parse_item(value: Any, where: str) -> RequestedBinding:
         )
     for key in value:
         if key not in _KEYS:
-            hint = near_miss(key, _KEYS) if isinstance(key, str) else f"known: {', '.join(_KEYS)}"
+            hint = suggest_name(key, _KEYS) if isinstance(key, str) else f"known: {', '.join(_KEYS)}"
             raise ManagementError(BAD_REQUEST, f"{where}: unknown binding attribute {key!r}: {hint}")
     return _read_item(value.get, where)
 

@@ -271,10 +271,10 @@ class ConnectionEntity(EntityType["ManagedBroker"]):
         return broker.opened_connections()
 
     def describe(self, entity: ManagedConnection) -> dict[str, Any]:
-        grant, name = entity.grant, str(entity.number)
+        permissions, name = entity.permissions, str(entity.number)
         attributes = asdict(ConnectionView(entity))
         identity = {"name": name, "identity": name, "type": self.name}
-        policy = {"user": grant.user, "vhost": grant.vhost, "group": grant.group}
+        policy = {"user": permissions.user, "vhost": permissions.vhost, "group": permissions.group}
         return {**{key: attributes[key] for key in self.attributes if key in attributes}, **policy, **identity}
 
     def _find(self, broker: ManagedBroker, name: str) -> ManagedConnection:

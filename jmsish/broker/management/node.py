@@ -94,7 +94,7 @@ class RequestSink:
         self._connection = connection
 
     @property
-    def present(self) -> tuple[Queue, ...]:
+    def live_queues(self) -> tuple[Queue, ...]:
         """Empty, because no queue backs the node."""
         return ()
 

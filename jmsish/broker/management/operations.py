@@ -67,7 +67,7 @@ from jmsish.types import Int
 
 if TYPE_CHECKING:
     from jmsish.broker.management.bindings import ResponseOrFuture
-    from jmsish.broker.security.permissions import Grant
+    from jmsish.broker.security.permissions import Permissions
 
 OPERATIONS: Final = (
     "CREATE", "READ", "UPDATE", "DELETE", "QUERY", "PURGE", "REDIRECT", "BIND", "UNBIND", "REBIND", "FREEZE", "THAW",
@@ -81,7 +81,7 @@ NODE_TYPES: Final = ("org.amqp.management", "self")
 class Requester(Protocol):
     """The connection that sent a request."""
 
-    grant: Grant
+    permissions: Permissions
 
 
 BROKER_ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (
@@ -230,13 +230,14 @@ def _check_permission(connection: Requester | None, entity_type: EntityType[Any]
     """Require the permission for an operation. Direct calls without a connection are unrestricted."""
     if connection is None:
         return
-    grant = connection.grant
+    permissions = connection.permissions
     permission = entity_type.permissions.get(operation) or REQUIRED_PERMISSIONS.get(operation, "may_manage")
-    if not getattr(grant, permission):
+    if not getattr(permissions, permission):
         action = f"{operation} on {entity_type.name}"
         raise ManagementError(
             FORBIDDEN,
-            f"{action} is not allowed for the user {grant.user!r} (needs {_CONFIG_NAMES.get(permission, permission)})",
+            f"{action} is not allowed for the user {permissions.user!r} "
+            f"(needs {_CONFIG_NAMES.get(permission, permission)})",
         )
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import isfinite
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-from jmsish.broker.config.settings import near_miss
+from jmsish.broker.config.settings import suggest_name
 from jmsish.broker.exchanges.exchange import Exchange
 
 if TYPE_CHECKING:
@@ -176,7 +176,7 @@ class EntityRequest:
         for key in self.body:
             if key not in known and key not in (*_NAME_KEYS, "type"):
                 raise ManagementError(
-                    BAD_REQUEST, f"unknown argument {key!r} for {self.request.operation}: {near_miss(key, known)}"
+                    BAD_REQUEST, f"unknown argument {key!r} for {self.request.operation}: {suggest_name(key, known)}"
                 )
 
     def argument(self, *names: str) -> Any:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC, TYPES
-from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, near_miss
+from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, suggest_name
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND
@@ -89,7 +89,7 @@ class NodeOptions:
         type, alternate = requested.get(_TYPE), requested.get(_ALTERNATE)
         if type is not None:
             if type not in TYPES:
-                hint = near_miss(str(type), TYPES)
+                hint = suggest_name(str(type), TYPES)
                 raise Rejection(INVALID_FIELD, f"{_TYPE}: {type!r} is not an exchange type ({hint})", _FIELD)
             granted[Symbol(_TYPE)] = type
         if alternate is not None:

@@ -20,7 +20,7 @@ from jmsish.broker.nodes.subscriptions import NodeHost, Subscriptions
 from jmsish.broker.queues.dead_letters import EXPIRED, dead_letter
 from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS
 from jmsish.codec.transactions import AmqpError
 from jmsish.errors import ResourceAllocationError
@@ -67,7 +67,7 @@ class NodeRegistry:
             self._create(name, settings)
         self.exchanges.declare_configured(config)
 
-    def resolve(self, address: str, kind: str | None = None, grant: Grant = PERMISSIVE) -> Queue | Topic:
+    def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         """Resolve an address, auto-creating a queue if allowed, or reject it.
 
         The order is: a queue of that name, an exchange of that name, ``exchange/key``, a new queue. An address
@@ -90,7 +90,7 @@ class NodeRegistry:
             raise Rejection(NOT_FOUND, f"there is no topic {address!r}: it needs an exchange of that name")
         if not self.config.auto_create:
             raise Rejection(NOT_FOUND, f"there is no queue {address!r}")
-        if not grant.may_create:
+        if not permissions.may_create:
             raise Rejection(
                 UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and it may not be created (may_create)"
             )

@@ -33,7 +33,7 @@ from jmsish.codec.transactions import AmqpError, Source
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.nodes.registry import NodeRegistry
-    from jmsish.broker.security.permissions import Grant
+    from jmsish.broker.security.permissions import Permissions
     from jmsish.engine.native.link import Link
 
 NEVER: Final = "never"
@@ -61,7 +61,7 @@ class Subscriber(Protocol):
     """The connection of a subscribing link."""
 
     container_id: str
-    grant: Grant
+    permissions: Permissions
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,9 +248,9 @@ class Subscriptions:
         self, connection: Subscriber, name: str, durable: bool, superseded: Subscription | None
     ) -> None:
         """Check permissions and limits. Only a durable subscription counts as creating and binding a queue."""
-        grant = connection.grant
-        if durable and not (grant.may_create and grant.may_bind):
-            missing = "may_bind" if grant.may_create else "may_create"
+        permissions = connection.permissions
+        if durable and not (permissions.may_create and permissions.may_bind):
+            missing = "may_bind" if permissions.may_create else "may_create"
             raise Rejection(
                 UNAUTHORIZED_ACCESS, f"creating the durable subscription {name!r} is not permitted ({missing})"
             )

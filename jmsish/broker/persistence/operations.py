@@ -111,7 +111,7 @@ class OperationWriter:
             if operation.needs_another_sync:
                 connection.hold_output()
             done(error)
-            connection.touched()
+            connection.schedule_output()
 
         operation.completions.append(finish)
         self._journal.submit(operation)

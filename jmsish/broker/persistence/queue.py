@@ -67,8 +67,8 @@ class StoredQueue(Queue):
     """Any queue of a broker with a store. A non-durable one stores nothing, but can take part in an operation."""
 
     __slots__ = (
-        "_loading", "_mark_resets", "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id", "journal",
-        "last_position", "redirect_position",
+        "_loading", "_mark_generation", "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id",
+        "journal", "last_position", "redirect_position",
     )  # fmt: skip
 
     def __init__(
@@ -83,7 +83,7 @@ class StoredQueue(Queue):
         """``last_position`` when the current redirect began."""
         self.delivery_mark = 0
         """Messages up to this position may have been delivered, and are flagged as redelivered after a crash."""
-        self._synced_mark = self._mark_resets = 0
+        self._synced_mark = self._mark_generation = 0
         self._stored_count = self._stored_size = 0
         self._loading = 0
 
@@ -126,8 +126,8 @@ class StoredQueue(Queue):
         if self.journal.operation is None and history.position <= self.delivery_mark:
             # A moved message is available at once, but the mark covers it only when its new record is synced.
             self._synced_mark = min(self._synced_mark, history.position - 1)
-            self._mark_resets += 1
-            self.journal.after_sync(partial(self._mark_synced, self.delivery_mark, self._mark_resets), retry=True)
+            self._mark_generation += 1
+            self.journal.after_sync(partial(self._mark_synced, self.delivery_mark, self._mark_generation), retry=True)
         return history.to_arrival(arrival.priority, due)
 
     def _write_record(self, history: StoredHistory, priority: int, due: float) -> None:
@@ -302,18 +302,18 @@ class StoredQueue(Queue):
         if mark > self.delivery_mark:
             self.delivery_mark = mark
             self.journal.define(DELIVERED, self.name, administrative=False)
-            self.journal.after_sync(partial(self._mark_synced, mark, self._mark_resets), retry=True)
+            self.journal.after_sync(partial(self._mark_synced, mark, self._mark_generation), retry=True)
         return history.position <= self._synced_mark
 
-    def _mark_synced(self, mark: int, resets: int, error: str | None) -> None:
-        if resets == self._mark_resets:
+    def _mark_synced(self, mark: int, generation: int, error: str | None) -> None:
+        if generation == self._mark_generation:
             self._synced_mark = mark
 
     def reset_mark_if_idle(self) -> None:
         """Clear the mark once nothing is out for delivery. The records then have exact delivery counts."""
         if self.delivery_mark and (self.deleted or not (self.consumers or self.acquired)):
             self.delivery_mark = self._synced_mark = 0
-            self._mark_resets += 1
+            self._mark_generation += 1
             self.journal.define(DELIVERED, self.name, administrative=False)
 
     # --- requeueing and removing

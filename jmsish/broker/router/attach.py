@@ -51,7 +51,7 @@ def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
     if terminus.dynamic and not connection.is_neighbour:
         return None
     if not connection.is_neighbour and routes.broker_for(address) is not None:
-        is_permitted = connection.grant.may_receive_from if link.is_sender else connection.grant.may_send_to
+        is_permitted = connection.permissions.may_receive_from if link.is_sender else connection.permissions.may_send_to
         if not is_permitted(address):
             verb = "receive from" if link.is_sender else "send to"
             raise LinkDenied(f"not permitted to {verb} {address!r}")
@@ -70,9 +70,9 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
         raise Rejection(INVALID_FIELD, "a receiving link requires a source", {"field": "source"})
     if connection.is_neighbour:
         raise Rejection(NOT_IMPLEMENTED, "a neighbouring router cannot attach a receiving link to a mobile address")
-    if _is_management(connection, source, connection.grant.sources):
+    if _is_management(connection, source, connection.permissions.sources):
         return attach_response_link(connection, link)
-    name = _resolve_address(connection, source, "receive from", connection.grant.may_receive_from)
+    name = _resolve_address(connection, source, "receive from", connection.permissions.may_receive_from)
     if source.distribution_mode == "copy":
         # Treating it as "move" would take messages away from the real consumers.
         text = f"cannot browse or durably subscribe to {name!r}: a router keeps no messages; use a link route"
@@ -98,18 +98,18 @@ def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Contr
         connection.control_receiver = ControlReceiver(connection, link, connection.apply_update)
         return connection.control_receiver
     link.snd_settle_mode = link.remote_snd_settle_mode
-    if _is_management(connection, target, connection.grant.targets):
+    if _is_management(connection, target, connection.permissions.targets):
         return RequestLink(connection, link)
     link.stream_threshold = STREAM_FROM
     if target.address is None and not target.dynamic:
         if connection.is_neighbour:
             raise Rejection(INVALID_FIELD, "a link from a neighbour requires a target address", {"field": "target"})
-        if not connection.grant.allow_anonymous_sender:
+        if not connection.permissions.allow_anonymous_sender:
             raise LinkDenied("not permitted to send without a target (allow_anonymous_sender)")
         address = None
         link.attach()
     else:
-        name = _resolve_address(connection, target, "send to", connection.grant.may_send_to)
+        name = _resolve_address(connection, target, "send to", connection.permissions.may_send_to)
         address = connection.node.address(name, is_multicast=TOPIC in target.capabilities)
         link.attach(target=replace(target, address=name))
     ingress = Ingress(connection, link, address)
@@ -123,7 +123,7 @@ def _is_management(
     """Return whether the link addresses the management node, after checking the permission to use it."""
     if terminus.address != MANAGEMENT or terminus.dynamic or connection.is_neighbour:
         return False
-    if not connection.grant.may_use_management(is_permitted):
+    if not connection.permissions.may_use_management(is_permitted):
         raise LinkDenied("not permitted to use management (may_manage)")
     return True
 
@@ -133,7 +133,7 @@ def _resolve_address(
 ) -> str:
     """Validate and authorize the address of a terminus. A dynamic terminus gets a new, unique address."""
     if terminus.dynamic:
-        if not connection.grant.allow_dynamic_source:
+        if not connection.permissions.allow_dynamic_source:
             raise LinkDenied("not permitted to create dynamic nodes (allow_dynamic_source)")
         created = connection.node.address(connection.node.new_address())
         created.owner = connection

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 def checks_user_id(connection: LinkHost) -> bool:
     """Return whether the user-id of each message must match the connection's user."""
-    return not (connection.is_neighbour or connection.is_broker or connection.grant.allow_user_id_proxy)
+    return not (connection.is_neighbour or connection.is_broker or connection.permissions.allow_user_id_proxy)
 
 
 def check_user(connection: LinkHost, delivery: Delivery) -> None:
     """Reject a message with another user's id, or with misordered sections that could hide one."""
     user = read_field(delivery, USER_ID, "user-id")
-    if user is not None and user != connection.grant.user.encode():
+    if user is not None and user != connection.permissions.user.encode():
         raise Rejection(UNAUTHORIZED_ACCESS, "the message's user-id does not match the authenticated user")
     if delivery.complete:
         with _reject_malformed("user-id"):
@@ -85,4 +85,4 @@ def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
 def may_send(connection: LinkHost, address: str) -> bool:
     """Return whether the client's permissions cover the address, or the client created it dynamically."""
     known = connection.node.known_address(address)
-    return (known is not None and known.owner is connection) or connection.grant.may_send_to(address)
+    return (known is not None and known.owner is connection) or connection.permissions.may_send_to(address)

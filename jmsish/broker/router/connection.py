@@ -111,7 +111,7 @@ class RouterConnection(BaseConnection):
     def max_message_size(self) -> int:
         """The enforced size limit in bytes. It is 0 (none) for interior routers, which have already checked it."""
         trusted = self.is_neighbour and (self.connector is not None or self.neighbour_role == INTER_ROUTER)
-        return 0 if trusted else self.grant.max_message_size
+        return 0 if trusted else self.permissions.max_message_size
 
     @property
     def neighbour_role(self) -> str:
@@ -119,7 +119,7 @@ class RouterConnection(BaseConnection):
 
     # --- output and backpressure
 
-    def touched(self) -> None:
+    def schedule_output(self) -> None:
         self.node.with_output[self] = None
 
     def take_output(self) -> bytes:
@@ -132,7 +132,7 @@ class RouterConnection(BaseConnection):
             for resume in stalled:
                 resume()
         if self.engine.out_size:
-            self.touched()
+            self.schedule_output()
         return data
 
     @property
@@ -143,7 +143,7 @@ class RouterConnection(BaseConnection):
     def after_output(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` when output has been taken."""
         self._stalled[resume] = None
-        self.touched()
+        self.schedule_output()
 
     def after_input(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` after the next input, which may settle deliveries or open a window."""
@@ -160,7 +160,7 @@ class RouterConnection(BaseConnection):
     def _opened(self) -> None:
         self._handle_open()
         if self.connector is None and not self.is_neighbour:
-            self.max_unsettled = self.node.config.caps.max_unsettled or maxsize
+            self.max_unsettled = self.node.config.limits.max_unsettled or maxsize
         self.engine.limit_message_size(self.max_message_size, self._batch)
 
     def _handle_open(self) -> None:
@@ -191,13 +191,13 @@ class RouterConnection(BaseConnection):
             connector.opened()
         elif self.node.admit(self, NORMAL if hello is None else hello.role):
             if hello is None:
-                engine.channel_max = self.node.config.caps.max_sessions - 1
+                engine.channel_max = self.node.config.limits.max_sessions - 1
             else:
                 # A neighbour carries the sessions and links of many clients, and enforces their limits itself.
-                self.grant = replace(
-                    self.grant, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
+                self.permissions = replace(
+                    self.permissions, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
                 )
-            open_with_limits(engine, self.grant)
+            open_with_limits(engine, self.permissions)
             self._add_neighbour(hello)
 
     def _rejection_reason(self, hello: Hello | None) -> str | None:
@@ -305,14 +305,14 @@ class RouterConnection(BaseConnection):
             raise
         egress = link.context = Egress(self, link, address, is_local=False)
         session.context.append(egress)
-        self.touched()
+        self.schedule_output()
         return egress
 
     def begin_session(self, on_lost: Callable[[AmqpError], None]) -> EngineSession:
         """Begin a session for a link route. ``on_lost`` is called if the peer ends it or disconnects."""
         session = self._new_session()
         self._relay_sessions[session] = on_lost
-        self.touched()
+        self.schedule_output()
         return session
 
     def end_session(self, session: EngineSession) -> None:
@@ -323,7 +323,7 @@ class RouterConnection(BaseConnection):
             session.context.clear()
             forget_copies(session)
             session.end()
-            self.touched()
+            self.schedule_output()
 
     def remove_egress(self, link: Link) -> None:
         """Remove a link from :meth:`open_egress`, and end its session if that is now empty."""
@@ -331,7 +331,7 @@ class RouterConnection(BaseConnection):
         if session.context and link.context in session.context:
             session.context.remove(link.context)
         self._end_unused(session)
-        self.touched()
+        self.schedule_output()
 
     def _end_unused(self, session: EngineSession) -> None:
         if not session.context and session in self.sessions:
@@ -545,7 +545,7 @@ _EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.PARTIAL: RouterConnection._partial,
     events.ARRIVED: RouterConnection._arrived,
     events.SENT: RouterConnection._sent,
-    events.SASL_DEFERRED: lambda connection, question: connection.login.defer_check(question),
+    events.SASL_DEFERRED: lambda connection, check: connection.login.defer_check(check),
     events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
 }
 RouterConnection.handlers = _EVENT_HANDLERS

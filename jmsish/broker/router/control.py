@@ -108,7 +108,7 @@ class ControlSender:
         router = connection.node.router
         self.link = session.sender(f"router:{router}", source=Source(address=CONTROL), target=Target(address=CONTROL))
         self.link.context = self
-        connection.touched()
+        connection.schedule_output()
 
     def send_updates(self) -> None:
         """Send pending changes while there is credit and buffer space."""
@@ -121,7 +121,7 @@ class ControlSender:
             if add or remove or not self._number:
                 self.link.send(encode_update(Update(self._number, add, remove)), settled=True)
                 self._number += 1
-                self.connection.touched()
+                self.connection.schedule_output()
 
     def attached(self) -> None:
         """Do nothing: updates are sent when credit arrives."""

@@ -98,7 +98,7 @@ class Egress:
     def forward(self, sender: Upstream, source: Delivery) -> None:
         """Forward a complete message on this link only. The caller has checked :attr:`can_take`."""
         forward = source.context = DirectForward(sender, source, self)
-        self.connection.touched()
+        self.connection.schedule_output()
         settled = source.remote_settled
         forward.delivery = self.link.send(
             source.payload,
@@ -128,7 +128,7 @@ class Egress:
     def _send(self, copy: Copy) -> None:
         message, link = copy.message, self.link
         source = message.delivery
-        self.connection.touched()
+        self.connection.schedule_output()
         if message.incoming is None:
             copy.delivery = link.send(
                 source.payload,
@@ -171,7 +171,7 @@ class Egress:
         """Complete a drain, unless copies are still queued."""
         if not self.stopped and not self.queue:
             self.link.drained()
-            self.connection.touched()
+            self.connection.schedule_output()
 
     def sent(self, delivery: Delivery) -> None:
         """Continue a streamed message after a buffered chunk was written."""
@@ -206,7 +206,7 @@ class Egress:
         self.stop()
         self.link.detach(error=error)
         self.connection.start_grace_period(self)
-        self.connection.touched()
+        self.connection.schedule_output()
 
     def stop(self, unsent_state: DeliveryState = RELEASED) -> None:
         """Stop sending, and return the messages that were not completely sent to their senders."""

@@ -200,10 +200,10 @@ class RouterConnectionType(EntityType["RouterNode"]):
         return broker.opened_connections()
 
     def describe(self, entity: RouterConnection) -> dict[str, Any]:
-        grant, neighbour, name = entity.grant, entity.neighbour, str(entity.number)
+        permissions, neighbour, name = entity.permissions, entity.neighbour, str(entity.number)
         found = asdict(ConnectionView(entity))
         found.update(role=entity.neighbour_role, router=None if neighbour is None else neighbour.router)
-        found.update(user=grant.user, vhost=grant.vhost, group=grant.group)
+        found.update(user=permissions.user, vhost=permissions.vhost, group=permissions.group)
         named = {"name": name, "identity": name, "type": self.name}
         return {**{key: found[key] for key in self.attributes if key in found}, **named}
 

@@ -171,7 +171,7 @@ class ForwardedMessage:
             for copy in copies:
                 if copy.stream is not None:
                     copy.stream.put(part, self.fully_sent)
-                    copy.egress.connection.touched()
+                    copy.egress.connection.schedule_output()
             self.sender.data_consumed()
             self._complete_copies(copies)
 
@@ -221,7 +221,7 @@ class ForwardedMessage:
         elif settled or isinstance(state, TERMINAL):
             if not settled and copy.delivery is not None:
                 copy.delivery.link.session.disposition(copy.delivery, state, True)
-                copy.egress.connection.touched()
+                copy.egress.connection.schedule_output()
             self._finish_copy(copy, state)
 
     def _relay(self, copy: Copy, state: DeliveryState | None, settled: bool) -> None:
@@ -270,7 +270,7 @@ class ForwardedMessage:
             if not copy.ended and delivery is not None:
                 copy.ended = True
                 delivery.link.session.disposition(delivery, delivery.remote_state, True)
-                copy.egress.connection.touched()
+                copy.egress.connection.schedule_output()
         self._finish()
 
     def abort(self) -> None:
@@ -293,7 +293,7 @@ class ForwardedMessage:
         """Stop sending an incomplete copy."""
         if copy.stream is not None and not (self.fully_sent and not force):
             copy.stream.abort()
-            copy.egress.connection.touched()
+            copy.egress.connection.schedule_output()
             copy.egress.stream_ended(copy)
         copy.egress.drop(copy)
 
@@ -385,7 +385,7 @@ class DirectForward(Copy):
         source, delivery = self.source, self.delivery
         if source is not None and delivery is not None:
             delivery.link.session.disposition(delivery, delivery.remote_state, True)
-            self.egress.connection.touched()
+            self.egress.connection.schedule_output()
             self._finish(source)
 
     def sent_settled(self) -> None:

@@ -203,7 +203,7 @@ class Branch:
         ingress = self.ingress
         if not ingress.ended:
             delivery.link.session.disposition(delivery, state, settled)
-            ingress.connection.touched()
+            ingress.connection.schedule_output()
 
     def section_validator(self) -> SectionValidator | None:
         return create_section_validator(self.ingress.connection)
@@ -211,10 +211,10 @@ class Branch:
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a malformed streamed message and close the link, as for an oversized message."""
         self.ingress.refuse_oversize(delivery, error)
-        self.ingress.connection.touched()
+        self.ingress.connection.schedule_output()
 
     def data_consumed(self) -> None:
-        self.ingress.connection.touched()
+        self.ingress.connection.schedule_output()
 
     def finished(self, message: ForwardedMessage) -> None:
         if not message.copies and message in self.waiting:
@@ -319,7 +319,7 @@ class Ingress:
     def _withdraw(self) -> None:
         self._credit = NO_CREDIT
         self.link.flow(0)
-        self.connection.touched()
+        self.connection.schedule_output()
 
     def finished(self) -> None:
         """Count one message as finished, and replenish the credit when half the window is free."""
@@ -331,7 +331,7 @@ class Ingress:
 
     def _grant(self) -> None:
         self.link.flow(max(self._window - self.in_flight, 0))
-        self.connection.touched()
+        self.connection.schedule_output()
 
     # --- messages
 
@@ -379,8 +379,8 @@ class Ingress:
 
     def _handle_request(self, delivery: Delivery) -> None:
         """Authorize and execute a management request sent on an anonymous link."""
-        grant = self.connection.grant
-        if not grant.may_use_management(grant.targets):
+        permissions = self.connection.permissions
+        if not permissions.may_use_management(permissions.targets):
             raise Rejection(UNAUTHORIZED_ACCESS, f"not permitted to send to {MANAGEMENT!r}")
         if not delivery.complete:
             text = f"a request larger than {STREAM_FROM} bytes requires a link to {MANAGEMENT!r}"
@@ -409,7 +409,7 @@ class Ingress:
             self.lost()
         else:
             link.session.disposition(delivery, Rejected(error), True)
-        self.connection.touched()
+        self.connection.schedule_output()
         self.in_flight += 1
         self.finished()
 
@@ -456,7 +456,7 @@ class Ingress:
                 message.return_to_sender(RELEASED)
         self.link.detach(error=error)
         self.lost()
-        self.connection.touched()
+        self.connection.schedule_output()
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
         self.link.detach(closed=closed)

@@ -79,7 +79,7 @@ def execute_request(connection: RouterConnection, ingress: Ingress, delivery: De
         return  # The request deleted its own connection.
     if not delivery.remote_settled:
         delivery.link.session.disposition(delivery, ACCEPTED, True)
-    connection.touched()
+    connection.schedule_output()
     if isinstance(response, Future):
         raise TypeError("router management operations must complete synchronously")
     if reply_to is None or not _reply(connection, ingress, reply_to, response):

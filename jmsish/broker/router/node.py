@@ -109,7 +109,7 @@ class RouterNode:
         self._timers = Timers()
         self._waiters: list[tuple[Callable[[], bool], Future[None]]] = []
         self._numbers = count(1)
-        self._engine_limits = config.caps.engine_limits()
+        self._engine_limits = config.limits.engine_limits()
         self._rejections: dict[str, int] = {}  # Count per rejection reason, most recent last.
 
     # --- driver interface
@@ -163,7 +163,7 @@ class RouterNode:
         )
         connection = RouterConnection(self, engine, next(self._numbers), peer=peer, connector=connector)
         engine.open()
-        connection.touched()
+        connection.schedule_output()
         return self._add(connection)
 
     def _is_exposed(self, scheme: str, host: str | None) -> bool:
@@ -171,12 +171,12 @@ class RouterNode:
         return scheme == "amqp" and not (is_loopback_host(host or "") or self.config.authentication.allow_cleartext)
 
     def _engine(self, *, properties: dict[Any, Any], **options: Any) -> Engine:
-        caps = self.config.caps
+        limits = self.config.limits
         engine = engine_kind()(
-            max_frame_size=min(MAX_FRAME_SIZE, caps.max_frame_size),
+            max_frame_size=min(MAX_FRAME_SIZE, limits.max_frame_size),
             channel_max=CHANNEL_MAX,
-            idle_timeout=caps.idle_timeout or None,
-            opening_timeout=caps.opening_timeout or None,
+            idle_timeout=limits.idle_timeout or None,
+            opening_timeout=limits.opening_timeout or None,
             limits=self._engine_limits,
             backend=self._backend,
             properties={**properties, **identity_properties(self.router, self.mode)},
@@ -414,8 +414,8 @@ class RouterNode:
         """Complete the link's drain once its address has no dispatch pending."""
         self._draining.append(egress)
 
-    def call_at(self, due: float, timed: TimerTarget) -> None:
-        self._timers.add(due, timed)
+    def call_at(self, due: float, target: TimerTarget) -> None:
+        self._timers.add(due, target)
 
-    def cancel_timers(self, timed: TimerTarget) -> None:
-        self._timers.cancel(timed)
+    def cancel_timers(self, target: TimerTarget) -> None:
+        self._timers.cancel(target)

@@ -95,7 +95,7 @@ class RelayIn:
             self.link.echo_requested = False
             out.echo_pending = True
             out.link.session.write_link_flow(out.link, echo=True)
-            out.connection.touched()
+            out.connection.schedule_output()
         self._answer_flow()
 
     def _answer_flow(self) -> None:
@@ -109,7 +109,7 @@ class RelayIn:
         elif self.echo_pending:
             out.link.session.write_link_flow(out.link, echo=False)
         self.echo_pending = False
-        out.connection.touched()
+        out.connection.schedule_output()
 
     def relay_credit(self, out: RelayOut) -> None:
         """Relay the receiver's credit to the sender."""
@@ -125,7 +125,7 @@ class RelayIn:
             echo=self.echo_pending,
             properties=outgoing.flow_properties,
         )
-        self.connection.touched()
+        self.connection.schedule_output()
 
     # --- messages
 
@@ -176,7 +176,7 @@ class RelayIn:
             out = self.out
             if out is not None:
                 self.relay_credit(out)  # The broker's credit was not used.
-        self.connection.touched()
+        self.connection.schedule_output()
 
     def stream_started(self, delivery: Delivery) -> None:
         """Handle the start of a streamed message."""
@@ -197,7 +197,7 @@ class RelayIn:
                     return
                 out.connection.engine.flush_dispositions()
             self.waiting.popleft().start((out,))
-            out.connection.touched()
+            out.connection.schedule_output()
         if not self.waiting and (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
             self._answer_flow()
 
@@ -231,7 +231,7 @@ class RelayIn:
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a message above the router's size limit, even if the broker would accept it."""
-        closes = self.connection.grant.on_oversize != LINK
+        closes = self.connection.permissions.on_oversize != LINK
         self._stop(delivery, error, None if closes else AmqpError(CONNECTION_FORCED, DESCRIPTION))
 
     def _stop(self, delivery: Delivery, error: AmqpError, rollback_error: AmqpError | None) -> None:
@@ -276,10 +276,10 @@ class RelayIn:
             # The outcomes of a transaction's sends must precede the outcome of its discharge.
             connection.engine.flush_dispositions()
         delivery.link.session.disposition(delivery, state, settled)
-        connection.touched()
+        connection.schedule_output()
 
     def data_consumed(self) -> None:
-        self.connection.touched()
+        self.connection.schedule_output()
 
     def finished(self, message: ForwardedMessage) -> None:
         if message in self.waiting:
@@ -599,7 +599,7 @@ class RelayLink:
         far.relays_echo = True
         far.stream_threshold = 0 if far.is_sender else STREAM_FROM
         session.context.append(self._end(connection, far))
-        connection.touched()
+        connection.schedule_output()
 
     # --- peer events
 
@@ -685,4 +685,4 @@ class RelayLink:
 def _touch(link: Link) -> None:
     """Schedule the output of the link's connection, if the link still has an endpoint."""
     if link.context is not None:
-        link.context.connection.touched()
+        link.context.connection.schedule_output()

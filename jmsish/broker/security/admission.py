@@ -28,11 +28,11 @@ from jmsish.broker.config.settings import (
     UNLIMITED,
     GroupSettings,
     VhostSettings,
-    near_miss,
+    suggest_name,
 )
 from jmsish.broker.config.vhosts import read_group, read_vhost
 from jmsish.broker.security.login import SecurityContext
-from jmsish.broker.security.permissions import Grant
+from jmsish.broker.security.permissions import Permissions
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.transactions import AmqpError
 
@@ -41,7 +41,7 @@ class Peer(Protocol):
     """A broker or router connection, as admission sees it."""
 
     admitted: bool
-    grant: Grant
+    permissions: Permissions
     identity: str | None
     peer: str
 
@@ -197,7 +197,7 @@ class Admission:
 
     # --- policy evaluation
 
-    def evaluate(self, user: str, host: str, hostname: str | None) -> Grant:
+    def evaluate(self, user: str, host: str, hostname: str | None) -> Permissions:
         """Return the permissions that a connection would get, or raise ConnectionDenied."""
         vhost = self._hostnames.find(hostname) or self.default_vhost
         if vhost is None:
@@ -239,52 +239,52 @@ class Admission:
         denials = self.denials
         user, host = connection.identity or "anonymous", connection.host
         try:
-            grant = self.evaluate(user, host, hostname)
+            permissions = self.evaluate(user, host, hostname)
         except ConnectionDenied as denied:
             suffix = connection.broker.log_limiter.admit("connection", connection.broker.now())
             if suffix is not None:
                 _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), suffix)
             denials.connection_denied(denied.vhost)
             return denied.error
-        self._count(connection, grant)
-        denials.vhost(grant.vhost).connections_approved += 1
+        self._count(connection, permissions)
+        denials.vhost(permissions.vhost).connections_approved += 1
         return None
 
     def admit_provisionally(self, connection: Peer) -> bool:
         """Count a connection that has not named its virtual host yet toward the first one that would admit it."""
         for hostname in (None, *self.vhosts):
             try:
-                grant = self.evaluate(connection.identity or "anonymous", connection.host, hostname)
+                permissions = self.evaluate(connection.identity or "anonymous", connection.host, hostname)
             except ConnectionDenied:
                 continue
-            self._count(connection, grant)
+            self._count(connection, permissions)
             return True
         return False
 
-    def _count(self, connection: Peer, grant: Grant) -> None:
-        connection.grant = grant
+    def _count(self, connection: Peer, permissions: Permissions) -> None:
+        connection.permissions = permissions
         connection.admitted = True
-        counts = self._counts.setdefault(grant.vhost, ConnectionCounts())
-        counts.users[grant.user] += 1
+        counts = self._counts.setdefault(permissions.vhost, ConnectionCounts())
+        counts.users[permissions.user] += 1
         counts.hosts[connection.host] += 1
-        self.denials.vhost(grant.vhost).connections_current += 1
+        self.denials.vhost(permissions.vhost).connections_current += 1
 
     def release(self, connection: Peer) -> None:
         """Stop counting a connection that has closed."""
         if not connection.admitted:
             return
         connection.admitted = False
-        grant, host = connection.grant, connection.host
-        counts = self._counts[grant.vhost]
-        for counter, key in ((counts.users, grant.user), (counts.hosts, host)):
+        permissions, host = connection.permissions, connection.host
+        counts = self._counts[permissions.vhost]
+        for counter, key in ((counts.users, permissions.user), (counts.hosts, host)):
             counter[key] -= 1
             if not counter[key]:
                 del counter[key]
-        self.denials.vhost(grant.vhost).connections_current -= 1
+        self.denials.vhost(permissions.vhost).connections_current -= 1
         if not counts.total:
-            del self._counts[grant.vhost]
-            if grant.vhost not in self.vhosts:
-                self.denials.vhosts.pop(grant.vhost, None)
+            del self._counts[permissions.vhost]
+            if permissions.vhost not in self.vhosts:
+                self.denials.vhosts.pop(permissions.vhost, None)
 
     # --- policy changes
 
@@ -365,7 +365,7 @@ class Admission:
     def _find_vhost(self, name: str, create: bool | None) -> VhostSettings | None:
         settings = self.vhosts.get(name)
         if create is not None and create == (settings is not None):
-            hint = "" if create else f"; {near_miss(name, tuple(self.vhosts))}"
+            hint = "" if create else f"; {suggest_name(name, tuple(self.vhosts))}"
             raise LookupError(f"{_existence_message('virtual host', name, create)}{hint}")
         return settings
 
@@ -379,11 +379,11 @@ class Admission:
             self.denials.vhost(name)
 
 
-def build_permissions(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str, user: str) -> Grant:
+def build_permissions(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str, user: str) -> Permissions:
     """Build a user's permissions. An unset size limit is inherited from the enclosing level; 0 removes it."""
     group = settings.groups[name]
     sizes = (group.max_message_size, settings.max_message_size, config.max_message_size)
-    return Grant(
+    return Permissions(
         user=user,
         vhost=vhost,
         group=name,

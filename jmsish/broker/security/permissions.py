@@ -14,8 +14,8 @@ def allow_all(address: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Grant:
-    """The permissions and limits of a connection, also exported as ``Permissions``. The defaults allow everything."""
+class Permissions:
+    """The permissions and limits of a connection. The defaults allow everything."""
 
     user: str = "anonymous"
     vhost: str = ""
@@ -63,5 +63,5 @@ class Grant:
         return self.may_administer or (self.may_manage and is_allowed(MANAGEMENT))
 
 
-PERMISSIVE: Final = Grant()
+PERMISSIVE: Final = Permissions()
 """Applies until a connection opens, and if there is no policy."""

@@ -17,7 +17,7 @@ from jmsish.broker.links.interfaces import PolicyContext
 from jmsish.broker.links.size_limit import OversizeTracker
 from jmsish.broker.security.admission import Admission
 from jmsish.broker.security.login import Login, SecurityContext
-from jmsish.broker.security.permissions import PERMISSIVE, Grant
+from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import CONNECTION_FORCED
 from jmsish.codec.transactions import AmqpError
 from jmsish.engine.native.cleanup import DeferredCleanup
@@ -69,7 +69,7 @@ class BaseConnection:
         self.is_trusted = False
         """The peer is in this process, so its logins are not throttled."""
         self.container_id = ""
-        self.grant: Grant = PERMISSIVE
+        self.permissions: Permissions = PERMISSIVE
         """Decided when the connection opens and fixed for its lifetime."""
         self.admitted = False
         """The admission policy has accepted and counted the connection."""
@@ -111,7 +111,7 @@ class BaseConnection:
         """Bytes of output that the driver has not taken yet."""
         return self.engine.out_size
 
-    def touched(self) -> None:
+    def schedule_output(self) -> None:
         """Notify the broker that this connection may have output."""
         raise NotImplementedError
 
@@ -134,7 +134,7 @@ class BaseConnection:
 
     def process_events(self) -> None:
         """Handle all pending engine events."""
-        self.touched()
+        self.schedule_output()
         events = self._batch = self.engine.take_events()
         handlers = self.handlers
         while events:
@@ -230,7 +230,7 @@ class BaseConnection:
         self.engine.close(error)
         self.drop_batch()
         self._close_deadline = inf
-        self.touched()
+        self.schedule_output()
 
     def close_reason(self, error: AmqpError | None) -> str:
         """Describe a local close for the log."""
@@ -250,21 +250,21 @@ class BaseConnection:
         self._close_deadline = None
         self.engine._stop_reading()
         self._free_ended()
-        self.touched()
+        self.schedule_output()
         return None
 
     # --- event handlers shared by broker and router
 
     def accept_session(self, session: EngineSession, sessions: list[EngineSession]) -> None:
         """Accept a new session and add it to ``sessions``, or end it if it exceeds the limit."""
-        grant = self.grant
-        if grant.max_sessions and len(sessions) >= grant.max_sessions:
+        permissions = self.permissions
+        if permissions.max_sessions and len(sessions) >= permissions.max_sessions:
             session.accept_begin()
             session.fail(SESSION_DISALLOWED)
             record_session_denied(self, len(sessions))
             return
-        if grant.max_session_window:
-            session.narrow_window(grant.max_session_window // self.engine.max_frame_size)
+        if permissions.max_session_window:
+            session.narrow_window(permissions.max_session_window // self.engine.max_frame_size)
         sessions.append(session)
         session.accept_begin()
 

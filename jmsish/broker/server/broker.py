@@ -114,7 +114,7 @@ class Broker:
         self._numbers = count(1)
         self.jobs = JobScheduler()
         self.queries = QueryRunner(self.jobs)
-        self._engine_limits = replace(self.config.caps.engine_limits(), disposition_batch=DISPOSITION_BATCH)
+        self._engine_limits = replace(self.config.limits.engine_limits(), disposition_batch=DISPOSITION_BATCH)
         self.memory = MemoryBudget(self.config.limits.max_memory, available_memory)
         self._memory_logged_at = -WINDOW_SECONDS
         self._catalog = None if stored is None else Catalog(self.config, self.memory, stored.definitions)
@@ -181,7 +181,7 @@ class Broker:
 
     def _open_fields(self) -> dict[str, Any]:
         """Return the limits and capabilities to announce in ``open``."""
-        limits = self.config.caps
+        limits = self.config.limits
         return {
             "max_frame_size": limits.max_frame_size,
             "channel_max": limits.max_sessions - 1,

@@ -40,7 +40,7 @@ from jmsish.types import Symbol, UInt
 
 if TYPE_CHECKING:
     from jmsish.broker.management.node import ManagementNode
-    from jmsish.broker.security.permissions import Grant
+    from jmsish.broker.security.permissions import Permissions
     from jmsish.broker.server.broker import Broker
     from jmsish.codec.performatives import Open
     from jmsish.engine.native.connection import Engine
@@ -117,16 +117,16 @@ def product_properties(version: str) -> dict[Symbol, str]:
     }
 
 
-def open_with_limits(engine: Engine, grant: Grant) -> None:
+def open_with_limits(engine: Engine, permissions: Permissions) -> None:
     """Send ``open`` with the limits that apply to this connection."""
-    size = grant.max_frame_size or engine.max_frame_size
-    if grant.max_session_window:
+    size = permissions.max_frame_size or engine.max_frame_size
+    if permissions.max_session_window:
         # The window is counted in frames, so a single frame must not exceed it.
-        size = min(size, max(grant.max_session_window, MIN_MAX_FRAME_SIZE))
+        size = min(size, max(permissions.max_session_window, MIN_MAX_FRAME_SIZE))
     engine.max_frame_size = engine.max_frame_in = size
     broker_limit = engine.channel_max
-    if grant.max_sessions:
-        engine.channel_max = grant.max_sessions - 1
+    if permissions.max_sessions:
+        engine.channel_max = permissions.max_sessions - 1
     engine.open()
     # A peer that exceeds the announced session limit loses that session, not the whole connection.
     engine.channel_max = max(broker_limit, engine.channel_max)
@@ -204,7 +204,7 @@ class ServerConnection(BaseConnection):
         else:
             super().receive_eof()
 
-    def touched(self) -> None:
+    def schedule_output(self) -> None:
         self.broker.with_output[self] = None
 
     def output_set(self) -> dict[ServerConnection, None]:
@@ -229,7 +229,7 @@ class ServerConnection(BaseConnection):
             while self.engine.take_output():
                 pass
             self.close(AmqpError("amqp:internal-error", error))
-        self.touched()
+        self.schedule_output()
 
     def take_output(self) -> bytes:
         """Return the pending output. This frees space, so the next step may produce more."""
@@ -242,7 +242,7 @@ class ServerConnection(BaseConnection):
         if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
         if self.engine.out_size:
-            self.touched()  # the next frames of a large message
+            self.schedule_output()  # the next frames of a large message
         return data
 
     def still_sending(self) -> Iterable[Delivery]:
@@ -283,7 +283,7 @@ class ServerConnection(BaseConnection):
     def _opened(self) -> None:
         self._answer_open()
         # Fixed from here on: configuration changes apply only to new connections.
-        policy_limit = self.grant.max_message_size
+        policy_limit = self.permissions.max_message_size
         limit = min(filter(None, (policy_limit, self.broker.max_message_size)), default=0)
         if limit != policy_limit:
             # The memory budget varies by machine, and could overflow a client that keeps the limit in 32 bits.
@@ -308,7 +308,7 @@ class ServerConnection(BaseConnection):
             engine.properties = {**(engine.properties or {}), SHARED_WINDOWS: True}
             engine.negotiate_shared_windows()
         broker.opened(self)
-        open_with_limits(engine, self.grant)
+        open_with_limits(engine, self.permissions)
 
     def _enforce_sole_connection(self, remote: Open) -> AmqpError | None:
         """Close conflicting connections of the same container, or return the error with which to refuse this one."""
@@ -360,9 +360,9 @@ class ServerConnection(BaseConnection):
 
     def create_parser(self) -> MessageParser:
         """Return the message parser for a new incoming link."""
-        if self.grant.allow_user_id_proxy:
+        if self.permissions.allow_user_id_proxy:
             return MessageParser(self.broker.now)
-        return UserCheckingParser(self.broker.now, self.grant.user)
+        return UserCheckingParser(self.broker.now, self.permissions.user)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         handler: LinkHandler | None = link.context
@@ -574,7 +574,7 @@ HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.MISSED: ServerConnection.record_dropped,
     events.FAILED: ServerConnection._failed,
     events.AUTHENTICATED: ServerConnection._authenticated,
-    events.SASL_DEFERRED: lambda connection, question: connection.login.defer_check(question),
+    events.SASL_DEFERRED: lambda connection, check: connection.login.defer_check(check),
     events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
     events.OVERSIZE: ServerConnection._too_large,
     events.OVERSIZE_ENDED: ServerConnection._too_large_ended,

@@ -118,7 +118,7 @@ def run(arguments: argparse.Namespace) -> int:
             print_error(f"persistent messages are stored in {broker.store}")
         elif not BrokerConfig.from_mapping(config).router.is_router:
             print_error("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them")
-        with GCTuner(broker._explained) as tuner:
+        with GCTuner(broker._estimated_blocks) as tuner:
             while not signals.wait(CHECK_SECONDS):
                 tuner.check()
     return 0

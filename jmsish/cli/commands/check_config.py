@@ -15,7 +15,7 @@ from jmsish.broker.config.remote_hosts import IN_PROCESS_HOST, normalise_host
 from jmsish.broker.config.settings import DEFAULT, IMPLICIT_GROUP, PERMISSION_KEYS, GroupSettings, VhostSettings
 from jmsish.broker.config.users_file import parse_users
 from jmsish.broker.security.admission import ConnectionDenied
-from jmsish.broker.security.permissions import Grant
+from jmsish.broker.security.permissions import Permissions
 from jmsish.cli.errors import UsageError
 from jmsish.cli.output import print_error, print_line
 from jmsish.embedded.listeners import check_exposure, create_tls
@@ -204,7 +204,7 @@ def _connection_limits(vhost: VhostSettings, group: GroupSettings) -> Iterable[t
         yield name, str(getattr(vhost, name) if group_limit is None else group_limit)
 
 
-def _permission_rows(permissions: Grant, group: GroupSettings) -> Iterable[tuple[str, str]]:
+def _permission_rows(permissions: Permissions, group: GroupSettings) -> Iterable[tuple[str, str]]:
     sizes = f"{permissions.max_message_size} bytes; a larger message closes the {permissions.on_oversize}"
     yield "max_message_size", sizes if permissions.max_message_size else "no limit"
     for name in ("max_frame_size", "max_session_window"):

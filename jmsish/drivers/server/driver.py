@@ -523,13 +523,13 @@ class BrokerDriver:
     def stopped(self) -> bool:
         return self._stopped
 
-    def stop(self, *, farewell: bool = True) -> None:
-        """End all connections. ``farewell=False`` omits the close frames to simulate a crash. Idempotent."""
+    def stop(self, *, send_close: bool = True) -> None:
+        """End all connections. ``send_close=False`` omits the close frames to simulate a crash. Idempotent."""
 
         def close() -> None:
             if not self._stopped:
                 self._stopped = True
-                if farewell:
+                if send_close:
                     self._broker.close()
 
         if self._disowned:

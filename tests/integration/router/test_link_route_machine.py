@@ -351,7 +351,7 @@ class LinkRouting(RuleBasedStateMachine):
             elif how == "session" and session is not None:
                 session.fail(GONE)
                 bridge.far._ended(session, GONE)
-            bridge.far.touched()
+            bridge.far.schedule_output()
         self.network.run()
 
     @property

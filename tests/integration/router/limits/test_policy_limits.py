@@ -74,7 +74,7 @@ def test_addresses_are_authorized_only_at_ingress() -> None:
     net = network("EA1-INT.A")
     interior = net["INT.A"]
     (uplink,) = interior.neighbours
-    uplink.grant = replace(uplink.grant, targets=lambda address: False)
+    uplink.permissions = replace(uplink.permissions, targets=lambda address: False)
     receiver = net.connect("INT.A").receiver("a", credit=5)
     (outcomes,) = net.connect("EA1").sender("a").send("x")
     receiver.accept(receiver.take())

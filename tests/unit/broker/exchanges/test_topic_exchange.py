@@ -346,7 +346,7 @@ def test_capacity_check_covers_all_queues(exchange: Exchange) -> None:
     routed.append(b"m", 4)
     assert "q2" in (routed.capacity_error(1, 1) or "")
     q2.deleted = True
-    assert routed.capacity_error(1, 1) is None and routed.present == (q1,)
+    assert routed.capacity_error(1, 1) is None and routed.live_queues == (q1,)
 
 
 def test_counters(exchange: Exchange) -> None:

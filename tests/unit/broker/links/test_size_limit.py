@@ -482,7 +482,7 @@ def test_each_rejection_counts_once(mode: str) -> None:
         peer = world.connect()
         post(peer.sender(), LIMIT)
         post(peer.sender(), LIMIT + 1)
-        vhost = denials.vhost(peer.connection.grant.vhost)
+        vhost = denials.vhost(peer.connection.permissions.vhost)
         assert (denials.max_message_size_denied, denials.total_denials, vhost.max_message_size_denied) == (number,) * 3
     denials.reset()
     assert (denials.max_message_size_denied, denials.total_denials, vhost.max_message_size_denied) == (0, 0, 0)

@@ -20,7 +20,7 @@ def test_vhost_lifecycle(world: World) -> None:
                           "groups": {"all": {"users": ["*"], "remote_hosts": ["*"]}}}, name="shop")  # fmt: skip
     assert status == 201 and created["name"] == "shop" and created["max_connections"] == 5
     assert created["groups"]["all"]["sources"] == [] and created["connections_approved"] == 0
-    assert world.connect(hostname="second").connection.grant.vhost == "shop"
+    assert world.connect(hostname="second").connection.permissions.vhost == "shop"
     status, _, read = manage(world, "READ", "vhost", name="shop")
     assert (status, read["connections_current"], read["per_user"], read["per_host"]) == (
         200, 1, {"anonymous": 1}, {"memory": 1}
@@ -29,14 +29,14 @@ def test_vhost_lifecycle(world: World) -> None:
     assert status == 200 and updated["max_connections"] == 7 and updated["aliases"] == ["second"] and updated["groups"]
     assert manage(world, "DELETE", "vhost", name="shop")[0] == 204
     assert manage(world, "READ", "vhost", name="shop")[0] == 404
-    assert world.connect(hostname="second").connection.grant.vhost == VHOST
+    assert world.connect(hostname="second").connection.permissions.vhost == VHOST
 
 
 def test_group_lifecycle(world: World) -> None:
     name = f"{VHOST}/staff"
     status, _, created = manage(world, "CREATE", "group", {"users": ["joe"], **OPEN, "max_senders": 1}, name=name)
     assert status == 201 and created["identity"] == name and created["vhost"] == VHOST and created["max_senders"] == 1
-    assert as_user(world).connection.grant.max_senders == 1
+    assert as_user(world).connection.permissions.max_senders == 1
     status, _, updated = manage(world, "UPDATE", "group", {"target_pattern": ["a.#"]}, name=name)
     assert (
         status == 200
@@ -44,12 +44,12 @@ def test_group_lifecycle(world: World) -> None:
         and "targets" not in updated
         and updated["sources"] == ["*"]
     )
-    grant = as_user(world).connection.grant
-    assert grant.may_send_to("a.b") and not grant.may_send_to("b") and grant.max_senders == 1
+    permissions = as_user(world).connection.permissions
+    assert permissions.may_send_to("a.b") and not permissions.may_send_to("b") and permissions.max_senders == 1
     assert manage(world, "READ", "group", name=name)[2]["users"] == ["joe"]
     assert manage(world, "DELETE", "group", name=name)[0] == 204
     assert manage(world, "READ", "group", name=name)[0] == 404
-    assert as_user(world).connection.grant.group == "$default"
+    assert as_user(world).connection.permissions.group == "$default"
 
 
 @pytest.mark.parametrize("pattern", ["a.#", ["a.#"], '["a.#"]'])
@@ -58,8 +58,8 @@ def test_single_pattern_can_be_string(world: World, pattern: Any) -> None:
     attributes = {"users": ["joe"], "remote_hosts": ["*"], "source_pattern": pattern, "target_pattern": pattern}
     status, _, created = manage(world, "CREATE", "group", attributes, name=name)
     assert status == 201 and created["source_pattern"] == created["target_pattern"] == ["a.#"]
-    grant = as_user(world).connection.grant
-    assert grant.may_send_to("a.b") and not grant.may_send_to("b")
+    permissions = as_user(world).connection.permissions
+    assert permissions.may_send_to("a.b") and not permissions.may_send_to("b")
 
 
 def test_global_policy_is_read_and_updated(world: World) -> None:
@@ -119,9 +119,9 @@ def test_open_connections_keep_their_permissions() -> None:
     world = policy_world(max_senders=1, max_message_size=100)
     old = as_user(world)
     world.broker.admission.put_group(VHOST, "all", {"max_senders": 0, "targets": [], "max_message_size": 5})
-    assert not old.sender().detached and old.connection.grant.max_message_size == 100
+    assert not old.sender().detached and old.connection.permissions.max_message_size == 100
     new = as_user(world)
-    assert new.sender().detached and new.connection.grant.max_message_size == 5
+    assert new.sender().detached and new.connection.permissions.max_message_size == 5
     world.broker.admission.delete_vhost(VHOST)
     assert old.session is not None and old.receiver().detached is False
     assert not is_admitted(as_user(world))
@@ -153,7 +153,7 @@ def test_connection_count_survives_vhost_recreation() -> None:
 def test_vhost_update_keeps_default_group_implicit() -> None:
     world = World({"vhosts": {VHOST: {"allow_unknown_user": True}}})
     world.broker.admission.put_vhost(VHOST, {"max_connections": 5})
-    assert as_user(world).connection.grant.may_send_to("anything")
+    assert as_user(world).connection.permissions.may_send_to("anything")
     world.broker.admission.put_vhost(VHOST, {"allow_unknown_user": False})
     assert not is_admitted(as_user(world)) and world.broker.admission.vhosts[VHOST].groups == {}
 
@@ -270,9 +270,9 @@ def test_none_restores_inheritance() -> None:
 def test_unsetting_targets_keeps_target_pattern() -> None:
     world = policy_world(target_pattern=["a.#"])
     world.broker.admission.put_group(VHOST, "all", {"targets": None})
-    assert as_user(world).connection.grant.may_send_to("a.b")
+    assert as_user(world).connection.permissions.may_send_to("a.b")
     world.broker.admission.put_group(VHOST, "all", {"target_pattern": None})
-    assert not as_user(world).connection.grant.may_send_to("a.b")
+    assert not as_user(world).connection.permissions.may_send_to("a.b")
 
 
 @pytest.mark.parametrize(

@@ -19,9 +19,9 @@ def denials(world: World, vhost: str = "$default") -> VhostDenials:
 def test_default_policy_admits_and_counts_everyone() -> None:
     world = World()
     peer = world.connect(hostname="anything")
-    grant = world.broker.admission.evaluate("joe", "1.2.3.4", None)
-    assert (grant.vhost, grant.group, grant.max_senders) == ("$default", "$default", None)
-    assert grant.may_send_to("a") and grant.may_receive_from("b") and grant.may_administer
+    permissions = world.broker.admission.evaluate("joe", "1.2.3.4", None)
+    assert (permissions.vhost, permissions.group, permissions.max_senders) == ("$default", "$default", None)
+    assert permissions.may_send_to("a") and permissions.may_receive_from("b") and permissions.may_administer
     assert denials(world) == VhostDenials(connections_approved=1, connections_current=1)
     peer.close()
     assert denials(world).connections_current == 0
@@ -76,14 +76,14 @@ def test_hostname_selects_vhost(hostname: str | None, vhost: str | None) -> None
     peer = world.connect(hostname=hostname)
     assert is_admitted(peer) is (vhost is not None)
     if vhost is not None:
-        assert peer.connection.grant.vhost == vhost and denials(world, vhost).connections_approved == 1
+        assert peer.connection.permissions.vhost == vhost and denials(world, vhost).connections_approved == 1
     else:
         assert world.broker.denials.connections_denied == world.broker.denials.total_denials == 1
 
 
 def test_unknown_hostname_uses_default_vhost() -> None:
     world = World({"policy": {"default_vhost": "shop"}, **TWO})
-    assert world.connect(hostname="other").connection.grant.vhost == "shop"
+    assert world.connect(hostname="other").connection.permissions.vhost == "shop"
 
 
 # --- User group
@@ -104,7 +104,7 @@ def test_user_gets_listed_group(user: str, name: str | None) -> None:
     peer = as_user(world, user)
     assert is_admitted(peer) is (name is not None)
     if name is not None:
-        assert (peer.connection.grant.group, peer.connection.grant.user) == (name, user)
+        assert (peer.connection.permissions.group, peer.connection.permissions.user) == (name, user)
     else:
         assert denials(world).connections_denied == 1
 
@@ -112,15 +112,15 @@ def test_user_gets_listed_group(user: str, name: str | None) -> None:
 def test_wildcard_group_takes_unlisted_users() -> None:
     world = World(config(GROUPS["vhosts"]["$default"] | {"groups": {**GROUPS["vhosts"]["$default"]["groups"],
                   "all": group()}, "allow_unknown_user": True}))  # fmt: skip
-    assert as_user(world, "alice").connection.grant.group == "staff"
-    assert as_user(world, "eve").connection.grant.group == "all"
+    assert as_user(world, "alice").connection.permissions.group == "staff"
+    assert as_user(world, "eve").connection.permissions.group == "all"
 
 
 def test_allowed_unknown_user_gets_default_group() -> None:
     vhost = {"allow_unknown_user": True, "groups": {"staff": {"users": ["alice"], **OPEN},
              "$default": {**OPEN, "max_senders": 1}}}  # fmt: skip
-    grant = as_user(World({"vhosts": {"$default": vhost}}), "eve").connection.grant
-    assert (grant.group, grant.max_senders) == ("$default", 1)
+    permissions = as_user(World({"vhosts": {"$default": vhost}}), "eve").connection.permissions
+    assert (permissions.group, permissions.max_senders) == ("$default", 1)
 
 
 def test_default_group_requires_allow_unknown_user() -> None:
@@ -130,19 +130,19 @@ def test_default_group_requires_allow_unknown_user() -> None:
 
 def test_implied_default_group_cannot_administer() -> None:
     vhost = {"allow_unknown_user": True, "max_message_size": 5, "groups": {"staff": {"users": ["alice"], **OPEN}}}
-    grant = as_user(World({"vhosts": {"$default": vhost}}), "eve").connection.grant
-    assert grant.group == "$default" and grant.max_message_size == 5 and grant.may_send_to("a")
-    assert not grant.may_administer
+    permissions = as_user(World({"vhosts": {"$default": vhost}}), "eve").connection.permissions
+    assert permissions.group == "$default" and permissions.max_message_size == 5 and permissions.may_send_to("a")
+    assert not permissions.may_administer
 
 
 def test_user_without_name_is_anonymous() -> None:
     world = World({"vhosts": {"$default": {"groups": {"x": {"users": ["anonymous"], **OPEN}}}}})
-    assert world.connect().connection.grant.user == "anonymous"
+    assert world.connect().connection.permissions.user == "anonymous"
     assert not is_admitted(as_user(world, "joe"))
 
 
 def test_in_process_user_name_selects_group() -> None:
-    assert as_user(World(GROUPS), "alice", trusted=True).connection.grant.group == "staff"
+    assert as_user(World(GROUPS), "alice", trusted=True).connection.permissions.group == "staff"
 
 
 # --- Remote host
@@ -245,11 +245,11 @@ def test_most_specific_message_size_wins(vhost_limit: int | None, group_limit: i
     vhost = {} if vhost_limit is None else {"max_message_size": vhost_limit}
     settings = {} if group_limit is None else {"max_message_size": group_limit}
     world = World({"policy": {"max_message_size": 1, "on_oversize": "link"}, **config(vhost, **settings)})
-    grant = world.connect().connection.grant
-    assert grant.max_message_size == next(size for size in (group_limit, vhost_limit, 1) if size is not None)
-    assert grant.on_oversize == "link"
+    permissions = world.connect().connection.permissions
+    assert permissions.max_message_size == next(size for size in (group_limit, vhost_limit, 1) if size is not None)
+    assert permissions.on_oversize == "link"
 
 
 @pytest.mark.parametrize("size", [1 << 31, 1 << 32, (1 << 63) - 1, (1 << 64) - 1])
 def test_message_size_supports_64_bits(size: int) -> None:
-    assert policy_world(max_message_size=size).connect().connection.grant.max_message_size == size
+    assert policy_world(max_message_size=size).connect().connection.permissions.max_message_size == size
