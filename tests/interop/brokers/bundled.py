@@ -8,9 +8,6 @@ import jmsish
 from tests.interop.brokers.base import CAPACITY, Server
 
 _CONFIG = """
-[store]
-directory = "store"
-
 [policy]
 auto_create = false
 
