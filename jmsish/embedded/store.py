@@ -100,7 +100,7 @@ class StoreDriver(BrokerDriver):
 
     def read_bodies(self, body_ids: Sequence[int]) -> dict[int, bytes]:
         """Read bodies on the calling thread, which also works after the broker has stopped."""
-        with snapshot(self._store.directory, "read") as database:
+        with snapshot(self._store.directory, "read", verify_log=False) as database:
             return read_bodies(database, body_ids)
 
     def stop(self, *, send_close: bool = True) -> None:

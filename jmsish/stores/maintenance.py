@@ -31,9 +31,10 @@ class CheckReport:
 
 
 @contextmanager
-def snapshot(directory: Path, action: str) -> Iterator[sqlite3.Connection]:
+def snapshot(directory: Path, action: str, *, verify_log: bool = True) -> Iterator[sqlite3.Connection]:
     with translate_errors(action, directory):
-        check_log(directory)
+        if verify_log:
+            check_log(directory)
         with closing(connect(directory, "mode=ro")) as database:
             database.execute("BEGIN")
             database.execute("SELECT count(*) FROM definitions").fetchall()  # the first read fixes the snapshot

@@ -15,6 +15,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from jmsish.broker.store import Changes, MessageRecord, StoredState, StoreError
+from jmsish.stores.wal import find_damage
 
 FILE_NAME: Final = "store.db"
 FORMAT_VERSION: Final = 1
@@ -28,7 +29,6 @@ _MAX_VARIABLES: Final = 999
 """Parameters per statement that every SQLite version accepts."""
 _MAX_STATEMENT_BYTES: Final = 1 << 19
 """Each cached statement keeps a copy of its last parameters, so these are kept small."""
-_WAL_MAGIC: Final = (b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83")
 
 _SCHEMA: Final = f"""
 PRAGMA application_id = {APPLICATION_ID};
@@ -234,14 +234,15 @@ class SqliteStore:
 
 
 def check_log(directory: Path) -> bool:
-    """Return whether there is a write-ahead log. SQLite would silently ignore one with a damaged header."""
+    """Return whether there is a write-ahead log. SQLite would silently drop everything behind damage in it."""
+    path = directory / f"{FILE_NAME}-wal"
     try:
-        with open(directory / f"{FILE_NAME}-wal", "rb") as log:
-            magic = log.read(4)
+        offset = find_damage(path)
+        # A running broker may have been writing that frame, so look twice.
+        if offset is not None and find_damage(path) == offset:
+            raise damaged(directory, f"{path.name} is damaged at byte {offset}")
     except FileNotFoundError:
         return False
-    if any(magic) and magic not in _WAL_MAGIC:
-        raise damaged(directory, f"{FILE_NAME}-wal is not a write-ahead log")
     return True
 
 

@@ -221,6 +221,28 @@ def test_unusable_store_is_refused_and_left_untouched(directory, damage, reason)
     assert main(["store", "check", str(directory)]) == 1
 
 
+@pytest.mark.parametrize("damage", ["none", "torn end", "header", "first page", "middle"])
+def test_damaged_log_is_refused_but_a_torn_write_is_not(directory, tmp_path, damage):
+    crashed = tmp_path / "crashed"
+    with EmbeddedBroker(store=directory) as broker:
+        send(broker.url, *"cdefgh")
+        shutil.copytree(directory, crashed, ignore=shutil.ignore_patterns("*-shm", "lock"))
+    log = bytearray((crashed / "store.db-wal").read_bytes())
+    if damage == "first page":
+        log[:4096] = bytes(4096)
+    elif damage != "none":
+        log[{"header": 17, "middle": len(log) // 2, "torn end": -5000}[damage]] ^= 0xFF
+    (crashed / "store.db-wal").write_bytes(log)
+    if damage in ("none", "torn end"):
+        with EmbeddedBroker(store=crashed) as broker:
+            assert "".join(bodies(broker)) == ("abcdefgh" if damage == "none" else "abcdefg")
+    else:
+        before = files(crashed)
+        with pytest.raises(StoreError, match="store.db-wal is damaged"):
+            EmbeddedBroker(store=crashed)
+        assert main(["store", "check", str(crashed)]) == 1 and files(crashed) == before
+
+
 @posix_only
 def test_files_are_private(directory):
     with EmbeddedBroker(store=directory) as broker:
