@@ -21,7 +21,7 @@ from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.session import INCOMING_WINDOW
 from jmsish.engine.native.transfers import SHARED_WINDOWS, STREAM_FRAME, STREAM_WINDOW
 from jmsish.engine.selection import load_backend
-from jmsish.engine.trace import engine_kind
+from jmsish.engine.trace import engine_class
 from jmsish.options import ConnectionTarget, Proxy
 
 
@@ -80,7 +80,7 @@ def create_engine(
     options = target.options
     in_process = target.scheme == "vm"
     streams = options.stream_threshold is not None
-    return engine_kind()(
+    return engine_class()(
         server=False,
         backend=load_backend(options.engine),
         container_id=container_id or f"jmsish:{uuid.uuid4()}",

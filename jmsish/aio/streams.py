@@ -84,7 +84,7 @@ class BodyFile:
 
 def open_body(session: Session, message: BytesMessage) -> BodyFile:
     """Return the body of a received message as a file."""
-    body = getattr(message._source, "arriving", None)
+    body = getattr(message._source, "streamed_body", None)
     if body is None:
         return BodyFile(session, BytesIO(message._buffer()))
     body.open()

@@ -25,7 +25,7 @@ from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
 from jmsish.client.vendors import rabbitmq, servicebus
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.message import Reader, split_header
+from jmsish.codec.message import Reader, delivery_count_of, split_header
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
 from jmsish.codec.termini import Target
 from jmsish.destination import Destination, wire_name
@@ -597,7 +597,7 @@ class ClientConsumer:
             tracker.settle(delivery, MODIFIED_FAILED)
         elif not failed_alone or rabbitmq.is_from_stream(delivery.payload):
             self.unsettled -= 1
-            self._buffer_redelivery(delivery, rabbitmq.delivery_count(delivery.payload) + 1)
+            self._buffer_redelivery(delivery, delivery_count_of(delivery.payload) + 1)
             self.session.schedule_listener(self)
         else:
             self._returned = self._returned or rabbitmq.FailureCounter()

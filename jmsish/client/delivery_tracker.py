@@ -177,7 +177,7 @@ class DeliveryTracker:
                 self.delivered[delivery.id] = delivery
         if stream is not None:
             session.end_streamed_body()
-            body: StreamedBody = delivery.context._source.arriving
+            body: StreamedBody = delivery.context._source.streamed_body
             body.acknowledge_at_end = mode in _AUTOMATIC_MODES and not to_listener and not delivery.remote_settled
             session.streamed_body = body
         consumer.replenish()

@@ -9,9 +9,9 @@ A link redirect (Part 2, 2.8.17) is followed only within the same broker, becaus
 from __future__ import annotations
 
 from jmsish.client.interfaces import ConnectionContext
+from jmsish.codec.conditions import DETACH_FORCED
 from jmsish.codec.states import AmqpError
 
-DETACH_FORCED = "amqp:link:detach-forced"
 REDIRECT = "amqp:link:redirect"
 
 MIN_IDLE_SECONDS = 1.0

@@ -38,11 +38,11 @@ _MAX_SECTION_PREFIX = 16
 class StreamedMessage(ReceivedMessage):
     """The sections that precede the body, for a message whose body is still arriving."""
 
-    __slots__ = ("arriving",)
+    __slots__ = ("streamed_body",)
 
-    def __init__(self, payload: bytes, arriving: StreamedBody) -> None:
+    def __init__(self, payload: bytes, streamed_body: StreamedBody) -> None:
         super().__init__(payload)
-        self.arriving = arriving
+        self.streamed_body = streamed_body
 
     def body_section(self) -> int:
         return DATA

@@ -13,14 +13,12 @@ NOT_IMPLEMENTED = "amqp:not-implemented"
 RESOURCE_LOCKED = "amqp:resource-locked"
 PRECONDITION_FAILED = "amqp:precondition-failed"
 RESOURCE_DELETED = "amqp:resource-deleted"
-ILLEGAL_STATE = "amqp:illegal-state"
 FRAME_SIZE_TOO_SMALL = "amqp:frame-size-too-small"
 
 CONNECTION_FORCED = "amqp:connection:forced"
 FRAMING_ERROR = "amqp:connection:framing-error"
 
 WINDOW_VIOLATION = "amqp:session:window-violation"
-ERRANT_LINK = "amqp:session:errant-link"
 HANDLE_IN_USE = "amqp:session:handle-in-use"
 UNATTACHED_HANDLE = "amqp:session:unattached-handle"
 

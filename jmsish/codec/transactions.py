@@ -1,7 +1,4 @@
-"""Transaction control messages: declare and discharge (Part 4).
-
-Also re-exports the delivery states and termini that transactional code needs.
-"""
+"""Transaction control messages: declare and discharge (Part 4)."""
 
 from __future__ import annotations
 
@@ -10,54 +7,12 @@ from typing import Any
 
 from jmsish.codec import FALSE, NULL, TRUE, DecodeError, decode, encode
 from jmsish.codec.states import (
-    ACCEPTED,
-    MODIFIED_FAILED,
-    MODIFIED_FAILED_UNDELIVERABLE,
-    RELEASED,
-    Accepted,
-    AmqpError,
-    Declared,
-    DeliveryState,
-    Modified,
-    Received,
-    Rejected,
-    Released,
-    TransactionalState,
-    UnknownState,
     composite,
     described_fields,
     txn_composite,
     typed_field,
 )
-from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.types import Described
-
-__all__ = [
-    "ACCEPTED",
-    "ENCODED_DECLARE",
-    "MODIFIED_FAILED",
-    "MODIFIED_FAILED_UNDELIVERABLE",
-    "RELEASED",
-    "Accepted",
-    "AmqpError",
-    "Coordinator",
-    "Declare",
-    "Declared",
-    "DecodeError",
-    "DeliveryState",
-    "Discharge",
-    "Modified",
-    "Received",
-    "Rejected",
-    "Released",
-    "Source",
-    "Target",
-    "TransactionalState",
-    "UnknownState",
-    "decode_control",
-    "encode_control",
-    "encode_discharge",
-]
 
 
 @dataclass(frozen=True)

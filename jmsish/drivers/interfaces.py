@@ -57,7 +57,7 @@ class Login(Protocol):
 class BrokerCore(Protocol):
     """A sans-I/O broker. All access requires the broker lock."""
 
-    questions: list[tuple[Any, DeferredStep]]
+    auth_steps: list[tuple[Any, DeferredStep]]
     """Authentication steps, with their connections, that the driver must run outside the lock."""
 
     dials: list[Any]
@@ -169,5 +169,5 @@ class ClientCore(Protocol):
 
     def reconnect(self) -> Steps[None]: ...
 
-    def start_engine(self, target: ConnectionTarget, make_engine: Callable[[str], Engine]) -> None:
-        """Continue on a new transport to ``target``. ``make_engine`` takes a container id, which may be empty."""
+    def start_engine(self, target: ConnectionTarget, create_engine: Callable[[str], Engine]) -> None:
+        """Continue on a new transport to ``target``. ``create_engine`` takes a container id, which may be empty."""

@@ -179,8 +179,8 @@ class FrameLine:
     """The original bytes, cut off before any secret."""
 
     def __str__(self) -> str:
-        place = "" if self.channel is None else f"ch {self.channel} "
-        return f"{place}{self.performative} {self.fields}".rstrip()
+        channel = "" if self.channel is None else f"ch {self.channel} "
+        return f"{channel}{self.performative} {self.fields}".rstrip()
 
 
 class FrameReader:
@@ -293,6 +293,6 @@ class TracedEngine(Engine):
         return data
 
 
-def engine_kind() -> type[Engine]:
+def engine_class() -> type[Engine]:
     """Return the class for new engines, depending on whether tracing is on."""
     return Engine if _tracer_factory is None else TracedEngine

@@ -5,8 +5,14 @@ from __future__ import annotations
 from jmsish.message.base import Message, Properties
 from jmsish.message.bodies import ObjectMessage, TextMessage
 from jmsish.message.bytes import BytesMessage
-from jmsish.message.factory import body_to_message, decode_message, json_message, message_from
-from jmsish.message.foreign import copy_send_headers, is_message
+from jmsish.message.factory import (
+    body_to_message,
+    copy_send_headers,
+    decode_message,
+    is_message,
+    json_message,
+    message_from,
+)
 from jmsish.message.maps import MapMessage
 from jmsish.message.streams import StreamMessage
 

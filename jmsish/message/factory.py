@@ -1,4 +1,7 @@
-"""Choose and build the message class for received data or for a Python value."""
+"""Choose and build the message class for received data, a Python value or another library's message (JMS 3.12).
+
+Python has no common message base class, so foreign messages are recognised by their ``body`` and ``jms_*`` attributes.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +25,49 @@ from jmsish.message.fields import (
     OCTET_STREAM,
     MessageSource,
 )
-from jmsish.message.foreign import copy_from_foreign, is_message
 from jmsish.message.headers import jms_annotations, read_properties, to_string
 from jmsish.message.maps import MapMessage
 from jmsish.message.streams import StreamMessage
 
-__all__ = ["body_to_message", "decode_message", "json_message", "message_from"]
+__all__ = ["body_to_message", "copy_send_headers", "decode_message", "is_message", "json_message", "message_from"]
+
+
+_SET_BY_APPLICATION = ("jms_correlation_id", "jms_reply_to", "jms_type")
+_SET_BY_SEND = (
+    "jms_message_id", "jms_destination", "jms_delivery_mode", "jms_priority", "jms_timestamp", "jms_expiration",
+    "jms_delivery_time",
+)  # fmt: skip
+
+
+def is_message(value: Any) -> bool:
+    """Return whether ``value`` is a jmsish message, or has the attributes ``body`` and ``jms_correlation_id``."""
+    return isinstance(value, Message) or (hasattr(value, "jms_correlation_id") and hasattr(value, "body"))
+
+
+def copy_from_foreign(message: Message, other: Any) -> Message:
+    """Copy a foreign message's properties and application-set headers to ``message``, and return it."""
+    for name in _SET_BY_APPLICATION:
+        value = getattr(other, name, None)
+        if value is not None:
+            setattr(message, name, value)
+    for name, value in dict(getattr(other, "properties", None) or {}).items():
+        message.properties[name] = value
+    return message
+
+
+def copy_send_headers(other: Any, message: Message) -> None:
+    """Copy the headers that ``send`` assigned back to another library's message.
+
+    Args:
+        other: The foreign message. Headers that it rejects are skipped.
+        message: The jmsish copy that was sent.
+    """
+    for name in _SET_BY_SEND:
+        try:
+            setattr(other, name, getattr(message, name))
+        except (AttributeError, TypeError, ValueError):
+            continue
+
 
 # Indexed by the x-opt-jms-msg-type annotation.
 _CLASSES: tuple[type[Message], ...] = (

@@ -16,7 +16,14 @@ from hashlib import sha256
 from typing import Any
 from urllib.parse import parse_qs, quote_plus
 
-__all__ = ["AccessKey", "ConnectionString", "expiry_of", "is_connection_string", "read_connection_string", "token_type"]
+__all__ = [
+    "AccessKey",
+    "ConnectionString",
+    "token_expiry",
+    "is_connection_string",
+    "read_connection_string",
+    "token_type",
+]
 
 SAS_TOKEN = "servicebus.windows.net:sastoken"
 WEB_TOKEN = "jwt"
@@ -46,7 +53,7 @@ def token_type(token: str) -> str:
     return SAS_TOKEN if token.startswith(_SIGNATURE) else WEB_TOKEN
 
 
-def expiry_of(token: str) -> int | None:
+def token_expiry(token: str) -> int | None:
     """Return a token's expiry time in seconds since the epoch, or None if it has none."""
     if token.startswith(_SIGNATURE):
         values = parse_qs(token.removeprefix(_SIGNATURE)).get("se")

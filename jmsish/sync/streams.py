@@ -58,7 +58,7 @@ class BodyFile(io.RawIOBase):
 
 def open_body(session: Session, message: BytesMessage) -> io.RawIOBase | io.BytesIO:
     """Return the body of a received message as a file."""
-    body = getattr(message._source, "arriving", None)
+    body = getattr(message._source, "streamed_body", None)
     if body is None:
         return io.BytesIO(message._buffer())
     body.open()

@@ -114,8 +114,8 @@ def sasl_server(data: bytes) -> None:
     SASL_BROKER.login_throttle = LoginThrottle()  # Otherwise repeated failures would delay all further responses.
     connection = SASL_BROKER.accept(trusted=False, peer="127.0.0.1:1")
     connection.receive(data)
-    while SASL_BROKER.questions:
-        pending, verify = SASL_BROKER.questions.pop()
+    while SASL_BROKER.auth_steps:
+        pending, verify = SASL_BROKER.auth_steps.pop()
         pending.login.resume(verify())
     SASL_BROKER.step()
     connection.take_output()

@@ -101,7 +101,7 @@ class Harness:
             elif not self.broker_is_up:
                 dial.connector.failed("away")
             else:
-                connection = dial.connector.dialled("evil")
+                connection = dial.connector.on_connected("evil")
                 if connection is not None:
                     self.feed(connection, self.generate("client"))
         return others

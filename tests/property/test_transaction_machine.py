@@ -103,7 +103,13 @@ class Transactions(RuleBasedStateMachine):
     # --- Choosing among the objects that the peers consider open
 
     def _is_open(self, end: Any) -> bool:
-        return not (end.detached or end.link.muted or end.session.muted or end.peer.cut_off or not end.link.attached)
+        return not (
+            end.detached
+            or end.link.writing_stopped
+            or end.session.writing_stopped
+            or end.peer.cut_off
+            or not end.link.attached
+        )
 
     def _choose(self, ends: list[Any], pick: int) -> Any:
         ends = [end for end in ends if self._is_open(end)]
@@ -169,7 +175,7 @@ class Transactions(RuleBasedStateMachine):
         selective: bool = False,
     ) -> None:
         peer = self.peers[index % len(self.peers)]
-        if sum(self._is_open(end) for end in self.ends) >= 5 or peer.sessions[session].muted:
+        if sum(self._is_open(end) for end in self.ends) >= 5 or peer.sessions[session].writing_stopped:
             return
         peer.queue_frames(None)
         options = {
@@ -196,7 +202,7 @@ class Transactions(RuleBasedStateMachine):
             return self._join()
         peer = self.peers[index % len(self.peers)]
         peer.queue_frames(None)
-        if peer.sessions[session].muted:
+        if peer.sessions[session].writing_stopped:
             peer.sessions[session] = peer.engine.begin()
         engine_session = peer.sessions[session]
         if not any(self._is_open(post) and post.session is engine_session for post in self.posts):
@@ -289,7 +295,7 @@ class Transactions(RuleBasedStateMachine):
         """Return the deliveries that one of the sessions still considers unsettled."""
         unsettled: dict[Any, list[DeliveryModel]] = {}
         for end in self.ends:
-            if not (end.peer.cut_off or end.session.muted):
+            if not (end.peer.cut_off or end.session.writing_stopped):
                 for hold in end.link_model.holds:
                     if not (hold.delivery.settled or hold.delivery.remote_settled):
                         unsettled.setdefault(end.session, []).append(hold)
@@ -400,7 +406,7 @@ class Transactions(RuleBasedStateMachine):
     def end_session(self, index: int, session: int, dying: BufferedPeer | None = None) -> None:
         peer = dying or self.peers[index % len(self.peers)]
         ended: Any = peer.sessions[session]
-        if ended.muted:
+        if ended.writing_stopped:
             return
         peer.queue_frames(None)
         ended.end()

@@ -12,7 +12,7 @@ import pytest
 
 from jmsish._api.connect import create_core
 from jmsish.options import parse_url
-from jmsish.profiles.shared_access import AccessKey, expiry_of, read_connection_string, token_type
+from jmsish.profiles.shared_access import AccessKey, read_connection_string, token_expiry, token_type
 
 STRING = "Endpoint=sb://ns.servicebus.windows.net/;SharedAccessKeyName=root;SharedAccessKey=c2VjcmV0LWtleQ=="
 
@@ -74,7 +74,7 @@ def web_token(claims: object) -> str:
     ],
 )
 def test_token_type_and_expiry(token: str, kind: str, expiry: int | None) -> None:
-    assert (token_type(token), expiry_of(token)) == (kind, expiry)
+    assert (token_type(token), token_expiry(token)) == (kind, expiry)
 
 
 def test_cbs_is_opt_in() -> None:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from jmsish.broker.common.errors import Rejection
 from jmsish.codec.conditions import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.message import encode_header, split_header, with_annotations, with_header
-from jmsish.codec.transactions import AmqpError, DeliveryState, Modified, TransactionalState
+from jmsish.codec.states import AmqpError, DeliveryState, Modified, TransactionalState
 
 MAX_ADDED_BYTES: Final = 1 << 20
 """Total that one disposition may add to messages."""

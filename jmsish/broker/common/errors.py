@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from jmsish.codec.conditions import NOT_FOUND
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 
 
 class Rejection(Exception):

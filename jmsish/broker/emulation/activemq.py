@@ -18,9 +18,7 @@ from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
-from jmsish.codec.transactions import (
-    TransactionalState,
-)
+from jmsish.codec.states import TransactionalState
 from jmsish.engine.native.delivery import Delivery
 
 _PREFIXES: Final = {"queue://": QUEUE, "topic://": TOPIC, "temp-queue://": QUEUE, "temp-topic://": TOPIC}

@@ -8,13 +8,7 @@ from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.queues.dispatch import Consumer
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.settlement import Settlement
-from jmsish.codec.transactions import (
-    MODIFIED_FAILED,
-    DeliveryState,
-    Rejected,
-    Released,
-    TransactionalState,
-)
+from jmsish.codec.states import MODIFIED_FAILED, DeliveryState, Rejected, Released, TransactionalState
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.session import EngineSession
 

@@ -19,19 +19,17 @@ from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import HANDLERS, SOLE_CONNECTION, ServerConnection
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import DECODE_ERROR, NOT_IMPLEMENTED
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     MODIFIED_FAILED,
     RELEASED,
     AmqpError,
-    Coordinator,
     DeliveryState,
     Modified,
     Rejected,
     Released,
-    Source,
-    Target,
     TransactionalState,
 )
+from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link

@@ -20,16 +20,8 @@ from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS, Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import (
-    MODIFIED_FAILED,
-    RELEASED,
-    AmqpError,
-    DeliveryState,
-    Modified,
-    Released,
-    Source,
-    Target,
-)
+from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError, DeliveryState, Modified, Released
+from jmsish.codec.termini import Source, Target
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession

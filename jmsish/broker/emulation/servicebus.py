@@ -34,17 +34,12 @@ from jmsish.codec import DecodeError
 from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.message import Header, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.transactions import (
-    RELEASED,
-    AmqpError,
-    Modified,
-    Rejected,
-)
+from jmsish.codec.states import RELEASED, AmqpError, Modified, Rejected
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, REPLY_TO
-from jmsish.profiles.shared_access import SAS_TOKEN, WEB_TOKEN, expiry_of
+from jmsish.profiles.shared_access import SAS_TOKEN, WEB_TOKEN, token_expiry
 from jmsish.types import Int
 
 _CBS: Final = "$cbs"
@@ -118,7 +113,7 @@ def _check_token(request: ReceivedMessage, now: float) -> tuple[HTTPStatus, str]
         return HTTPStatus.BAD_REQUEST, "expected the operation put-token with a name"
     if properties.get("type") not in (SAS_TOKEN, WEB_TOKEN) or section != AMQP_VALUE or not isinstance(token, str):
         return HTTPStatus.BAD_REQUEST, f"expected a string token of type {SAS_TOKEN} or {WEB_TOKEN}"
-    expiry = expiry_of(token)
+    expiry = token_expiry(token)
     if expiry is not None and expiry <= now:
         return HTTPStatus.UNAUTHORIZED, "ExpiredToken: the token has expired"
     return HTTPStatus.ACCEPTED, "Accepted"

@@ -36,19 +36,8 @@ from jmsish.broker.nodes.subscriptions import LookupLink, Subscription, Subscrip
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
-from jmsish.codec.transactions import (
-    Accepted,
-    AmqpError,
-    Coordinator,
-    Declared,
-    DeliveryState,
-    Modified,
-    Rejected,
-    Released,
-    Source,
-    Target,
-    UnknownState,
-)
+from jmsish.codec.states import Accepted, AmqpError, Declared, DeliveryState, Modified, Rejected, Released, UnknownState
+from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine.native.endpoint import LOCAL_OPEN
 
 if TYPE_CHECKING:

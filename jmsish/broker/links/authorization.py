@@ -26,7 +26,8 @@ from jmsish.broker.queues.queue import Arrival
 from jmsish.codec.conditions import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message import USER_ID, bare_offset, property_at
 from jmsish.codec.message.sections import check_order
-from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target
+from jmsish.codec.states import AmqpError
+from jmsish.codec.termini import Coordinator, Source, Target
 
 if TYPE_CHECKING:
     from jmsish.broker.links.interfaces import AddressSubject, PolicySubject

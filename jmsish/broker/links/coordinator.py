@@ -9,18 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Transaction
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
-from jmsish.codec.transactions import (
-    ACCEPTED,
-    AmqpError,
-    Coordinator,
-    Declare,
-    Declared,
-    DeliveryState,
-    Discharge,
-    Rejected,
-    Source,
-    decode_control,
-)
+from jmsish.codec.states import ACCEPTED, AmqpError, Declared, DeliveryState, Rejected
+from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.transactions import Declare, Discharge, decode_control
 
 if TYPE_CHECKING:
     from jmsish.broker.links.interfaces import LinkHost
@@ -170,7 +161,7 @@ class ControlLink:
         # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because
         # some clients take the next disposition for it regardless of its delivery id.
         for posted, outcome in transaction.deliveries:
-            if not posted.remote_settled and not posted.link.muted:
+            if not posted.remote_settled and not posted.link.writing_stopped:
                 posted.link.session.disposition(posted, outcome, settled=False)
 
     def _answer(self, delivery: Delivery, outcome: DeliveryState) -> None:

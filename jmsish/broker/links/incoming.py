@@ -34,7 +34,8 @@ from jmsish.codec.conditions import (
     RESOURCE_LIMIT_EXCEEDED,
     UNAUTHORIZED_ACCESS,
 )
-from jmsish.codec.transactions import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, Source, TransactionalState
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, TransactionalState
+from jmsish.codec.termini import Source
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.freeze import FreezeManager

@@ -19,7 +19,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Denials
 from jmsish.broker.security.permissions import Permissions
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link

@@ -16,7 +16,7 @@ from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     RELEASED,
     Accepted,
     AmqpError,
@@ -24,9 +24,9 @@ from jmsish.codec.transactions import (
     Modified,
     Rejected,
     Released,
-    Source,
     TransactionalState,
 )
+from jmsish.codec.termini import Source
 from jmsish.engine.native.delivery import UNSENT
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.links.interfaces import PolicySubject
 from jmsish.codec.conditions import CONNECTION_FORCED, MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.types import Symbol, ULong
 
 if TYPE_CHECKING:

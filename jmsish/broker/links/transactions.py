@@ -14,7 +14,7 @@ from jmsish.broker.common.names import SUBSCRIPTION
 from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.broker.queues.settlement import Settlement
-from jmsish.codec.transactions import Accepted, AmqpError, DeliveryState
+from jmsish.codec.states import Accepted, AmqpError, DeliveryState
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import TimerTarget

@@ -7,15 +7,9 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, SETTING_NAMES, QueueSettings
-from jmsish.broker.management.request import (
-    BAD_REQUEST,
-    CONFLICT,
-    NOT_FOUND,
-    EntityType,
-    ManagementError,
-)
+from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, EntityType, ManagementError
 from jmsish.broker.management.views import ConnectionView, QueueView, SubscriptionView
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange

@@ -11,7 +11,7 @@ from jmsish.broker.management.views import ExchangeView, QueueView, ViewableConn
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.admission import Denials
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.management.leases import Leases

@@ -22,7 +22,7 @@ from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.errors import ResourceAllocationError
 
 QUEUE: Final = "queue"

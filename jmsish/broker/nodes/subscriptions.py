@@ -28,7 +28,8 @@ from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue, QueueHost
 from jmsish.codec.conditions import NOT_ALLOWED, PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message.selectors import predicate
-from jmsish.codec.transactions import AmqpError, Source
+from jmsish.codec.states import AmqpError
+from jmsish.codec.termini import Source
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import TimerTarget

@@ -14,7 +14,7 @@ from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
 from jmsish.broker.queues.entries import ACQUIRED, DEAD
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.store import REJECTED
-from jmsish.codec.transactions import Accepted, Modified, Rejected
+from jmsish.codec.states import Accepted, Modified, Rejected
 
 MAX_UNSYNCED_BYTES: Final = 8 << 20
 """Beyond this, the broker stops reading from a sender until the disk has caught up with it."""

@@ -16,7 +16,7 @@ from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.persistence.queue import READ_AHEAD_BYTES, StoredHistory, StoredQueue
 from jmsish.broker.queues.dispatch import request_messages
 from jmsish.broker.queues.entries import ACQUIRED, Entry
-from jmsish.codec.transactions import Accepted
+from jmsish.codec.states import Accepted
 
 _MAX_PENDING: Final = 500
 """Pending messages are sent together, regardless of output space, so their number bounds the length of a step."""

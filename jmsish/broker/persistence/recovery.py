@@ -27,8 +27,7 @@ from jmsish.broker.queues.redirects import Redirects
 from jmsish.broker.queues.settlement import REJECTED, Settlement
 from jmsish.broker.store import MessageRecord, StoredState, StoreError
 from jmsish.codec.decoder import decode
-from jmsish.codec.termini import to_terminus
-from jmsish.codec.transactions import Source
+from jmsish.codec.termini import Source, to_terminus
 
 _log = logging.getLogger("jmsish.broker")
 

@@ -11,7 +11,7 @@ from jmsish.broker.common.annotations import annotated, reset_header
 from jmsish.broker.queues.entries import Arrival, Entry, History
 from jmsish.codec.message import bare_offset, message_annotations_at, split_header
 from jmsish.codec.message.sections import read_expiry_and_group, without_expiry
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.types import Symbol, Timestamp, UInt
 
 EXPIRED: Final = "expired"

@@ -15,7 +15,7 @@ from jmsish.broker.common.annotations import annotated
 from jmsish.broker.queues.entries import DEAD, Entry, Position
 from jmsish.broker.queues.parser import is_truncated
 from jmsish.codec.message import bare_offset
-from jmsish.codec.transactions import Accepted, AmqpError, DeliveryState, Modified, Rejected, Released
+from jmsish.codec.states import Accepted, AmqpError, DeliveryState, Modified, Rejected, Released
 
 if TYPE_CHECKING:
     from jmsish.broker.queues.dispatch import Consumer

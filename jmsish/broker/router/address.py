@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from jmsish.broker.router.forwarding import ForwardedMessage
     from jmsish.broker.router.ingress import Branch, Ingress
     from jmsish.broker.router.interfaces import LinkHost, RouterContext
-    from jmsish.codec.transactions import AmqpError
+    from jmsish.codec.states import AmqpError
 
 
 class Address:

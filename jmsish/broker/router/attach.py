@@ -18,7 +18,7 @@ from jmsish.broker.router.ingress import STREAM_FROM, Ingress
 from jmsish.broker.router.management import RequestLink, attach_response_link
 from jmsish.broker.router.relay import RelayIn
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
-from jmsish.codec.transactions import Coordinator, Source, Target
+from jmsish.codec.termini import Coordinator, Source, Target
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection

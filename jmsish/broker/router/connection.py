@@ -34,7 +34,8 @@ from jmsish.broker.router.routing_table import ROUTER, RoutingLoopError, join_ke
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.broker.server.connection import open_with_limits
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, EngineStateError
-from jmsish.codec.transactions import AmqpError, Coordinator, Source, Target, TransactionalState
+from jmsish.codec.states import AmqpError, TransactionalState
+from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine import events
 from jmsish.engine.native.endpoint import LOCAL_CLOSE
 

@@ -48,7 +48,7 @@ loop do not recreate it simultaneously.
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """A request to the driver to connect to ``url`` and then call ``connector.dialled`` or ``connector.failed``."""
+    """A request to the driver to connect to ``url`` and call ``connector.on_connected`` or ``connector.failed``."""
 
     connector: Connector | RelayConnector
     url: str = field(repr=False)
@@ -98,7 +98,7 @@ class Connector:
         if self._advance(DUE):
             self.node.dial(self)
 
-    def dialled(self, peer: str) -> RouterConnection | None:
+    def on_connected(self, peer: str) -> RouterConnection | None:
         """Return the connection for a newly established transport, or None if the connector was closed meanwhile."""
         if not self._advance(DIALLED) or self.state == CLOSED:
             return None

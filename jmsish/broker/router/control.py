@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 from jmsish.broker.router.routing_table import ADDRESS, CONNECTOR, HOPS_LIMIT, JOIN, PREFIX, ROUTER, SEPARATOR
 from jmsish.codec import DecodeError, decode, encode
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.transactions import AmqpError, Source, Target
+from jmsish.codec.states import AmqpError
+from jmsish.codec.termini import Source, Target
 from jmsish.types import Described, UInt
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
 from jmsish.broker.router.forwarding import Copy, DirectForward
-from jmsish.codec.transactions import RELEASED, AmqpError, DeliveryState, Rejected
+from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.native.transfers import OutgoingStream
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router import views
 from jmsish.broker.router.connectors import STATES
 from jmsish.broker.router.routing_table import ADDRESS, ROUTER
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection

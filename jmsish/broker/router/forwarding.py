@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from jmsish.codec.conditions import DECODE_ERROR
 from jmsish.codec.decoder import DecodeError
-from jmsish.codec.transactions import (
+from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
     RELEASED,

@@ -30,7 +30,7 @@ from jmsish.codec.conditions import (
     EngineStateError,
 )
 from jmsish.codec.message import TO
-from jmsish.codec.transactions import RELEASED, AmqpError, DeliveryState, Rejected
+from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.native.transfers import IncomingStream
 
 if TYPE_CHECKING:

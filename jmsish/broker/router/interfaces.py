@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from jmsish.broker.router.roles import Hello
     from jmsish.broker.router.routing_table import RoutingTable
     from jmsish.broker.security.permissions import Permissions
-    from jmsish.codec.transactions import AmqpError, DeliveryState
+    from jmsish.codec.states import AmqpError, DeliveryState
     from jmsish.engine.native.connection import Engine
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link

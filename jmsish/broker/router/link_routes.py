@@ -18,7 +18,7 @@ from jmsish.broker.router.relay import ROUTE, RelayEnd, RelayLink, RelayPath, Re
 from jmsish.broker.router.roles import EDGE, NORMAL
 from jmsish.broker.router.routing_table import CONNECTOR, PREFIX, SEPARATOR
 from jmsish.codec.conditions import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
@@ -44,7 +44,7 @@ class RelayConnector:
         self.path = path
         self.connection: RouterConnection | None = None
 
-    def dialled(self, peer: str) -> RouterConnection | None:
+    def on_connected(self, peer: str) -> RouterConnection | None:
         """Return the connection for a newly established transport, or None if the client no longer needs it."""
         if not self.path.sessions:
             return None

@@ -21,7 +21,8 @@ from jmsish.broker.router.entities import ENTITY_TYPES
 from jmsish.broker.router.forwarding import ForwardedMessage
 from jmsish.broker.router.ingress import Ingress
 from jmsish.codec.conditions import NOT_IMPLEMENTED
-from jmsish.codec.transactions import ACCEPTED, AmqpError, DeliveryState, Source
+from jmsish.codec.states import ACCEPTED, AmqpError, DeliveryState
+from jmsish.codec.termini import Source
 from jmsish.engine.native.delivery import UNSENT, Delivery
 
 if TYPE_CHECKING:

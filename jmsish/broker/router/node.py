@@ -35,10 +35,10 @@ from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.connection import REFUSED_PROPERTY, product_properties
 from jmsish.broker.server.memory import estimate_blocks
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.selection import load_backend
-from jmsish.engine.trace import engine_kind
+from jmsish.engine.trace import engine_class
 from jmsish.sasl.negotiation import SaslClient
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ class RouterNode:
         self.link_routes = LinkRoutes(self)
         self.authentication = Authentication(config.authentication, config.users, authenticator)
         self.login_throttle = LoginThrottle()
-        self.questions: list[tuple[LoginConnection, DeferredStep]] = []
+        self.auth_steps: list[tuple[LoginConnection, DeferredStep]] = []
         """Credential checks for the driver to run outside the lock."""
         self.high_water = HIGH_WATER
         self.admission = Admission(config, self.denials)
@@ -172,7 +172,7 @@ class RouterNode:
 
     def _engine(self, *, properties: dict[Any, Any], **options: Any) -> Engine:
         limits = self.config.limits
-        engine = engine_kind()(
+        engine = engine_class()(
             max_frame_size=min(MAX_FRAME_SIZE, limits.max_frame_size),
             channel_max=CHANNEL_MAX,
             idle_timeout=limits.idle_timeout or None,

@@ -21,7 +21,8 @@ from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.forwarding import DirectForward, ForwardedMessage
 from jmsish.broker.router.ingress import STREAM_FROM, discard_stream
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
-from jmsish.codec.transactions import AmqpError, Coordinator, DeliveryState, Rejected, TransactionalState
+from jmsish.codec.states import AmqpError, DeliveryState, Rejected, TransactionalState
+from jmsish.codec.termini import Coordinator
 from jmsish.engine.native.endpoint import LOCAL_OPEN
 from jmsish.types import Symbol
 

@@ -11,7 +11,7 @@ from jmsish.broker.router.control import ControlReceiver, ControlSender
 from jmsish.broker.router.relay import RelayIn, RelayOut
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, INTERIOR
 from jmsish.broker.router.routing_table import ADDRESS, JOIN, ROUTER, SEPARATOR
-from jmsish.codec.transactions import Coordinator
+from jmsish.codec.termini import Coordinator
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import LinkEndpoint, RouterConnection

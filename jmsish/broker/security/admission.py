@@ -34,7 +34,7 @@ from jmsish.broker.config.vhosts import read_group, read_vhost
 from jmsish.broker.security.login import SecurityContext
 from jmsish.broker.security.permissions import Permissions
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 
 
 class Peer(Protocol):

@@ -19,7 +19,7 @@ THROTTLED: Final = Verdict(None, code=TEMPORARY_ERROR, reason="too many attempts
 class SecurityContext(Protocol):
     """The clock, timers and rate limiters of a broker or router."""
 
-    questions: list[tuple[LoginConnection, DeferredStep]]
+    auth_steps: list[tuple[LoginConnection, DeferredStep]]
     """Slow credential checks for the driver to run, each with its connection."""
     login_throttle: LoginThrottle
     log_limiter: LogRateLimiter
@@ -65,7 +65,7 @@ class Login:
         if self._is_blocked():
             self.complete(THROTTLED)
         else:
-            self._connection.broker.questions.append((self._connection, check))
+            self._connection.broker.auth_steps.append((self._connection, check))
 
     def resume(self, result: bytes | Verdict) -> None:
         """Continue with the result of a slow check: a challenge or a verdict."""

@@ -19,7 +19,7 @@ from jmsish.broker.security.admission import Admission
 from jmsish.broker.security.login import Login, SecurityContext
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import CONNECTION_FORCED
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine.native.cleanup import DeferredCleanup
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link

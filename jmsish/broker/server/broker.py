@@ -48,9 +48,9 @@ from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, Ser
 from jmsish.broker.server.memory import estimate_blocks
 from jmsish.broker.store import MAX_STORED_MESSAGE, StoredState
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
-from jmsish.codec.transactions import AmqpError
+from jmsish.codec.states import AmqpError
 from jmsish.engine.selection import load_backend
-from jmsish.engine.trace import engine_kind
+from jmsish.engine.trace import engine_class
 from jmsish.errors import InvalidDestinationError
 from jmsish.sasl.negotiation import DeferredStep
 from jmsish.sasl.oauth import TokenAuthenticator
@@ -96,7 +96,7 @@ class Broker:
         self._backend = load_backend(engine)
         self.authentication = Authentication(self.config.authentication, self.config.users, authenticator)
         self.login_throttle = LoginThrottle()
-        self.questions: list[tuple[LoginConnection, DeferredStep]] = []
+        self.auth_steps: list[tuple[LoginConnection, DeferredStep]] = []
         """Credential checks for the driver to run outside the broker lock."""
         self.dials: list[object] = []
         """Always empty: only a router asks the driver for outbound connections."""
@@ -159,7 +159,7 @@ class Broker:
         sasl = self.authentication.create_sasl_server(
             trusted=trusted, identity=identity, certificate=certificate, exposed=exposed
         )
-        engine = engine_kind()(
+        engine = engine_class()(
             server=True,
             container_id=f"jmsish-broker-{self.name}",
             limits=self._engine_limits,

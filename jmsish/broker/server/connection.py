@@ -33,7 +33,7 @@ from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
-from jmsish.codec.transactions import AmqpError, TransactionalState
+from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.native.transfers import SHARED_WINDOWS
 from jmsish.types import Symbol, UInt
@@ -489,7 +489,7 @@ class ServerConnection(BaseConnection):
 
     def _clean_up_session(self, session: EngineSession) -> None:
         """End a session's links, roll back its transactions and apply the default outcome to its deliveries."""
-        session.mute_links()  # frames waiting for the peer's window are never sent, even on a clean close
+        session.stop_link_output()  # frames waiting for the peer's window are never sent, even on a clean close
         handlers: list[LinkHandler] = session.context
         for handler in handlers:
             if isinstance(handler, OutgoingLink):

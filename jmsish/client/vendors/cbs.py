@@ -26,7 +26,7 @@ from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.errors import ConnectionLostError, JMSError, JMSSecurityError
 from jmsish.message.fields import AMQP_VALUE, CORRELATION_ID
-from jmsish.profiles.shared_access import expiry_of, token_type
+from jmsish.profiles.shared_access import token_expiry, token_type
 
 NODE = "$cbs"
 LIFETIME = 3600
@@ -120,7 +120,7 @@ class CbsClient:
             self._attach()
         wall_time = int(self._connection.clock())
         token = self.create_token(audience, wall_time + LIFETIME)
-        lifetime = (expiry_of(token) or wall_time + LIFETIME) - wall_time
+        lifetime = (token_expiry(token) or wall_time + LIFETIME) - wall_time
         # Recorded before the response arrives, so that the request is not repeated in the meantime.
         self._renew_at[audience] = self._connection.now + max(lifetime, 1) * _RENEWAL_FRACTION
 

@@ -8,7 +8,15 @@ from hashlib import blake2b
 
 from jmsish.codec import NULL, DecodeError, decode, encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.message.sections import PROPERTIES, bare_offset, offset_after, section_at, split_header, with_header
+from jmsish.codec.message.sections import (
+    PROPERTIES,
+    bare_offset,
+    delivery_count_of,
+    offset_after,
+    section_at,
+    split_header,
+    with_header,
+)
 from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA, MESSAGE_TYPE
 from jmsish.types import Symbol
 
@@ -46,8 +54,7 @@ def convert_body(payload: bytes) -> bytes:
     text = message.body()[1]
     if not isinstance(text, str):
         return payload
-    properties = list(message.properties())
-    properties += [None] * (CONTENT_TYPE + 1 - len(properties))
+    properties = message.properties()
     content_type = properties[CONTENT_TYPE] = properties[CONTENT_TYPE] or _UTF8_TEXT
     charset = content_type.lower().partition("charset=")[2]
     if charset and "utf-8" not in charset:
@@ -64,12 +71,6 @@ def convert_body(payload: bytes) -> bytes:
 def is_from_stream(payload: bytes) -> bool:
     """Return whether a message came from a RabbitMQ stream, which never redelivers."""
     return "x-stream-offset" in ReceivedMessage(payload).prefix.annotations
-
-
-def delivery_count(payload: bytes) -> int:
-    """Return the number of failed deliveries in the message header."""
-    header = split_header(payload)[0]
-    return 0 if header is None else header.delivery_count
 
 
 def with_delivery_count(payload: bytes, count: int) -> bytes:
@@ -99,14 +100,14 @@ class FailureCounter:
         """Count a failure of a message that is about to be returned to the broker."""
         if len(self._counts) >= MAX_TRACKED_FAILURES:
             del self._counts[next(iter(self._counts))]
-        self._counts[_fingerprint(payload)] = delivery_count(payload) + 1
+        self._counts[_fingerprint(payload)] = delivery_count_of(payload) + 1
 
     def pop(self, payload: bytes) -> int:
         """Return the failure count of an arriving message that was recorded earlier, or 0 for any other message."""
         if not self._counts:
             return 0
         try:
-            broker_count = delivery_count(payload)
+            broker_count = delivery_count_of(payload)
             if not broker_count and not was_acquired_before(payload):
                 return 0
             count = self._counts.pop(_fingerprint(payload), 0)

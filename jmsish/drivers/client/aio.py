@@ -309,12 +309,12 @@ class LoopDriver(BaseDriver):
         target = self.core.connect_request.target
         assert self._connect is not None
         self._retire()
-        make_engine = await self._connect(self, target)
+        create_engine = await self._connect(self, target)
         if self._stopped:  # up to Python 3.11, asyncio.wait_for can swallow a late cancellation
             self._retire()
             raise asyncio.CancelledError
         self.core.now = self.time()
-        self.core.start_engine(target, make_engine)
+        self.core.start_engine(target, create_engine)
         if self.transport is not None:
             self.transport.on_attached()
 

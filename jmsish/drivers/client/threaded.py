@@ -561,13 +561,13 @@ class ThreadedDriver(BaseDriver):
         target = self.core.connect_request.target
         assert self._connect is not None
         self._close_transport()  # left over from the previous attempt
-        transport, make_engine = self._connect(target)
+        transport, create_engine = self._connect(target)
         with self.lock:
             if self._stopped or self._abandoned:
                 transport.close()
                 raise _Stopped
             self.core.now = self.time()
-            self.core.start_engine(target, make_engine)
+            self.core.start_engine(target, create_engine)
             self.transport = transport
             self._has_transport = True
             self._linger_bytes = _linger_limit(transport)

@@ -123,7 +123,7 @@ class BlockingTasks:
 
     def submit_from(self, broker: BrokerCore) -> None:
         """Move the broker's queued requests to the pool. Requires the broker lock."""
-        tasks, dials = broker.questions, broker.dials
+        tasks, dials = broker.auth_steps, broker.dials
         for connection, task in tasks:
             self._pool.submit(partial(self._authenticate, connection, task), connection.login.host_key)
         for dial in dials:

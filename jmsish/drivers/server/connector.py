@@ -29,7 +29,7 @@ CONNECT_TIMEOUT = 5.0
 class ConnectListener(Protocol):
     """Receives the result of a connect attempt, under the broker lock."""
 
-    def dialled(self, peer: str) -> ServerConnection | None:
+    def on_connected(self, peer: str) -> ServerConnection | None:
         """Create the AMQP connection for the new transport, or return None if it is no longer needed."""
 
     def failed(self, reason: str) -> None:
@@ -84,7 +84,7 @@ class OutboundOutlet(SocketOutlet):
         self._reason = f": {describe_failure(failure)}"
 
     def _open(self) -> None:
-        self._entry = self._reactor.driver.adopt(self, lambda: self._listener.dialled(self.peer), self.resume)
+        self._entry = self._reactor.driver.adopt(self, lambda: self._listener.on_connected(self.peer), self.resume)
         if self._entry is None:
             self.close()
 
@@ -117,7 +117,7 @@ class Dialer:
         url = urlsplit(request.url)
         if url.scheme == "vm":
             name = unquote(url.netloc.rpartition("@")[2])  # keep credentials out of errors and views
-            connect_drivers(self._driver, lambda: request.connector.dialled(f"vm://{name}"), registry.find(name))
+            connect_drivers(self._driver, lambda: request.connector.on_connected(f"vm://{name}"), registry.find(name))
             return
         host, port = url.hostname or "localhost", url.port or PORTS[url.scheme]
         peer = address_text(host, port)

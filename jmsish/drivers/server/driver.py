@@ -287,7 +287,7 @@ class BrokerDriver:
             self._backlogged[entry] = None
         if self._broker.unfinished:
             self._alarm.set(0.0)
-        if self._broker.questions or self._broker.dials:
+        if self._broker.auth_steps or self._broker.dials:
             self.tasks.submit_from(self._broker)
         for entry in touched:
             if not entry.removed and (entry.eof_delivered or entry.connection.closed):

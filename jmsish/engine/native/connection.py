@@ -710,7 +710,7 @@ class Engine(Endpoint):
             session = self.remote_sessions.get(channel)
             if session is None or self.output_closed:
                 self._on_stray_frame(NAMES[code], channel)
-            elif not session.discarding and (not session.muted or code == DISPOSITION):
+            elif not session.discarding and (not session.writing_stopped or code == DISPOSITION):
                 # Dispositions still apply between our end and the peer's (Part 2, 2.5.5).
                 handler(session, data, pos, end)
             else:

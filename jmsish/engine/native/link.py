@@ -4,7 +4,7 @@ Both roles store ``limit``, the delivery-count at which credit runs out, and ``c
 derived from them, so a transfer updates a single number and a drain is just ``credit = 0``. At a sender, ``queued``
 counts deliveries that have reserved credit but still wait for the session window.
 
-A link is muted once either side detaches, its session ends or the connection fails. Its methods then update local
+A link stops writing once either side detaches, its session ends or the connection fails. Its methods then update local
 state without writing or raising, because the owner may still be handling earlier events from the same batch.
 """
 
@@ -97,7 +97,7 @@ class Link(Endpoint):
         "is_sender",
         "limit",
         "max_message_size",
-        "muted",
+        "writing_stopped",
         "name",
         "offered_capabilities",
         "overtakes_dispositions",
@@ -138,7 +138,7 @@ class Link(Endpoint):
         self.drain = False
         self.relays_echo = False  # The owner, not the engine, responds to echo requests.
         self.echo_requested = False
-        self.muted = False
+        self.writing_stopped = False
         # Sender: transfers may be written before earlier dispositions, which lets those form longer ranges.
         self.overtakes_dispositions = False
         # Why the engine detached the link. If our attach is still to be sent, the detach follows it.
@@ -243,7 +243,7 @@ class Link(Endpoint):
                 self._refuse_over_limit(error)
             if self.error is not None and self.local_open:
                 self._close_local(True, self.error)
-        elif not self.muted:
+        elif not self.writing_stopped:
             raise EngineStateError(f"the link {self.name!r} is already attached")
 
     def _refuse_over_limit(self, limit: PeerLimitError) -> None:
@@ -305,7 +305,7 @@ class Link(Endpoint):
 
     def enable_fast_path(self) -> None:
         """Enable the fast paths for transfers if the link's state allows them."""
-        if self.state != endpoint.OPENED or self.muted or self.session.muted:
+        if self.state != endpoint.OPENED or self.writing_stopped or self.session.writing_stopped:
             return
         engine, session = self.session.engine, self.session
         if self.is_sender:
@@ -350,7 +350,7 @@ class Link(Endpoint):
 
     def stop_writing(self) -> None:
         """Stop writing frames other than the detach, and move queued deliveries to ``unsent``."""
-        self.muted = True
+        self.writing_stopped = True
         self.disable_fast_path()
         session = self.session
         if not self.is_sender or not (session.backlog or self.held):
@@ -391,7 +391,7 @@ class Link(Endpoint):
         """Set a receiver's credit to the absolute value ``credit``."""
         if self.is_sender:
             raise EngineStateError("only a receiver grants credit")
-        if not self.attached and not (self.muted or self.session.output_closed):
+        if not self.attached and not (self.writing_stopped or self.session.output_closed):
             raise EngineStateError(f"the link {self.name!r} is not attached")
         self.limit = (self.delivery_count + credit) & _MASK
         if serial_difference(self.limit, self.granted) > 0:
@@ -402,7 +402,7 @@ class Link(Endpoint):
 
     def drained(self) -> None:
         """Complete a requested drain: give up the sender's remaining credit and notify the peer."""
-        if not self.drain or self.muted:
+        if not self.drain or self.writing_stopped:
             return
         if self.queued > len(self.held):
             self.awaiting_drain = True
@@ -500,7 +500,7 @@ class Link(Endpoint):
         delivery.state = state
         if message_format:
             delivery.message_format = message_format
-        if self.muted or self.session.output_closed:
+        if self.writing_stopped or self.session.output_closed:
             if self.local_closed and self.error is None and not self.session.output_closed and not self.remote_closed:
                 raise EngineStateError(f"the link {self.name!r} is detached")
             self.unsent.append(delivery)

@@ -135,7 +135,7 @@ class EngineSession(Endpoint):
         "links",
         "wasted_lookups",
         "low_mark",
-        "muted",
+        "writing_stopped",
         "next_delivery_id",
         "outgoing",
         "remote_channel",
@@ -162,7 +162,7 @@ class EngineSession(Endpoint):
         self.links: dict[int, Link] = {}
         self.remote_links: dict[int, Link] = {}
         self.awaiting_attach: dict[tuple[str, bool], list[Link]] = {}
-        self.muted = False
+        self.writing_stopped = False
         self.discarding = False
         self.error: AmqpError | None = None
         self.incoming_window = engine.incoming_window
@@ -191,7 +191,7 @@ class EngineSession(Endpoint):
     @property
     def output_closed(self) -> bool:
         """Whether the session has ended locally or the connection has closed."""
-        return self.muted or self.engine.output_closed
+        return self.writing_stopped or self.engine.output_closed
 
     @property
     def next_incoming_id(self) -> int:
@@ -245,7 +245,7 @@ class EngineSession(Endpoint):
 
     def accept_begin(self) -> None:
         """Respond to the peer's begin."""
-        if self.muted or self.engine.output_closed:
+        if self.writing_stopped or self.engine.output_closed:
             return
         try:
             self.open_local(self.remote_channel)
@@ -293,18 +293,18 @@ class EngineSession(Endpoint):
         if self.allows(LOCAL_CLOSE):
             self._close_local(error)
         else:
-            self.mute_links()
+            self.stop_link_output()
         self.error = error
         self.engine.report((ENDED, self, error))
 
     def stop_writing(self) -> None:
         """Stop writing frames for the session and its links."""
-        self.muted = True
+        self.writing_stopped = True
         self.batch_state = None
         self.batch_next = _NO_RANGE
-        self.mute_links()
+        self.stop_link_output()
 
-    def mute_links(self) -> None:
+    def stop_link_output(self) -> None:
         for link in (*self.links.values(), *self.remote_links.values()):
             link.stop_writing()
 
@@ -374,7 +374,7 @@ class EngineSession(Endpoint):
         return self._attach(link, 0)
 
     def _attach(self, link: Link, initial_delivery_count: int) -> Link:
-        if self.muted or self.engine.output_closed:
+        if self.writing_stopped or self.engine.output_closed:
             raise EngineStateError(self.engine.closed_reason("the session has ended"))
         key = (link.name, link.is_sender)
         other = self.engine.link_names.get(key)
@@ -419,7 +419,7 @@ class EngineSession(Endpoint):
 
     def write_flow(self, *, echo: bool | None = None) -> None:
         """Send the session's flow state."""
-        if self.local_open and not self.muted:
+        if self.local_open and not self.writing_stopped:
             self._write_flow(None, Flow(*self._advertise_windows(), echo=echo))
 
     def _write_flow(self, link: Link | None, flow: Flow) -> None:
@@ -430,7 +430,7 @@ class EngineSession(Endpoint):
         self, link: Link, *, echo: bool | None = None, properties: Mapping[Any, Any] | None = None
     ) -> None:
         """Send the flow state of a link and its session."""
-        if link.muted or self.muted or not link.local_open:
+        if link.writing_stopped or self.writing_stopped or not link.local_open:
             return
         count: int | None = link.delivery_count
         credit, available = link.credit, None
@@ -499,7 +499,7 @@ class EngineSession(Endpoint):
             if settled:
                 self.abort(delivery)
             return
-        if self.muted or self.engine.output_closed:
+        if self.writing_stopped or self.engine.output_closed:
             return
         if state is not None and len(state.encoded) + _DISPOSITION_OVERHEAD > self.engine.max_frame_out:
             raise EngineStateError(

@@ -184,7 +184,7 @@ class OutgoingStream(OutgoingTransfer):
 
     def __init__(self, link: Link, *, state: DeliveryState | None, settled: bool, context: Any) -> None:
         session = self.session = link.session
-        if link.muted or session.muted:
+        if link.writing_stopped or session.writing_stopped:
             raise EngineStateError(f"the link {link.name!r} is detached")
         if link.credit <= 0:
             raise ValueError(f"no credit on the link {link.name!r}")
@@ -234,7 +234,7 @@ class OutgoingStream(OutgoingTransfer):
         """Abort the delivery, unless its last part has been written (Part 2, 2.6.14)."""
         session, delivery = self.session, self.delivery
         link = delivery.link
-        if delivery.aborted or link.muted or session.muted or (self._last and not self.waiting):
+        if delivery.aborted or link.writing_stopped or session.writing_stopped or (self._last and not self.waiting):
             return
         delivery.aborted = True
         delivery.context = None

@@ -140,7 +140,7 @@ class LinkRouting(RuleBasedStateMachine):
                 self.declare(len(self.controllers) - 1)
 
     def session(self, peer: Peer, own_session: bool) -> Any:
-        if own_session or peer.session.muted:
+        if own_session or peer.session.writing_stopped:
             return peer.begin()
         return peer.session
 
@@ -311,7 +311,7 @@ class LinkRouting(RuleBasedStateMachine):
 
     def end_session(self, number: int) -> None:
         peer = self.pick(self.peers, number)
-        if not peer.session.muted:
+        if not peer.session.writing_stopped:
             for end in self.ends_of(peer):
                 if end.link.session is peer.session:
                     end.detached = True
@@ -405,7 +405,7 @@ class LinkRouting(RuleBasedStateMachine):
             return
         attaching, self.attaching = self.attaching, []
         for end in attaching:
-            gone = end.peer.cut_off or end.peer.closed or end.detached or end.link.session.muted
+            gone = end.peer.cut_off or end.peer.closed or end.detached or end.link.session.writing_stopped
             assert gone or end.link.remote_attached, "an attach was not answered"
         for peer in self.peers:
             assert not peer.failed

@@ -144,7 +144,7 @@ def test_connector_protects_password(url: str, cleartext: bool, is_sent: bool) -
     connector = node.connector("c", url, "normal")
     assert "hunter2" not in repr((connector, node.dials))
     users = {"users": {"bob": {"password": "hunter2"}}, "authentication": {"mechanisms": ["PLAIN"]}}
-    near, far = connector.dialled("there"), Broker("b", users, clock=Clock()).accept(trusted=False)
+    near, far = connector.on_connected("there"), Broker("b", users, clock=Clock()).accept(trusted=False)
     assert near is not None
     output = b""
     for _ in range(6):

@@ -57,8 +57,8 @@ class World:
             moved = False
             for peer in self.peers:
                 moved = peer.flush() or moved
-            questions = self.broker.questions[:]
-            self.broker.questions.clear()
+            questions = self.broker.auth_steps[:]
+            self.broker.auth_steps.clear()
             for connection, question in questions:
                 connection.login.resume(question())
             self.broker.step()

@@ -82,7 +82,7 @@ class ToyConnection:
             self.beat_every = float(rest)
             self.next_beat = 0.0
         elif verb == b"ask":
-            self.broker.questions.append((self, self.broker.tasks[rest.decode()]))
+            self.broker.auth_steps.append((self, self.broker.tasks[rest.decode()]))
         elif verb == b"bye":
             self.close()
         elif verb == b"fault":
@@ -146,7 +146,7 @@ class ToyBroker:
         self.lost = 0
         self.faults = 0
         self.tasks: dict[str, Callable[[], Any]] = {}
-        self.questions: list[tuple[ToyConnection, Callable[[], Any]]] = []
+        self.auth_steps: list[tuple[ToyConnection, Callable[[], Any]]] = []
         self.dials: list[Any] = []
         self.high_water = 1 << 20
 

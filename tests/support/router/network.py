@@ -187,7 +187,7 @@ class Network:
                 if target is None:
                     dial.connector.failed("there is no such router")
                     continue
-                near = dial.connector.dialled(dial.url)
+                near = dial.connector.on_connected(dial.url)
                 if near is not None:
                     self.bridges.append(Bridge(near, target.accept(trusted=True, peer=node.name)))
         return dialled

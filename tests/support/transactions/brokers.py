@@ -50,7 +50,7 @@ class CoordinatorPeer(Peer):
         else:
             self.commands.append("rollback" if command.fail else "commit")
             response = self.discharge_answer
-        if response is not None and not link.muted:
+        if response is not None and not link.writing_stopped:
             link.session.disposition(delivery, response, self.settles)
         if self.detach_after_discharge and not isinstance(command, Declare):
             link.detach(closed=True, error=AmqpError("amqp:internal-error", "coordinator failed"))

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from jmsish.codec import encode_binary, encode_string, encode_symbol, encode_uint
 from jmsish.codec.frames import AMQP_HEADER, EMPTY_FRAME, SASL_FRAME, frame
 from jmsish.codec.performatives import Flow, encode_attach, encode_close, encode_disposition, encode_open
-from jmsish.codec.states import AmqpError, composite
-from jmsish.codec.transactions import ACCEPTED, Modified, Source, Target, TransactionalState
+from jmsish.codec.states import ACCEPTED, AmqpError, Modified, TransactionalState, composite
+from jmsish.codec.termini import Source, Target
 from jmsish.engine.native.connection import Engine
-from jmsish.engine.trace import IN, OUT, FrameReader, TracedEngine, engine_kind, set_tracer_factory
+from jmsish.engine.trace import IN, OUT, FrameReader, TracedEngine, engine_class, set_tracer_factory
 from jmsish.sasl.negotiation import SaslClient
 
 
@@ -151,14 +151,14 @@ def test_input_splits_do_not_change_the_trace(cuts: list[int]) -> None:
 
 
 def test_tracing_is_off_by_default() -> None:
-    assert engine_kind() is Engine
+    assert engine_class() is Engine
 
 
 def test_traced_engine_reports_both_directions() -> None:
     seen: list[tuple[str, str, bytes]] = []
     set_tracer_factory(lambda name: lambda direction, data: seen.append((name, direction, data)))
     try:
-        engine = engine_kind()(server=False, container_id="c", sasl=SaslClient())
+        engine = engine_class()(server=False, container_id="c", sasl=SaslClient())
     finally:
         set_tracer_factory(None)
     assert type(engine) is TracedEngine

@@ -133,9 +133,9 @@ class Harness:
             if not connection.closed:
                 connection.receive(each)
             self.broker.step()
-            for pending, check in self.broker.questions:
+            for pending, check in self.broker.auth_steps:
                 pending.login.resume(check())
-            self.broker.questions.clear()
+            self.broker.auth_steps.clear()
             output += connection.take_output()
         return output
 
