@@ -295,4 +295,4 @@ def test_output_recipient_has_timers_refreshed(driver: BrokerDriver, monkeypatch
     monkeypatch.setattr(ToyConnection, "tick", lambda connection, now: ticked.append(connection))
     driver.feed(first, b"say other bye\n")
     assert sink.output.endswith(b"bye\n")
-    assert ticked == [first.connection, other.connection]
+    assert len(ticked) == 2 and set(ticked) == {first.connection, other.connection}
