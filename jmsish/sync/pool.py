@@ -1,4 +1,4 @@
-# Generated from jmsish/aio/pool.py by tools/generate_sync.py. Do not edit.
+# Generated from jmsish/aio/pool.py by python -m tests.support.generate_sync. Do not edit.
 """A shared connection, cached producers and pooled sessions, for the worker and template."""
 
 from __future__ import annotations

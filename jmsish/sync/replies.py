@@ -1,4 +1,4 @@
-# Generated from jmsish/aio/replies.py by tools/generate_sync.py. Do not edit.
+# Generated from jmsish/aio/replies.py by python -m tests.support.generate_sync. Do not edit.
 """Matches the replies on a template's temporary queue to the requests that wait for them."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from jmsish/aio/template.py by tools/generate_sync.py. Do not edit.
+# Generated from jmsish/aio/template.py by python -m tests.support.generate_sync. Do not edit.
 """JMSTemplate: a sender that a whole application can share."""
 
 from __future__ import annotations

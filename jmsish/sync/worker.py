@@ -1,4 +1,4 @@
-# Generated from jmsish/aio/worker.py by tools/generate_sync.py. Do not edit.
+# Generated from jmsish/aio/worker.py by python -m tests.support.generate_sync. Do not edit.
 """Worker: runs message handlers with transactions, retries and dead-lettering."""
 
 from __future__ import annotations

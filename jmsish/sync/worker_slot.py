@@ -1,4 +1,4 @@
-# Generated from jmsish/aio/worker_slot.py by tools/generate_sync.py. Do not edit.
+# Generated from jmsish/aio/worker_slot.py by python -m tests.support.generate_sync. Do not edit.
 """The receive, handle and commit loop that a worker runs for each unit of concurrency.
 
 A slot keeps a failed message and retries it itself. Returning it would use up the broker's delivery limit, at which

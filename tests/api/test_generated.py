@@ -8,4 +8,5 @@ import pytest
 def test_generated_modules_are_current():
     pytest.importorskip("unasync")
     pytest.importorskip("ruff")
-    subprocess.run([sys.executable, Path(__file__).parents[2] / "tools" / "generate_sync.py", "--check"], check=True)
+    command = [sys.executable, "-m", "tests.support.generate_sync", "--check"]
+    subprocess.run(command, cwd=Path(__file__).parents[2], check=True)

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import unasync
 
-PACKAGE = Path(__file__).resolve().parents[1] / "jmsish"
+PACKAGE = Path(__file__).resolve().parents[2] / "jmsish"
 MODULES = ("pool.py", "replies.py", "template.py", "worker.py", "worker_slot.py")
 REPLACEMENTS = {"aio": "sync", "asynccontextmanager": "contextmanager"}
-HEADER = "# Generated from jmsish/aio/{} by tools/generate_sync.py. Do not edit.\n"
+HEADER = "# Generated from jmsish/aio/{} by python -m tests.support.generate_sync. Do not edit.\n"
 
 
 def generate(name):
@@ -30,7 +30,7 @@ def main():
         if "--check" not in sys.argv:
             target.write_text(source, encoding="utf-8")
         elif target.read_text(encoding="utf-8") != source:
-            sys.exit(f"{target} is out of date: edit jmsish/aio/{name}, then run tools/generate_sync.py")
+            sys.exit(f"{target} is out of date: edit jmsish/aio/{name}, then run python -m tests.support.generate_sync")
 
 
 if __name__ == "__main__":
