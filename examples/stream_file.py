@@ -1,6 +1,7 @@
 """Send and receive a large file without loading it into memory.
 
-The receiver uses a transaction, so an interrupted download is redelivered.
+The receiver uses a transaction, so an interrupted download is redelivered. On most third-party brokers, the receiver
+buffers the whole message; see docs/how-to/sending.md.
 
 Usage: python examples/stream_file.py [amqp://host]
 """
