@@ -25,7 +25,8 @@ def find_damage(path: Path) -> int | None:
             # The header is synced before the first frame is written.
             return 0 if any(map(any, iter(lambda: log.read(1 << 16), b""))) else None
         frame_size = _FRAME.size + page_size
-        first_invalid = commit_frame = None
+        first_invalid: int | None = None
+        commit_frame = None
         while len(frame := log.read(frame_size)) == frame_size:
             commits, frame_salt, checksum = _FRAME.unpack_from(frame)
             content = frame[:8] + frame[_FRAME.size :]

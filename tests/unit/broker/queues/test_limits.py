@@ -20,7 +20,7 @@ def test_reject(world: World) -> None:
     ((outcome,),) = outcomes[2:]
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:resource-limit-exceeded"
-    assert all(part in outcome.error.description for part in ("'q'", "2 messages", "1 more", "limit of 2"))
+    assert all(part in outcome.error.description for part in ("'q'", "2 messages", "1 more", "max_messages=2"))
     receiver = peer.receiver(credit=1)
     receiver.accept(receiver.take())
     assert peer.sender().send("m3") == [[ACCEPTED]]
