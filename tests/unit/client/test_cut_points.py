@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.broker.emulation.broker import create_broker
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import error_for_outcome
 from jmsish.client.operations import StepFuture
@@ -411,6 +412,34 @@ def test_cut_at_every_frame_with_resend_in_flight(name: str) -> None:
             check(name, cut, resend_in_flight=True)
         except BaseException as error:
             raise AssertionError(f"{name}, cut at {cut}: {type(error).__name__}: {error}") from error
+
+
+@pytest.mark.parametrize("wait", [True, False])
+def test_rabbitmq_worker_resumes_after_any_cut(wait: bool) -> None:
+    """Covers the growing prefetch, a redelivery by the broker (m5) and a local one (m8 and m9)."""
+    texts = [f"m{number}" for number in range(12)]
+
+    def work(cut: Any) -> CuttingRig:
+        config = {"queues": {"q": {}, "p": {}}}
+        rig = CuttingRig(cut, broker=create_broker("rig", config, profile="rabbitmq", clock=lambda: 1_700_000_000.0))
+        assert rig.core.profile.counts_releases
+        fill_queue(rig, *texts)
+        history, session = History(rig), rig.session(AcknowledgeMode.CLIENT)
+        consumer, producer = rig.consumer(session), rig.producer(session, "p")
+        while (delivery := rig.run(consumer.receive(None, wait=wait))) is not None:
+            text = decode(delivery).partition("*")[0]
+            is_new = text not in history.sends
+            history.send(producer, text)
+            if history.sends[text] != SENT or (is_new and text in ("m5", "m9")):
+                rig.run(session.recover())
+            elif text != "m8":
+                session.deliveries.acknowledge(None)
+        assert history.sends == dict.fromkeys(texts, SENT), cut
+        return rig
+
+    for direction, count in work(None).moved.items():
+        for number in range(count):
+            assert work((direction, number)).cuts == 1
 
 
 @pytest.mark.parametrize("target", ["producer", "session", "connection"])
