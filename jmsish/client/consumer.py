@@ -235,7 +235,7 @@ class ClientConsumer:
             fail(self.attached, UnsupportedFeatureError(problem, scope="link"))
             return
         complete(self.attached)
-        if not self.browsing and self.session.connection.profile.allows_early_settlement:
+        if not self.browsing:
             link.stream_threshold = self.session.connection.options.stream_threshold or 0
         self.replenish()
 
@@ -287,6 +287,8 @@ class ClientConsumer:
         free = window - outstanding
         if free > 0 and free >= window >> 2:
             link.flow(window - len(self.buffer))
+        elif link.current is not None and link.drain and link.remote_credit == 0 and self.drain.future is None:
+            link.flow(1)  # Artemis can respond to a drain mid-delivery, and sends the rest only for new credit.
 
     def on_credit(self) -> None:
         if self.drain.future is None:
@@ -300,6 +302,14 @@ class ClientConsumer:
             return self.drain.future
         self.link_replaced = False
         return self.drain.start(self.link)
+
+    def start_requeue(self) -> Future[None]:
+        """Start the drain that precedes a requeue, and discard the unread bodies that are still arriving."""
+        self.drain.precedes_requeue = True
+        arriving = None if self.link is None else self.link.current
+        if arriving is not None and arriving in self.buffer:
+            self.session.deliveries.discard_body(arriving)
+        return self.start_drain()
 
     def _drain_once(self) -> Procedure[None]:
         future = self.start_drain()
@@ -339,6 +349,8 @@ class ClientConsumer:
     def on_partial(self, delivery: Delivery) -> None:
         """Handle an incomplete delivery that has grown beyond `stream_threshold`."""
         if start_streaming(delivery):
+            if self.drain.precedes_requeue and not self.link_replaced:
+                self.session.deliveries.discard_body(delivery)
             self.on_delivery(delivery)
 
     def on_stream_data(self, delivery: Delivery) -> None:
@@ -346,6 +358,8 @@ class ClientConsumer:
         body = self.session.streamed_body
         if body is not None and body.delivery is delivery:
             body.wake_reader()
+        if delivery.complete:
+            self.session.deliveries.on_transfer_ended(delivery)
         self.drain.update(self.link)
 
     def on_aborted(self, delivery: Delivery) -> None:
@@ -356,6 +370,7 @@ class ClientConsumer:
             body.fail(JMSError("the broker aborted the message while sending it", scope="delivery"))
         if delivery.stream is not None:
             delivery.stream.drop()
+        self.session.deliveries.on_transfer_ended(delivery)
         self.drain.update(self.link)
         self.session.connection.needs_credit.add(self)  # The delivery may have used the only credit.
 
@@ -693,6 +708,7 @@ class ClientConsumer:
         if body is not None and body.delivery.link.context is self and not body.delivery.complete:
             body.fail(self.failure or IllegalStateError("the consumer ended while its message was being read"))
         self.link = None
+        self.session.deliveries.on_link_ended(self)
         self.session.connection.subscriptions.unregister(self)
 
     def _fail_and_report(self, error: JMSError) -> None:

@@ -13,8 +13,11 @@ The acknowledge mode decides when a message is accepted:
 from __future__ import annotations
 
 from collections.abc import Iterable
+from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from jmsish.client.drain import allows_early_settlement
+from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.client.streams import StreamedBody, StreamedMessage
 from jmsish.client.vendors import rabbitmq, servicebus
 from jmsish.codec import DecodeError
@@ -28,6 +31,7 @@ from jmsish.codec.states import (
     DeliveryState,
     Modified,
     Rejected,
+    TransactionalState,
 )
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import JMSError, MessageFormatError
@@ -79,6 +83,9 @@ class DeliveryTracker:
         self.lazy_deadline: float | None = None
         self.in_listener: Delivery | None = None
         """The delivery to acknowledge when the running listener returns."""
+        self.deferred: dict[Delivery, DeliveryState] = {}
+        """Outcomes that wait for the last frame of a streamed delivery."""
+        self._deferred_sent: Future[None] | None = None
 
     @property
     def count(self) -> int:
@@ -102,6 +109,9 @@ class DeliveryTracker:
         try:
             if delivery.stream is None:
                 received, expiry = consumer.reader.read(delivery.payload)
+            elif delivery.stream.dropped:  # A requeue in progress has discarded the body.
+                self.send_outcome(delivery, RELEASED)
+                return False
             else:
                 received, expiry = self._decode(delivery, delivery.payload)
             header = received.prefix.header
@@ -191,7 +201,11 @@ class DeliveryTracker:
             self.delivered[delivery.id] = delivery
             consumer.unsettled += 1
             return
-        session.engine_session.disposition(delivery, controller.accepted, True)
+        if delivery.complete or allows_early_settlement(self.session.connection):
+            session.engine_session.disposition(delivery, controller.accepted, True)
+        else:
+            assert controller.accepted is not None
+            self._defer(delivery, controller.accepted)
         controller.received += 1
         controller.last_received = delivery.payload
         if session.connection.trace is not None:
@@ -206,11 +220,7 @@ class DeliveryTracker:
     def send_outcome(self, delivery: Delivery, outcome: DeliveryState) -> None:
         """Send a settled disposition, in a form that the broker understands."""
         if delivery.stream is not None:
-            body = self.session.streamed_body
-            if body is not None and body.delivery is delivery:
-                body.acknowledge_at_end = False
-                body.invalidate()
-            delivery.stream.drop()
+            self.discard_body(delivery)
         engine_session = self.session.engine_session
         if delivery.remote_settled or delivery.link.session is not engine_session:
             return
@@ -220,7 +230,10 @@ class DeliveryTracker:
             outcome = servicebus.convert_outcome(outcome)
             if outcome is ACCEPTED:
                 self._report_expired_lock(delivery)
-        engine_session.disposition(delivery, outcome, True)
+        if delivery.complete or allows_early_settlement(self.session.connection):
+            engine_session.disposition(delivery, outcome, True)
+        else:
+            self._defer(delivery, outcome)
 
     def _report_expired_lock(self, delivery: Delivery) -> None:
         connection = self.session.connection
@@ -282,6 +295,67 @@ class DeliveryTracker:
         for delivery in lazy:
             self.settle(delivery, ACCEPTED)
 
+    # Streamed deliveries
+
+    def discard_body(self, delivery: Delivery) -> None:
+        """Discard the rest of a delivery if it is streamed, without acknowledging it."""
+        if delivery.stream is not None:
+            body = self.session.streamed_body
+            if body is not None and body.delivery is delivery:
+                body.acknowledge_at_end = False
+                body.invalidate()
+            delivery.stream.drop()
+
+    def _defer(self, delivery: Delivery, outcome: DeliveryState) -> None:
+        if (
+            not delivery.link.writing_stopped
+        ):  # Otherwise the last frame never arrives, and the broker requeues the message.
+            self.deferred[delivery] = outcome
+            delivery.link.context.unsettled += 1
+
+    def on_transfer_ended(self, delivery: Delivery) -> None:
+        """Send the deferred outcome, if any, of a delivery that is now complete or aborted."""
+        outcome, controller = self.deferred.get(delivery), self.session.controller
+        if outcome is None:
+            return
+        if isinstance(outcome, TransactionalState) and controller is not None and outcome is not controller.accepted:
+            outcome = MODIFIED_FAILED  # Its transaction has been rolled back.
+        self.session.engine_session.disposition(delivery, outcome, True)
+        self._remove_deferred(delivery)
+
+    def on_link_ended(self, consumer: ClientConsumer) -> None:
+        """Drop a consumer's deferred outcome. A transaction that needed it can no longer be committed."""
+        controller = self.session.controller
+        for delivery, outcome in list(self.deferred.items()):
+            if delivery.link.context is consumer:
+                if controller is not None and outcome is controller.accepted:
+                    text = f"the {consumer.label} ended while a received message was still arriving"
+                    controller.set_rollback_only(JMSError(text, scope="transaction"))
+                self._remove_deferred(delivery)
+
+    def _remove_deferred(self, delivery: Delivery) -> None:
+        del self.deferred[delivery]
+        consumer: ClientConsumer = delivery.link.context
+        consumer.unsettled -= 1
+        if consumer.closed and not consumer.unsettled and not consumer.in_transaction:
+            consumer.detach_if_unused()
+            self.session.lingering.discard(consumer)
+        if not self.deferred:
+            complete(self._deferred_sent)
+
+    def wait_for_deferred(self, deadline: float | None) -> Procedure[None]:
+        """Wait until every deferred outcome has been sent or dropped."""
+        if not self.deferred:
+            return
+        if self._deferred_sent is None or self._deferred_sent.done():
+            self._deferred_sent = StepFuture()
+        engine_session = self.session.engine_session
+        engine_session.set_waiting(True)
+        try:
+            yield self._deferred_sent, deadline
+        finally:
+            engine_session.set_waiting(False)
+
     # Requeueing
 
     def take_unacknowledged(self) -> list[Delivery]:
@@ -312,4 +386,6 @@ class DeliveryTracker:
         """Forget all deliveries after the AMQP session has ended."""
         self.delivered.clear()
         self.lazy.clear()
+        self.deferred.clear()
+        complete(self._deferred_sent)
         self.lazy_deadline = self.in_listener = None

@@ -10,6 +10,7 @@ from concurrent.futures import Future
 
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure, StepFuture, complete, fail
+from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.profiles.profile import DRAIN
@@ -35,15 +36,20 @@ class LinkDrain:
         """Completes when the link is drained. None unless a drain has started and not yet ended."""
         self.used_all_credit = False
         """The last drain completed because messages used up the credit, without a response from the broker."""
+        self.precedes_requeue = False
+        """The consumer's unread messages will be released when the drain completes."""
+        self._stalled: Delivery | None = None  # The drain is repeated after this discarded delivery.
 
     def start(self, link: Link | None) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight."""
         future: Future[None] = StepFuture()
         self._link, self.future = link, future
-        if link is None or not link.remote_attached or (link.credit == 0 and not _has_partial_delivery(link)):
+        if link is None or not link.remote_attached:
             complete(future)
-        else:
+        elif link.credit or _has_partial_delivery(link):
             self._request(link)
+        elif self._discarded_size(link) is None:
+            complete(future)
         return future
 
     def _request(self, link: Link) -> None:
@@ -59,6 +65,7 @@ class LinkDrain:
         while link is not None and not future.done():
             retry_at = self._connection.now + delay
             is_last_attempt = deadline is not None and retry_at >= deadline
+            discarded = self._discarded_size(link)
             link.session.set_waiting(True)
             try:
                 yield future, deadline if is_last_attempt else retry_at
@@ -67,7 +74,13 @@ class LinkDrain:
                     return  # It completed between the timeout and this step.
                 if is_last_attempt or future is not self.future:
                     raise
-                self._request(link)
+                if self._discarded_size(link) != discarded:
+                    continue  # The broker is still sending, and more credit would fetch another message.
+                if discarded is None:
+                    self._request(link)
+                elif not link.credit and link.remote_credit == 0:
+                    self._stalled = link.current
+                    link.flow(1)  # The broker responded mid-delivery, and may need credit to send the rest.
                 delay *= 2
             finally:
                 link.session.set_waiting(False)
@@ -77,6 +90,9 @@ class LinkDrain:
         if self.future is None or self.future.done():
             return
         if link is not None:
+            if self._stalled is not None and self._stalled.complete:
+                self._stalled = None
+                self._request(link)
             if link.credit > 0:
                 return
             if link.remote_credit != 0 and not self._connection.profile.has(DRAIN):
@@ -84,17 +100,34 @@ class LinkDrain:
             if _has_partial_delivery(link):
                 link.flow(1, drain=True)  # Artemis can respond mid-delivery, and sends the rest only for new credit.
                 return
+            if self._discarded_size(link) is not None:
+                return
         self.used_all_credit = link is not None and link.remote_credit is None
         complete(self.future)
+
+    def _discarded_size(self, link: Link) -> int | None:
+        """Return the bytes received so far of a discarded body that must arrive in full, or None if there is none."""
+        delivery = link.current
+        if delivery is None or delivery.stream is None or not delivery.stream.dropped:
+            return None
+        return None if allows_early_settlement(self._connection) else delivery.size
 
     def end(self) -> None:
         """Allow credit again, whether or not the drain completed, and resume any other call that waits for it."""
         future, self.future, self._link = self.future, None, None
+        self.precedes_requeue, self._stalled = False, None
         complete(future)
 
     def fail(self, error: JMSError) -> None:
         fail(self.future, error)
         self.end()
+
+
+def allows_early_settlement(connection: ConnectionContext) -> bool:
+    """Return whether a delivery can be settled before its last frame. A router may be relaying it from any broker."""
+    remote = connection.engine.remote
+    is_direct = remote is not None and "router-id" not in (remote.properties or {})
+    return is_direct and connection.profile.allows_early_settlement
 
 
 def _has_partial_delivery(link: Link) -> bool:

@@ -8,7 +8,7 @@ close all work this way. They differ in whether a disposition or a discharge ret
 from __future__ import annotations
 
 import logging
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -89,6 +89,8 @@ class ClientSession:
         """Use a new AMQP session, initially or after a reconnect."""
         self.engine_session = engine_session
         engine_session.context = self
+        # Streaming closes the window in the middle of a message, but Broker-J checks it only between messages.
+        engine_session.allows_overrun = self.connection.options.stream_threshold is not None
         self.deliveries = DeliveryTracker(self)
 
     @property
@@ -313,9 +315,11 @@ class ClientSession:
     # Requeueing
 
     def requeue(
-        self, consumers: list[ClientConsumer], deadline: float | None, failed: Iterable[Delivery] = ()
+        self, consumers: list[ClientConsumer], deadline: float | None, failed: Sequence[Delivery] = ()
     ) -> Procedure[None]:
         """Drain the consumers, then return their unread messages and `failed` to the broker."""
+        for delivery in failed:
+            self.deliveries.discard_body(delivery)
         try:
             yield from self._drain(consumers, deadline)
         finally:
@@ -323,7 +327,7 @@ class ClientSession:
 
     def _drain(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
         """Wait until nothing is in flight to the consumers. They get no credit until `_finish_requeue`."""
-        drains = [(consumer.drain, consumer.start_drain()) for consumer in consumers]
+        drains = [(consumer.drain, consumer.start_requeue()) for consumer in consumers]
         for drain, future in drains:
             yield from drain.wait(future, deadline)
 
@@ -344,6 +348,7 @@ class ClientSession:
             for delivery in reversed(failed):  # Each goes to the front of its consumer's buffer.
                 consumer: ClientConsumer = delivery.link.context
                 yield from consumer.redeliver_keeping_buffer(delivery, failed_alone=len(failed) == 1)
+            yield from self.deliveries.wait_for_deferred(self.connection.request_deadline())
         elif failed:
             consumers = self._consumers_of(dict.fromkeys(delivery.link.context.source_key for delivery in failed))
             yield from self.requeue(consumers, self.connection.request_deadline(), failed)
@@ -401,6 +406,8 @@ class ClientSession:
         sources = list(controller.sources)
         consumers = self._consumers_to_release_on_commit() if controller.loss is None else []
         try:
+            if self.deliveries.deferred:
+                yield from self._finish_streamed_receives(controller)
             if consumers:
                 yield from self._drain(consumers, self.connection.request_deadline())
             yield from controller.wait_for_sends()
@@ -423,12 +430,23 @@ class ClientSession:
                 self._trace_discharge("committed")
         except TransactionRolledBackError:
             self._trace_discharge("rolled_back")
-            yield from self._requeue_after_rollback(sources)
+            with suppress(OperationTimeoutError):  # A slow drain must not hide the outcome.
+                yield from self._requeue_after_rollback(sources)
             raise
         finally:
             self._end_transaction()
             if consumers:
                 self._finish_requeue(consumers)
+
+    def _finish_streamed_receives(self, controller: TransactionController) -> Procedure[None]:
+        """Discard the rest of the received messages that are still arriving, so that they join the transaction."""
+        self.end_streamed_body()
+        try:
+            yield from self.deliveries.wait_for_deferred(self.connection.request_deadline())
+        except OperationTimeoutError:
+            if controller.accepted in self.deliveries.deferred.values():
+                text = "the rest of a streamed message did not arrive within request_timeout"
+                controller.set_rollback_only(OperationTimeoutError(text, scope="transaction"))
 
     def _consumers_to_release_on_commit(self) -> list[ClientConsumer]:
         policy = self.connection.options.cancel_on_commit
@@ -443,6 +461,7 @@ class ClientSession:
         consumers = self._consumers_of(controller.sources)
         drain_timeout: OperationTimeoutError | None = None
         if controller.has_work:
+            yield from self._finish_streamed_receives(controller)
             try:
                 yield from self._drain(consumers, self.connection.request_deadline())
             except OperationTimeoutError as error:
@@ -645,6 +664,7 @@ class ClientSession:
         self.deliveries.flush_lazy()
         consumers = [consumer for consumer in self.consumers if not consumer.browsing]
         try:
+            yield from self.deliveries.wait_for_deferred(self.connection.close_deadline())
             yield from self._drain(consumers, self.connection.close_deadline())
             if self.controller is not None:
                 yield from self.controller.close()

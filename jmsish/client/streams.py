@@ -6,6 +6,9 @@ session window while too much of the body is unread, so the message never has to
 A session streams one body at a time. Streaming ends when the body is fully read or closed, when the next message is
 delivered, or when the message is settled or lost. Any remaining data is discarded. The automatic acknowledge modes
 accept the message only then, so a connection loss in the middle of a body causes a redelivery.
+
+If a delivery is settled before its last frame, Artemis and ActiveMQ Classic never finish it, which blocks the link, and
+RabbitMQ ignores the outcome. The delivery tracker therefore defers the outcome, unless the broker is known to cope.
 """
 
 from __future__ import annotations

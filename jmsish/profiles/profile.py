@@ -97,8 +97,8 @@ class Profile:
     """The broker counts a released message towards its delivery limit, so the client avoids releasing messages."""
     accepts_streamed_sends: bool = True
     """The broker handles aborted transfers and multiple data sections. If false, the client buffers streamed sends."""
-    allows_early_settlement: bool = True
-    """A delivery can be settled while it is still arriving. If false, the client ignores ``stream_threshold``."""
+    allows_early_settlement: bool = False
+    """A delivery can be settled while it is still arriving. If false, the client waits for its last frame."""
 
     def require(self, feature: str) -> None:
         """Check that the broker supports a feature.

@@ -30,7 +30,13 @@ _IN_ORDER = "{} delivers messages in arrival order, regardless of priority"
 
 _ALL = (
     UNKNOWN,
-    Profile(name="jmsish", tested=True, title="jmsish's own broker", fails_commit_after_rejected_send=True),
+    Profile(
+        name="jmsish",
+        tested=True,
+        title="jmsish's own broker",
+        fails_commit_after_rejected_send=True,
+        allows_early_settlement=True,
+    ),
     Profile(
         name="artemis",
         tested=True,
@@ -38,7 +44,6 @@ _ALL = (
         outcomes_in_transaction=("accepted",),
         redeliveries="10, then to the dead-letter queue",
         answers_drains_late=True,
-        allows_early_settlement=False,  # The link stalls if a large message is settled mid-transfer.
     ),
     Profile(
         name="activemq",
@@ -50,7 +55,6 @@ _ALL = (
         },
         queue_prefix="queue://",
         topic_prefix="topic://",
-        allows_early_settlement=False,  # The link stalls, as on Artemis.
         accepts_streamed_sends=False,
         outcomes_in_transaction=("accepted",),
     ),
@@ -64,7 +68,6 @@ _ALL = (
         rejected="requeued",
         is_delay_per_link=True,
         coordinator_credit=1,
-        allows_early_settlement=False,  # A rollback during a streamed receive ends in a session window violation.
     ),
     Profile(
         name="qpidd",
@@ -93,7 +96,6 @@ _ALL = (
         encoded=("/queues/", "/exchanges/"),
         redeliveries="20 on quorum queues, then to the dead-letter exchange, or deleted if there is none",
         counts_releases=True,
-        allows_early_settlement=False,  # The link stalls, as on Artemis.
         accepts_streamed_sends=False,
         rejected="dead letter",
     ),

@@ -42,8 +42,10 @@ async def test_partly_read_message_is_redelivered_whole(api: Api, mode: str) -> 
 
     It reports a delivery count of 1 for every delivery of a large message.
     """
-    setup, consumer, _ = await partly_read(api, mode, queue=f"back-{mode}-{type(api).__name__}")
+    setup, consumer, (_, body) = await partly_read(api, mode, queue=f"back-{mode}-{type(api).__name__}")
     await setup.rollback_or_recover()
+    with pytest.raises(jmsish.IllegalStateError):
+        await body.read(1)
     received = set()
     for _ in range(2):
         message: Any = await consumer.receive(timeout=30)

@@ -237,6 +237,22 @@ class TestReceiving:
             assert len(message.open().read()) == size
             session.commit() if transacted else message.acknowledge()
 
+    @on_brokers("artemis", *slow("classic", "broker-j", "rabbitmq"))
+    @pytest.mark.parametrize("transacted", [False, True])
+    def test_stream_survives_consumer_close_and_early_acknowledgement(self, server, queue, transacted):
+        transacted = transacted and server.transactions
+        fill(server.url, queue, [bytes(16_000_000), "next"])
+        with jmsish.connect(server.url, stream_threshold=50_000) as connection:
+            session = connection.create_session(transacted, AcknowledgeMode.CLIENT)
+            consumer = session.create_consumer(queue)
+            message = consumer.receive(timeout=TIMEOUT)
+            with pytest.raises(jmsish.IllegalStateError, match="still arriving"):
+                message.get_body(bytes)
+            consumer.close()
+            assert message.open().read(100) == bytes(100)
+            session.commit() if transacted else message.acknowledge()
+        assert drain_queue(server.url, queue, 1) == ["next"]
+
     @real_brokers
     def test_message_above_the_consumer_limit_stays_queued(self, server, queue):
         fill(server.url, queue, [bytes(5000)])

@@ -112,6 +112,7 @@ class EngineSession(Endpoint):
     """A session, created by :meth:`Engine.begin` or by the peer's begin frame."""
 
     __slots__ = (
+        "allows_overrun",
         "awaiting_attach",
         "backlog",
         "batch_first",
@@ -172,6 +173,7 @@ class EngineSession(Endpoint):
         self.unread = 0  # Bytes buffered in incoming streams.
         self.waiters = 0
         self.window_paused = False
+        self.allows_overrun = False  # Accept transfers beyond the incoming window.
         self.share = WindowShare() if engine.shares_windows else None
         self.remote_left = 0
         self.remote_end = self.initial_outgoing_id = next_outgoing_id
@@ -718,7 +720,10 @@ class EngineSession(Endpoint):
         # Even an invalid transfer counts against the window (Part 2, 2.5.6).
         left = self.incoming_left - 1
         if left < 0:
-            raise SessionError(WINDOW_VIOLATION, f"transfer exceeds the incoming window of {self.incoming_window}")
+            if not self.allows_overrun:
+                raise SessionError(WINDOW_VIOLATION, f"transfer exceeds the incoming window of {self.incoming_window}")
+            self.incoming_end = (self.incoming_end + 1) & _MASK
+            left = 0
         self.incoming_left = left
         if left <= self.low_mark:
             self._schedule_flow()

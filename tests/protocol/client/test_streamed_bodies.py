@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.engine.native.transfers import OutgoingStream
-from jmsish.errors import IllegalStateError, JMSError, MessageFormatError
+from jmsish.errors import IllegalStateError, JMSError, MessageFormatError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message
 
@@ -88,3 +88,91 @@ def test_footer_is_not_part_of_the_body() -> None:
         chunks.append(chunk)
     assert b"".join(chunks) == b"hello world" and session.streamed_body is None
     assert peer.take_log()[-1] == "accepted 0"
+
+
+def start_body(link):
+    stream = OutgoingStream(link, state=None, settled=False, context=None)
+    stream.put(b"\x00Su\xb0\x00\x00\x07\xd0" + bytes(1000), last=False)
+    return stream
+
+
+def receive_half(mode):
+    """Receive a message with a 2,000-byte body of which half has arrived."""
+    peer = Peer(stream_threshold=100)
+    session = peer.session(mode)
+    consumer = peer.consumer(session)
+    peer.take_log()
+    stream = start_body(peer.links[0])
+    peer.run(consumer.receive(None))
+    return peer, session, stream
+
+
+def settlements(peer):
+    return [line for line in peer.take_log() if not line.startswith(("credit", "drain", "declare", "detach"))]
+
+
+@pytest.mark.parametrize(
+    ("mode", "operation", "expected"),
+    [
+        (AcknowledgeMode.TRANSACTED, "commit", ["accepted in a transaction 0", "commit"]),
+        (AcknowledgeMode.TRANSACTED, "rollback", ["accepted in a transaction 0", "rollback"]),
+        (AcknowledgeMode.CLIENT, "recover", ["failed 0"]),
+        (AcknowledgeMode.CLIENT, "close", ["failed 0", "end"]),
+        (AcknowledgeMode.AUTO, "close", ["accepted 0", "end"]),
+    ],
+)
+def test_operation_waits_for_the_last_frame(mode, operation, expected):
+    peer, session, stream = receive_half(mode)
+    steps = peer.begin(getattr(session, operation)())
+    assert settlements(peer) == []
+    stream.put(bytes(1000), last=True)
+    peer.run(steps)
+    assert settlements(peer) == expected
+
+
+def test_acknowledgement_follows_the_last_frame():
+    peer, session, stream = receive_half(AcknowledgeMode.CLIENT)
+    session.deliveries.acknowledge(None)
+    assert settlements(peer) == []
+    stream.put(bytes(1000), last=True)
+    assert settlements(peer) == ["accepted 0"]
+
+
+def test_prefetched_stream_is_released_after_the_last_frame():
+    peer = Peer(stream_threshold=100)
+    consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
+    stream = start_body(peer.links[0])
+    peer.take_log()
+    steps = peer.begin(consumer.close())
+    assert settlements(peer) == []
+    stream.put(bytes(1000), last=True)
+    peer.run(steps)
+    assert settlements(peer) == ["released 0"]
+
+
+def test_commit_rolls_back_if_the_link_ends_mid_body():
+    peer, session, _ = receive_half(AcknowledgeMode.TRANSACTED)
+    steps = peer.begin(session.commit())
+    peer.links[0].detach()
+    with pytest.raises(TransactionRolledBackError):
+        peer.run(steps)
+    assert settlements(peer) == ["rollback"]
+
+
+def test_commit_rolls_back_if_the_last_frame_is_late():
+    peer, session, stream = receive_half(AcknowledgeMode.TRANSACTED)
+    with pytest.raises(TransactionRolledBackError, match="request_timeout"):
+        peer.run(session.commit())
+    stream.put(bytes(1000), last=True)
+    assert settlements(peer) == ["rollback", "failed 0"]
+
+
+def test_body_may_overrun_the_session_window():
+    peer, session, stream = receive_half(AcknowledgeMode.AUTO)
+    window = session.engine_session
+    window.incoming_end, window.incoming_left = window.next_incoming_id, 0
+    stream.put(bytes(1000), last=True)
+    peer.pump()
+    body = session.streamed_body
+    assert b"".join(iter(lambda: body.take(2000), b"")) == bytes(2000)
+    assert window.next_incoming_id == peer.links[0].session.next_outgoing_id
