@@ -321,8 +321,8 @@ class ClientConnection:
     def report(self, error: JMSError, warning: str | None = None) -> None:
         """Pass an error to the exception listener, or log it if there is none. `warning` is logged in either case.
 
-        The listener is only for errors that no call can raise (JMS 3.1, 6.1.7), so callers first check for a waiting
-        call. A close does not count, because it ignores failures. Neither does an asynchronous send.
+        Use this only if no blocked application call will raise the error (JMS 3.1, 6.1.7). A pending `close` or
+        asynchronous send never raises it.
         """
         if warning is not None:
             _log.warning("%s", warning)

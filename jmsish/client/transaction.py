@@ -265,7 +265,7 @@ class TransactionController:
     # Sends
 
     def before_send(self) -> None:
-        """Treat a send during an outage as part of the orphaned transaction, so that its commit fails.
+        """Make the commit fail if a message is sent to a transaction whose connection has been lost.
 
         After the application has ended that transaction, sends wait for the next one instead.
         """

@@ -14,7 +14,7 @@ from jmsish.broker import Broker
 from jmsish.broker.common.topic_trie import matcher
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.management.operations import process_request
-from jmsish.broker.queues.parser import address_of, read, subject_of
+from jmsish.broker.queues.message_parser import address_of, read, subject_of
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.codec import encode
 from jmsish.codec.conditions import INTERNAL_ERROR, ProtocolError

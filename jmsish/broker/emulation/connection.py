@@ -14,7 +14,7 @@ from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.links.transactions import UNKNOWN_ID, Enlistment
 from jmsish.broker.queues.entries import ACQUIRED, Entry
-from jmsish.broker.queues.parser import MessageParser
+from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import HANDLERS, SOLE_CONNECTION, ServerConnection
 from jmsish.codec import DecodeError

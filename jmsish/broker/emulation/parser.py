@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from jmsish.broker.emulation.profiles import Emulation
 from jmsish.broker.queues.entries import Arrival
-from jmsish.broker.queues.parser import DEFAULT_PRIORITY, HIGHEST_PRIORITY, MessageParser
+from jmsish.broker.queues.message_parser import DEFAULT_PRIORITY, HIGHEST_PRIORITY, MessageParser
 from jmsish.codec import decode
 from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.message.decoder import ReceivedMessage

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
 from jmsish.broker.exchanges.gates import DRAINING, FREEZER, WRITER, Gate, GateClosed, Waiter
 from jmsish.broker.exchanges.routing import Traversal
-from jmsish.broker.queues.parser import subject_of
+from jmsish.broker.queues.message_parser import subject_of
 from jmsish.errors import (
     FreezeExpiredError,
     FreezeReentryError,

@@ -21,7 +21,7 @@ from jmsish.broker.config.acl import AddressPredicate
 from jmsish.broker.config.bindings import FANOUT, HEADERS
 from jmsish.broker.config.exchanges import AMQ_TOPIC
 from jmsish.broker.exchanges.exchange import Exchange
-from jmsish.broker.queues.parser import MessageParser
+from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.queues.queue import Arrival
 from jmsish.codec.conditions import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message import USER_ID, bare_offset, property_at

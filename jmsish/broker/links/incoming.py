@@ -24,7 +24,7 @@ from jmsish.broker.links.authorization import may_send
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction, enqueue, queues_of
 from jmsish.broker.nodes.registry import Topic
-from jmsish.broker.queues.parser import address_of, subject_of
+from jmsish.broker.queues.message_parser import address_of, subject_of
 from jmsish.broker.queues.queue import EMPTY, Arrival, Queue
 from jmsish.codec.conditions import (
     DECODE_ERROR,

@@ -14,7 +14,7 @@ from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.queues.entries import Entry
-from jmsish.broker.queues.parser import MessageParser
+from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Denials

@@ -19,7 +19,7 @@ from jmsish.broker.common.selectors import parse_selector, selector_size
 from jmsish.broker.common.topic_trie import ANY, matcher, normalised
 from jmsish.broker.config.bindings import DIRECT, FANOUT, HEADERS, TOPIC
 from jmsish.broker.config.bindings import SELECTOR as SELECTOR_ARGUMENT
-from jmsish.broker.queues.parser import subject_of
+from jmsish.broker.queues.message_parser import subject_of
 from jmsish.codec.conditions import INVALID_FIELD
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message.selectors import Predicate, predicate

@@ -1,1 +1,6 @@
-"""Queues: message order, dispatch to consumers, expiry, settlement and dead-lettering."""
+"""Queues: message order, dispatch to consumers, expiry, settlement and dead-lettering.
+
+A *step* is one round of the broker: it processes all pending input and then dispatches. A *plain* message has no
+expiry, delay, group or earlier delivery. A message is *barred* for a consumer that must not receive it, for example
+after the outcome undeliverable-here.
+"""

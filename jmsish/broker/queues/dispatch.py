@@ -55,11 +55,13 @@ class Consumer:
         """A browser's cursor."""
 
     def can_take(self) -> bool:
-        """Return whether it has both credit and output space."""
+        """Return whether the consumer has credit and its connection has room for more output."""
         raise NotImplementedError
 
     def is_output_blocked(self) -> bool:
-        """Return whether it has credit but no output space. It will request messages again when it has."""
+        """Return whether the consumer has credit but its output is full. It requests messages again when that
+        clears.
+        """
         raise NotImplementedError
 
     def deliver(self, entry: Entry) -> None:

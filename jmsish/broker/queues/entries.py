@@ -216,7 +216,7 @@ class Level:
         return entry
 
     def take(self) -> Entry:
-        """Acquire the first free message, which must exist."""
+        """Acquire the first message that any consumer may take. There must be one."""
         numbers = self.free_blocks
         while True:
             block = self.blocks.get(numbers.numbers[numbers.start])
@@ -240,7 +240,7 @@ class Level:
         return entry
 
     def entry_at(self, block: Block, index: int) -> Entry:
-        """Create the entry for a slot that has just been closed for acquisition."""
+        """Create the entry for a message that is being acquired. Its slot must already be unavailable."""
         item = block.slots[index]
         if isinstance(item, Entry):
             entry = Entry(item.payload, item.history, block, index)
@@ -348,7 +348,7 @@ class Level:
         return block
 
     def first_barred(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first barred slot at or after (number, index)."""
+        """Return the first slot at or after (number, index) whose message some consumer must not receive."""
         numbers = self.barred_blocks
         if numbers is None:
             return None
@@ -367,7 +367,7 @@ class Level:
         return None
 
     def first_grouped(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first grouped slot at or after (number, index)."""
+        """Return the first slot at or after (number, index) whose message belongs to a group."""
         numbers = self.grouped_blocks
         if numbers is None:
             return None
@@ -386,7 +386,7 @@ class Level:
         return None
 
     def first_free(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first free slot at or after (number, index)."""
+        """Return the first slot at or after (number, index) whose message every consumer may take."""
         numbers = self.free_blocks
         position = numbers.seek(number)
         while position < len(numbers.numbers):
@@ -403,7 +403,7 @@ class Level:
         return None
 
     def first_available(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first slot at or after (number, index) that is available to any consumer at all."""
+        """Return the first available slot at or after (number, index), even if only some consumers may take it."""
         block = self.blocks.get(number)
         if block is not None:
             # Stripping the leading closed flags finds the first open one at C speed.

@@ -27,7 +27,7 @@ from jmsish.broker.queues.entries import (
     Position,
 )
 from jmsish.broker.queues.groups import Groups, group_reader
-from jmsish.broker.queues.parser import read
+from jmsish.broker.queues.message_parser import read
 from jmsish.broker.queues.schedule import DeliverySchedule
 from jmsish.broker.queues.selection import SCAN_BUDGET, Search
 
@@ -132,7 +132,7 @@ class Queue:
 
     @property
     def destination(self) -> Queue:
-        """The queue that receives its messages: itself, or its peer during a redirect."""
+        """The queue that stores messages sent to this one: itself, or its peer during a redirect."""
         return self if self.peer is None else self.peer
 
     def redirect_to(self, peer: Queue | None) -> None:
@@ -155,7 +155,7 @@ class Queue:
         """Note a change to the queue's settings, redirect or subscription."""
 
     def peek(self, block: Block, index: int) -> bytes | None:
-        """Return the bytes for an empty payload in a slot. On None, the queue is woken once they are loaded."""
+        """Return the bytes of a stored message, or None if they must be loaded first. Loading wakes the queue."""
         return b""
 
     def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
@@ -324,7 +324,7 @@ class Queue:
             self.host.wake(self)
 
     def wake_if_waiting(self) -> None:
-        """Request such a dispatch if any consumer is waiting."""
+        """Call :meth:`wake_idle` if any consumer is waiting."""
         if self.waiting_consumers:
             self.wake_idle()
 
@@ -366,7 +366,7 @@ class Queue:
         return entry
 
     def take_any(self) -> Entry | None:
-        """Acquire the first available message for removal, ignoring bars and groups."""
+        """Acquire the first available message for removal, even if only some consumers may receive it."""
         for level in self.levels:
             entry = self.take_from(level)
             if entry is not None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from jmsish.broker.common.annotations import annotated
 from jmsish.broker.queues.entries import DEAD, Entry, Position
-from jmsish.broker.queues.parser import is_truncated
+from jmsish.broker.queues.message_parser import is_truncated
 from jmsish.codec.message import bare_offset
 from jmsish.codec.states import Accepted, AmqpError, DeliveryState, Modified, Rejected, Released
 

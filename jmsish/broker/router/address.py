@@ -208,7 +208,10 @@ class Address:
         return []
 
     def _multicast_targets(self, branch: Branch, message: ForwardedMessage) -> list[Egress]:
-        """Return all multicast targets, or none unless all are ready. A streamed message cannot be queued."""
+        """Return all multicast targets if every one can send or queue the message, and otherwise none.
+
+        A streamed message cannot be queued, so every target must be able to send it now.
+        """
         targets = [*self.receivers, *branch.links(nearest=False)]
         if message.incoming is None:
             ready = all(egress.can_queue for egress in targets)

@@ -111,7 +111,7 @@ class Egress:
             forward.sent_settled()
 
     def take(self, copy: Copy) -> None:
-        """Send a copy, or let it wait for credit."""
+        """Send this link's copy of a forwarded message, or queue it until there is credit."""
         if self.queue or self.streaming is not None or self.link.credit <= 0:
             self.queue.append(copy)
         elif len(self.link.session.outgoing) >= self.connection.max_unsettled:

@@ -312,7 +312,7 @@ class Ingress:
             self._withdraw()
 
     def on_timer(self, now: float) -> None:
-        """Withdraw lingering credit."""
+        """Withdraw the credit that was kept for `LINGER` seconds after the route was lost."""
         if self._credit == LINGERING and not self.ended:
             self._withdraw()
 

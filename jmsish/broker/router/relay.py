@@ -238,8 +238,8 @@ class RelayIn:
     def _stop(self, delivery: Delivery, error: AmqpError, rollback_error: AmqpError | None) -> None:
         """Reject a message and close its link.
 
-        ``rollback_error`` ends the client's connection or session if a transaction could otherwise commit without the
-        message. It is None if the caller closes the connection anyway.
+        If a transaction could still commit without the message, end the client's connection or session with
+        ``rollback_error``. Pass None if the connection is about to be closed anyway.
         """
         if isinstance(delivery.context, ForwardedMessage):
             self.aborted(delivery)
@@ -349,7 +349,8 @@ class RelayOut(Egress):
     def has_pending_flow(self) -> bool:
         """Whether the receiver sent credit, drain or echo before the attach was answered.
 
-        Otherwise no flow may be relayed: brokers reject a subscription lookup that is followed by one.
+        Only then is an initial flow relayed, because brokers reject a subscription lookup that is followed by a
+        flow.
         """
         link = self.link
         return link.credit > 0 or link.drain or link.echo_requested
@@ -562,7 +563,7 @@ class RelayLink:
 
     @property
     def is_idle(self) -> bool:
-        """Always true: the broker answers drains."""
+        """Always true. A drain is relayed to the broker, so it never waits for this router's dispatch."""
         return True
 
     def remove_receiver(self, egress: Egress) -> None:

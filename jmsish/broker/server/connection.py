@@ -28,7 +28,7 @@ from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.persistence.outgoing import StoredOutgoingLink
 from jmsish.broker.queues.dispatch import request_messages
 from jmsish.broker.queues.entries import Entry
-from jmsish.broker.queues.parser import MessageParser
+from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.server.base_connection import BaseConnection
@@ -133,7 +133,7 @@ def open_with_limits(engine: Engine, permissions: Permissions) -> None:
 
 
 def _takes_precedence(older: ServerConnection, newer: ServerConnection) -> bool:
-    """Return whether an existing connection keeps out a new one with the same container id.
+    """Return whether a new connection must be refused because an existing one has the same container id.
 
     The older connection's policy wins. A user can never evict another user's connection.
     """
@@ -216,7 +216,7 @@ class ServerConnection(BaseConnection):
         return self.engine.closed and not self._output_holds
 
     def hold_output(self) -> None:
-        """Send nothing until the store has synced all changes so far, because the next output confirms one."""
+        """Hold back output until the store has synced, so that no change is confirmed before it is on disk."""
         if self.broker.journal is not None:
             self._output_holds += 1
             self.broker.journal.after_sync(self._release_output)

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from jmsish.broker.queues.parser import MessageParser, read
+from jmsish.broker.queues.message_parser import MessageParser, read
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import MessageTemplate, Reader, ReceivedMessage, encode_for_send
 from jmsish.codec.message.prefix_cache import PATTERN_COST, SHORT_TEXT, build_pattern

@@ -21,7 +21,7 @@ from jmsish.broker.management.operations import MAX_COLUMNS, MAX_REQUEST_SIZE
 from jmsish.broker.queues import selection
 from jmsish.broker.queues.dead_letters import ERROR, MAX_ERROR_CHARS
 from jmsish.broker.queues.dispatch import Rotation
-from jmsish.broker.queues.parser import MAX_PREFIX_BYTES
+from jmsish.broker.queues.message_parser import MAX_PREFIX_BYTES
 from jmsish.broker.server.broker import DEAD_LETTERS_PER_STEP, SCANS_PER_STEP
 from jmsish.codec import encode, encode_described, encode_map, encode_string, encode_symbol
 from jmsish.codec.message import message_annotations_at, split_header

@@ -33,8 +33,10 @@ _plain_prefixes: dict[bytes, int] = {}
 
 
 def read(payload: bytes, now: float) -> int | Arrival:
-    """Return the priority of a plain message, or an ``Arrival`` with its options. Raise ``DecodeError`` if
-    malformed.
+    """Return a message's delivery options as an ``Arrival``, or just its priority if it has no other option.
+
+    Raises:
+        DecodeError: The message is malformed.
     """
     bare = _bare_offset(payload)
     fields = read_expiry_and_group(payload, bare)
@@ -53,7 +55,7 @@ def _bare_offset(payload: bytes) -> int:
 
 
 class MessageParser:
-    """Parses the messages of one link, skipping the work for those that match the previous layout."""
+    """Parses the messages of one link, reusing an earlier result if only the message id and timestamps differ."""
 
     __slots__ = ("_pattern", "_now", "_saved")
 
@@ -63,7 +65,7 @@ class MessageParser:
         self._saved = PATTERN_COST
 
     def read(self, payload: bytes) -> int | Arrival:
-        """Parse a message like the module-level function."""
+        """Return a message's delivery options as an ``Arrival``, or just its priority if it has no other option."""
         pattern = self._pattern
         if pattern is not None:
             head, _, id_end, middle, times_end, tail, _, _, priority = pattern
