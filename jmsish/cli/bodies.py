@@ -187,9 +187,11 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
         "delivery-count": message.delivery_count,
     }
     if isinstance(body, bytes):  # a serialized or compressed body is unusable without these
-        headers["content-encoding"] = message.content_encoding
+        headers["content-encoding"] = _sendable(message.content_encoding)
         if message.content_type != "application/octet-stream":
-            headers["content-type"] = message.content_type
+            headers["content-type"] = _sendable(message.content_type)
+    elif isinstance(message, jmsish.TextMessage):
+        headers["content-type"] = _sendable(message.content_type)
     properties = {name: to_json(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
     dead_letter = {
         name.removeprefix(DEAD_LETTER_PREFIX): to_json(value)
@@ -203,3 +205,8 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
         "type": type(message).__name__,
         "body": to_json(body),
     }
+
+
+def _sendable(header: str | None) -> str | None:
+    """Return a content header, or None if `send --envelope` would refuse it. Proton can write non-ASCII ones."""
+    return header if header and header.isascii() and header.isprintable() else None

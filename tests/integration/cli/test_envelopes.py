@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import jmsish
+from jmsish.cli.bodies import parse_envelope, to_envelope
 
 SAVED = Path(__file__).parent / "data" / "receive-0.1.0.jsonl"  # written by that version; do not regenerate
 KEPT_HEADERS = ("correlation-id", "type", "reply-to", "priority", "delivery-mode")
@@ -56,3 +57,24 @@ def test_serialized_object_keeps_content_type(broker, run):
 def test_malformed_envelope_names_line(broker, run_failing, line):
     status, error = run_failing("send", broker.url, "q", "--envelope", stdin=b"\n" + line)
     assert status == 1 and "line 2" in error
+
+
+@pytest.mark.parametrize("content_type", ["application/json", "text/xml; charset=ISO-8859-1", None])
+def test_text_keeps_content_type(broker, run, content_type):
+    message = jmsish.TextMessage('"Zürich"')
+    message.content_type = content_type
+    with jmsish.connect(broker.url) as connection:
+        connection.create_session().create_producer("q").send(message)
+    run("send", broker.url, "copy", "--envelope", stdin=run("browse", broker.url, "q", "--json"))
+    [copy] = broker.queue("copy").messages()
+    assert (copy.body, copy.content_type) == (message.body, content_type)
+
+
+@pytest.mark.parametrize("body", ["text", b"\xff"])
+def test_invalid_content_type_is_left_out(body):
+    proton = pytest.importorskip("proton")
+    from jmsish.proton import from_proton
+
+    envelope = to_envelope(from_proton(proton.Message(body, content_type="text/plain; name=é")))
+    assert "content-type" not in envelope["headers"]
+    assert parse_envelope(json.dumps(envelope))[0].body == body
