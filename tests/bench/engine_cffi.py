@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cproton_ffi import ffi, lib  # type: ignore[import-not-results]
+from cproton_ffi import ffi, lib  # type: ignore[import-not-found]
 
 from tests.bench.inmemory import payload
 
