@@ -6,10 +6,16 @@ import codecs
 import io
 import os
 import re
+import sys
 from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
 
 _CHUNK_SIZE = 1 << 16
 # UTF-32 comes first because its little-endian mark begins with that of UTF-16.
@@ -23,6 +29,12 @@ _BYTE_ORDER_MARKS = {
 _UNDECODABLE = re.compile("[\udc80-\udcff]")  # produced by the surrogateescape error handler
 _DECODED_NON_ASCII = re.compile("[^\x00-\x7f\udc80-\udcff]")
 _NOT_WINDOWS_1252 = re.compile(rb"[\x00-\x08\x81\x8d\x8f\x90\x9d]")
+_TOML_HINTS = {
+    ("```",): "remove the Markdown code fence",
+    ("\xa0", "\u202f"): "replace the no-break space with an ordinary space",
+    ("\u200b", "\ufeff"): "remove the zero-width character",
+    ("\u2018", "\u2019", "\u201c", "\u201d", "\u201e"): "replace the curly quotes with straight ones",
+}
 
 
 class TextError(ValueError):
@@ -41,6 +53,18 @@ def read_text(path: str | os.PathLike[str], encoding: str | None = None, *, lega
 def decode_text(data: bytes, encoding: str | None = None, *, legacy: bool = True) -> str:
     """Decode the contents of a file. See `read_lines` for the arguments."""
     return "".join(read_lines(io.BytesIO(data), encoding, legacy=legacy))
+
+
+def parse_toml(text: str) -> dict[str, Any]:
+    """Parse TOML. Errors name common copy-and-paste mistakes, but never quote the line, which may hold a password."""
+    try:
+        parsed: dict[str, Any] = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        position = re.search(r"\(at line (\d+), column (\d+)\)$", str(error))  # attributes only since Python 3.14
+        rest = text.split("\n")[int(position[1]) - 1][int(position[2]) - 1 :] if position else ""
+        hint = next((f"; {hint}" for prefixes, hint in _TOML_HINTS.items() if rest.startswith(prefixes)), "")
+        raise TextError(f"{error}{hint}") from None
+    return parsed
 
 
 def read_lines(

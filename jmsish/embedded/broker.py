@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import ssl
-import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -56,12 +55,7 @@ from jmsish.freezing import Freeze, Name, change, current_owner, name_of
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
-
+from jmsish._textio import parse_toml
 
 _T = TypeVar("_T")
 _numbers = count(1)
@@ -676,7 +670,7 @@ def _read_config(config: Config | None) -> Mapping[str, Any] | None:
     if "\n" in path and not os.path.exists(path):  # a "file not found" error would quote any passwords in it
         raise ValueError("config must be a mapping or the path of a TOML file, not the file's contents")
     try:
-        parsed: dict[str, Any] = tomllib.loads(read_text(path, legacy=False))
+        parsed: dict[str, Any] = parse_toml(read_text(path, legacy=False))
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None  # the original error holds the file's contents
     return parsed

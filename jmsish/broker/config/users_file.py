@@ -10,20 +10,15 @@ It is TOML shaped like the ``[users]`` section, without the ``users.`` prefix::
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Mapping
 from secrets import token_bytes
 from typing import Final
 
+from jmsish._textio import parse_toml
 from jmsish.broker.config.credentials import SALT_LENGTH, User
 from jmsish.broker.config.reader import ConfigTable, ErrorCollector
 from jmsish.broker.config.users import SCRAM_KEYS, read_users
 from jmsish.sasl.scram import DEFAULT_ITERATIONS, MAX_ITERATIONS, MAX_TEXT_LENGTH, ScramKey, normalise
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 ITERATIONS: Final = 65_536
 """Makes each offline password guess, and each login, take 0.03 to 0.1 s."""
@@ -39,8 +34,8 @@ _HEADER: Final = """\
 def parse_users(text: str) -> dict[str, User]:
     """Parse a users file. Raise ValueError, without showing any key, if it is invalid."""
     try:
-        tables = tomllib.loads(text.removeprefix("\ufeff"))  # some editors add a byte order mark
-    except tomllib.TOMLDecodeError as error:
+        tables = parse_toml(text.removeprefix("\ufeff"))  # some editors add a byte order mark
+    except ValueError as error:
         raise ValueError(f"invalid TOML: {error}") from None
     errors = ErrorCollector()
     users = read_users(ConfigTable({"users": tables}, "the file", errors))

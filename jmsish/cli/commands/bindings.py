@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from typing import Any
 
-from jmsish._textio import decode_text
+from jmsish._textio import decode_text, parse_toml
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
 from jmsish.cli.management import open_management
 from jmsish.cli.parsing import EXCHANGE_SCHEME, add_command, parse_entity, seconds
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 DEFAULT_TIMEOUT = 30.0
 """Seconds to wait for an exchange that another client has frozen."""
@@ -139,7 +133,7 @@ def _parse_changes(data: bytes, path: str, source: str) -> dict[str, Any]:
     try:
         text = decode_text(data, legacy=False)
         if path.endswith(".toml") or not path.endswith(".json") and not text.lstrip().startswith("{"):
-            parsed: Any = tomllib.loads(text)
+            parsed: Any = parse_toml(text)
         else:
             parsed = json.loads(text)
     except ValueError as error:

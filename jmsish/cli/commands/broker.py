@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from typing import Any
 
 import jmsish
-from jmsish._textio import read_text
+from jmsish._textio import parse_toml, read_text
 from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
@@ -17,11 +16,6 @@ from jmsish.cli.parsing import OneLineParser, add_command, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_descriptor_limit
 from jmsish.engine.selection import ENGINES
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 EPILOG = """\
 examples:
@@ -157,7 +151,7 @@ def read_config(path: str | None) -> dict[str, Any]:
     if path is None:
         return {}
     try:
-        config: dict[str, Any] = tomllib.loads(read_text(path, legacy=False))
+        config: dict[str, Any] = parse_toml(read_text(path, legacy=False))
     except ValueError as error:
         raise CommandError(f"{path}: {error}") from error
     return config

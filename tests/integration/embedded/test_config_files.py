@@ -92,3 +92,20 @@ def test_configuration_error_survives_pickling():
     error = ConfigurationError(["first", "second"], "broker.toml")
     copy = pickle.loads(pickle.dumps(error))
     assert (str(copy), copy.errors) == (str(error), error.errors)
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("```", "code fence"),
+        (f'password =\xa0"{SECRET}"', "no-break space"),
+        (f'\u200bpassword = "{SECRET}"', "zero-width"),
+        (f"password = \u201c{SECRET}\u201d", "curly quotes"),
+    ],
+)
+def test_pasted_toml_error_names_the_cause(tmp_path, line, cause):
+    path = tmp_path / "broker.toml"
+    path.write_text(f"[users.alice]\n{line}\n", "utf-8")
+    with pytest.raises(ValueError, match=f"line 2.*{cause}") as caught:
+        jmsish.EmbeddedBroker(config=path)
+    assert SECRET not in str(caught.value)
