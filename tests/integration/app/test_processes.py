@@ -75,7 +75,7 @@ def test_concurrent_web_requests_reach_worker(spawn, broker, packages, command):
 
 def test_database_write_happens_once_across_kill(spawn, broker, tmp_path):
     def stored():
-        with closing(sqlite3.connect(tmp_path / "orders.db", TIMEOUT)) as database:
+        with closing(sqlite3.connect(tmp_path / "orders.db", timeout=TIMEOUT)) as database:
             return [number for (number,) in database.execute("SELECT id FROM orders")]
 
     with jmsish.JMSTemplate(broker.url) as jms:

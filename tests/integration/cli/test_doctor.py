@@ -97,7 +97,7 @@ def test_unsupported_feature_is_not_a_failure(doctor: Callable[..., Diagnosis]) 
         broker.declare_queue("scratch")
         status, findings, report = doctor(broker.listen().url, "--queue", "scratch")
     assert status == 0
-    assert findings["broker"]["detail"] == "RabbitMQ 4.1.0, profile rabbitmq"
+    assert findings["broker"]["detail"] == "RabbitMQ 4.2.5, profile rabbitmq"
     assert findings["transaction"]["result"] == "missing"
     assert findings["transaction"]["detail"].startswith("RabbitMQ has no transactions over AMQP 1.0")
     assert findings["send"]["result"] == findings["receive"]["result"] == "ok"

@@ -182,8 +182,8 @@ def test_tls_arguments(tmp_path: Path, run: Run, run_failing: RunFailing) -> Non
         for arguments, text in (
             ((*send, "none.pem"), "tls_ca='none.pem': No such file"),
             ((*send, ""), "tls_ca is empty"),
-            ((*send, certs["ca.pem"], *identity), "the key is encrypted, and there is no tls_key_password"),
-            ((*send, certs["ca.pem"], *identity[2:]), "tls_key is the key of tls_certificate"),
+            ((*send, certs["ca.pem"], *identity), "set tls_key_password"),
+            ((*send, certs["ca.pem"], *identity[2:]), "requires tls_certificate"),
             (("send", broker.listen().url, "q", "-m", "x", "--ca", certs["ca.pem"]), "tls_ca requires TLS"),
         ):
             status, output = run_failing(*arguments)

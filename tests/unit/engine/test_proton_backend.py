@@ -91,8 +91,12 @@ def test_frame_that_proton_rejects_closes_the_connection():
 def test_calls_keep_the_gil():
     from jmsish.engine.proton import bindings
 
-    flags = {function._flags_ for function in vars(bindings).values() if hasattr(function, "argtypes")}
-    assert flags == {ctypes.PYFUNCTYPE(None)._flags_}
+    # Call PyGILState_Check through the prototype of a bound function that also takes no arguments.
+    address = ctypes.cast(ctypes.pythonapi.PyGILState_Check, ctypes.c_void_p).value
+    holds_gil = type(bindings.connection)(address)
+    holds_gil.restype = ctypes.c_int
+    assert holds_gil() == 1
+    assert ctypes.CFUNCTYPE(ctypes.c_int)(address)() == 0
 
 
 def test_proton_objects_are_freed():

@@ -109,7 +109,7 @@ def test_damaged_record() -> None:
     client.send(b"data")
     encoded = bytearray(client.take())
     encoded[-1] ^= 1
-    with pytest.raises(TlsFailure, match="bad record mac|decryption failed"):
+    with pytest.raises(TlsFailure, match="bad record mac|decryption failed|record layer failure"):
         server.receive(bytes(encoded))
 
 
