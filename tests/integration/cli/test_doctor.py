@@ -101,7 +101,7 @@ def test_unsupported_feature_is_not_a_failure(doctor: Callable[..., Diagnosis]) 
     assert findings["transaction"]["result"] == "missing"
     assert findings["transaction"]["detail"].startswith("RabbitMQ has no transactions over AMQP 1.0")
     assert findings["send"]["result"] == findings["receive"]["result"] == "ok"
-    assert report["summary"].startswith("all supported features work; missing: transaction, browse, temporary queue")
+    assert report["summary"].startswith("all supported features work; missing: transaction, browse, delay")
 
 
 def test_fails_if_nothing_can_be_sent(doctor):

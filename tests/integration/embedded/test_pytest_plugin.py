@@ -13,7 +13,8 @@ pytest_plugins = ["pytester"]
 def arguments() -> list[str]:
     """Load the plugin explicitly if jmsish is on the path but not installed."""
     installed = any(point.value == "jmsish.pytest_plugin" for point in entry_points(group="pytest11"))
-    return ["-q", "-W", "error"] if installed else ["-q", "-W", "error", "-p", "jmsish.pytest_plugin"]
+    common = ["-q", "-W", "error", "-p", "no:asyncio"]  # pytest-asyncio warns unless it is configured
+    return common if installed else [*common, "-p", "jmsish.pytest_plugin"]
 
 
 def test_fixtures_fit_together(pytester: pytest.Pytester, arguments: list[str]) -> None:
