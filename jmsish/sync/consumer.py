@@ -70,7 +70,7 @@ class MessageConsumer(BaseConsumer, Closeable):
                     self._check_no_listener()
                     seconds = to_timeout(timeout)
                     deadline = None if seconds is None else driver.time() + seconds
-                    delivery = driver.run(self._core.receive(deadline), coalesce=True)
+                    delivery = driver.run(self._core.receive(deadline))
         return None if delivery is None else self._to_message(delivery)
 
     def receive_no_wait(self) -> Message | None:

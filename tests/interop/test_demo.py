@@ -9,16 +9,20 @@ from tests.interop.support import on_brokers
 @on_brokers("artemis")
 @pytest.mark.parametrize("engine", ["native", "proton"])
 def test_demo_keeps_order_and_delivery_counts(server, engine, monkeypatch):
-    """About one run in twenty is out of order, because Artemis can handle new credit before a preceding release."""
+    """About one run in twenty is out of order, because Artemis can handle new credit before a preceding release.
+
+    Artemis also misses one count if the demo cuts the connection while a prefetched message's outcome is buffered.
+    """
     if engine == "proton":
         pytest.importorskip("proton", reason="needs the proton extra")
     monkeypatch.setenv("JMSISH_ENGINE", engine)
     for _ in range(4):
         summary = run_demo(server)
-        assert summary["wrong_count"] == summary["left_over"] == 0
-        if summary["holds"]:
+        assert summary["lost"] == summary["doubled"] == summary["altered"] == summary["left_over"] == 0
+        assert summary["wrong_count"] <= summary["connections_cut"]
+        if summary["holds"] and not summary["wrong_count"]:
             return
-    pytest.fail(f"out of order in four consecutive runs: {summary}")
+    pytest.fail(f"wrong order or count in four consecutive runs: {summary}")
 
 
 @pytest.mark.slow

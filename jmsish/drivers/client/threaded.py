@@ -135,11 +135,8 @@ class ThreadedDriver(BaseDriver):
                 self._interrupted()
                 raise
 
-    def run(self, steps: Steps[T], wait: Wait | None = None, coalesce: bool = False) -> T:
-        """Run an operation in this thread and return its result.
-
-        With ``coalesce``, output left at the end may share a socket write with later output, as in ``flush_soon``.
-        """
+    def run(self, steps: Steps[T], wait: Wait | None = None) -> T:
+        """Run an operation in this thread and return its result."""
         wait = wait or self.wait
         result: Any = None
         error: BaseException | None = None
@@ -162,10 +159,7 @@ class ThreadedDriver(BaseDriver):
                 result, error = wait(future, deadline), None
             except BaseException as raised:
                 error = raised
-        if coalesce and self.time() - self._last_flush <= COALESCE_SECONDS and type(self.transport) is not PipeEnd:
-            self._wake_standby()
-        else:
-            self.flush()
+        self.flush()
         return return_value  # type: ignore[no-any-return]
 
     def _after_failure(self) -> None:
