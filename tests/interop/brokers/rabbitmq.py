@@ -84,6 +84,16 @@ class RabbitMQ(_Node):
     queue_type = "quorum"
     """The type of the queues declared from now on: `classic`, `quorum` or `stream`."""
 
+    _last_quorum_queue = ""
+
+    def kill(self) -> None:
+        """Wait until the newest quorum queue is registered on disk; RabbitMQ cannot recover it before that."""
+        deadline, name = time.monotonic() + 10, self._last_quorum_queue.encode()
+        for registry in self.folder.glob("data/*/quorum/*/names.dets"):
+            while self._process is not None and name not in registry.read_bytes() and time.monotonic() < deadline:
+                time.sleep(0.02)
+        super().kill()
+
     def configure(self) -> None:
         self._http_port = free_port()
         self._write_config(
@@ -119,6 +129,8 @@ class RabbitMQ(_Node):
         arguments = {"x-" + key.replace("_", "-"): value for key, value in options.items()}
         path = f"queues/{quote(vhost, safe='')}/{quote(name, safe='')}"
         self.manage("PUT", path, {"durable": True, "arguments": arguments})
+        if options["queue_type"] == "quorum":
+            self._last_quorum_queue = name
 
     def manage(self, method: str, path: str, body: object = None) -> Any:
         """Call the HTTP management API and return the decoded response."""
