@@ -26,7 +26,10 @@ def test_python_blocks_run(page, tmp_path):
     source = "\n".join(code_blocks(page, "python"))
     (tmp_path / "page.py").write_text(source, encoding="utf-8")
     runner = (*PYTEST, "--rootdir=.") if "\ndef test_" in source else ()
-    assert "Traceback" not in run_python("-W", "error", *runner, "page.py", cwd=tmp_path).stderr
+    result = run_python("-W", "error", *runner, "page.py", cwd=tmp_path)
+    assert "Traceback" not in result.stderr
+    if outputs := re.findall(r"<!-- output -->\n```text\n(.*?)```", read(page), re.DOTALL):
+        assert result.stdout == "".join(outputs)
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if jmsish_commands(page)])
@@ -38,6 +41,7 @@ def test_commands_parse(page):
 @pytest.mark.parametrize("page", pages_with("toml"))
 def test_configurations_are_valid(page, tmp_path):
     path = tmp_path / "broker.toml"
+    (tmp_path / "users.toml").touch(0o600)
     for block in code_blocks(page, "toml"):
         path.write_text(block, encoding="utf-8")
         jmsish.EmbeddedBroker(config=path)  # Raises ConfigurationError if it is invalid. It is never started.
