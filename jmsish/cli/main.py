@@ -9,32 +9,41 @@ import re
 import signal
 import sys
 import traceback
-from collections.abc import Sequence
-from importlib.metadata import PackageNotFoundError, version
+from collections.abc import Container, Sequence
+from importlib import import_module
 
-from jmsish.cli.commands import (
-    bindings,
-    broker,
-    browse,
-    cert,
-    check,
-    freeze,
-    management,
-    move,
-    receive,
-    send,
-    store,
-    user,
-    worker,
-)
-from jmsish.cli.demo import command as demo
-from jmsish.cli.doctor import command as doctor
+from jmsish._version import VERSION
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.logs import log_to_stderr
 from jmsish.cli.output import mask_secrets, print_error
-from jmsish.cli.parsing import OneLineParser, add_diagnostic_arguments
-from jmsish.cli.topology import command as topology
+from jmsish.cli.parsing import OneLineParser, add_diagnostic_arguments, add_subparser
 from jmsish.errors import JMSError
+
+COMMANDS = {
+    "demo": ("demo.command", "process orders in transactions and verify the result"),
+    "broker": ("commands.broker", "run the bundled broker"),
+    "send": ("commands.send", "send lines, JSON or files"),
+    "receive": ("commands.receive", "consume messages and print them"),
+    "browse": ("commands.browse", "view the messages on a queue"),
+    "move": ("commands.move", "move messages to another queue or broker"),
+    "worker": ("commands.worker", "run a worker's message handlers"),
+    "list": ("commands.management", "list queues, exchanges, bindings and subscriptions, or a router's state"),
+    "create": ("commands.management", "create a queue, topic or exchange"),
+    "update": ("commands.management", "change the settings of a queue or an exchange"),
+    "delete": ("commands.management", "delete a queue, topic or exchange and its contents"),
+    "purge": ("commands.management", "remove all available messages from a queue"),
+    "bind": ("commands.bindings", "bind a queue to an exchange"),
+    "unbind": ("commands.bindings", "remove a binding"),
+    "rebind": ("commands.bindings", "change several bindings of an exchange atomically"),
+    "freeze": ("commands.freeze", "pause exchanges while a command runs"),
+    "topology": ("topology.command", "draw exchanges, bindings and queues, or a network of routers"),
+    "check": ("commands.check", "run the conformance scenarios against a broker"),
+    "doctor": ("doctor.command", "diagnose a connection and test a broker's features"),
+    "user": ("commands.user", "manage a broker's users file"),
+    "cert": ("commands.cert", "create development certificates"),
+    "store": ("commands.store", "check or back up a broker's message store"),
+}
+"""The module and summary of each command. The module's ``configure`` function defines its arguments."""
 
 DESCRIPTION = "JMS for Python over AMQP 1.0: a demo, a broker, and tools that talk to any AMQP 1.0 broker."
 EPILOG = """\
@@ -55,30 +64,26 @@ CARET = re.compile(r":\n[^\n]*\n *\^")
 BROKEN_PIPE_STATUS = 141  # 128 + SIGPIPE, which Windows does not define
 
 
-def build_parser() -> OneLineParser:
+def build_parser(load: Container[str] = COMMANDS) -> OneLineParser:
+    """Return a parser that lists all commands, but imports and can run only those in ``load``."""
     parser = OneLineParser(prog="jmsish", description=DESCRIPTION, epilog=EPILOG)
-    parser.add_argument("--version", action="version", version=f"jmsish {installed_version()}")
+    parser.add_argument("--version", action="version", version=f"jmsish {VERSION}")
     add_diagnostic_arguments(parser)
     commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=OneLineParser)
-    for module in (
-        demo, broker, send, receive, browse, move, worker, management, bindings, freeze, topology, check, doctor,
-        user, cert, store,
-    ):  # fmt: skip
-        module.add_parser(commands)
+    for name, (module, summary) in COMMANDS.items():
+        subparser = add_subparser(commands, name, summary)
+        if name in load:
+            import_module(f"jmsish.cli.{module}").configure(subparser)
     return parser
-
-
-def installed_version() -> str:
-    try:
-        return version("jmsish")
-    except PackageNotFoundError:  # run from a source tree that is not installed
-        return "from source"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run a command line and return its exit status."""
     tolerate_unencodable_output()
-    arguments = build_parser().parse_args(argv)
+    words = sys.argv[1:] if argv is None else argv
+    # Importing every command would also import the broker and asyncio. No global option takes a command's name.
+    selected = [word for word in words if word in COMMANDS][:1]
+    arguments = build_parser(selected).parse_args(words)
     try:
         with log_to_stderr(arguments.log_level):
             status: int = arguments.run(arguments)

@@ -34,6 +34,14 @@ class OneLineParser(argparse.ArgumentParser):
         super().__init__(*args, **options)
         self._is_retrying = False
 
+    def set_command(self, run: Command, description: str | None = None, epilog: str | None = None) -> None:
+        """Set the function that runs the command, and its help texts. The description defaults to the summary."""
+        self.is_command = True
+        self.description = description or self.description
+        self.epilog = epilog
+        self.set_defaults(run=run)
+        add_diagnostic_arguments(self, default=argparse.SUPPRESS)  # keeps a value given before the command
+
     def error(self, message: str) -> NoReturn:
         if not self.is_command:
             # In `jmsish --password X send`, argparse takes X for the command.
@@ -70,12 +78,10 @@ class OneLineParser(argparse.ArgumentParser):
         ]
 
 
-def add_command(commands: Any, name: str, run: Command, **texts: str) -> OneLineParser:
-    """Register a command. ``texts`` holds its help, description and epilog."""
-    parser: OneLineParser = commands.add_parser(name, **texts)
-    parser.is_command = True
-    parser.set_defaults(run=run)
-    add_diagnostic_arguments(parser, default=argparse.SUPPRESS)  # keeps a value given before the command
+def add_subparser(subparsers: Any, name: str, summary: str) -> OneLineParser:
+    """Add the parser of a command or action. Its name is stored in ``namespace.verb``."""
+    parser: OneLineParser = subparsers.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}.")
+    parser.set_defaults(verb=name)
     return parser
 
 

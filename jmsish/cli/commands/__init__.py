@@ -1,1 +1,1 @@
-"""Commands that fit in one module. Each module registers its commands in `add_parser`."""
+"""Commands that fit in one module. `jmsish.cli.main.COMMANDS` lists them."""

@@ -11,7 +11,7 @@ from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
 from jmsish.cli.management import open_management
-from jmsish.cli.parsing import EXCHANGE_SCHEME, add_command, parse_entity, seconds
+from jmsish.cli.parsing import EXCHANGE_SCHEME, OneLineParser, parse_entity, seconds
 
 DEFAULT_TIMEOUT = 30.0
 """Seconds to wait for an exchange that another client has frozen."""
@@ -37,42 +37,34 @@ The rebind file is TOML or JSON with a `remove` list, an `add` list, or both:
 If the exchange is frozen, the change waits until the freeze ends.
 """
 
-COMMANDS = {
-    "bind": "bind a queue to an exchange",
-    "unbind": "remove a binding",
-    "rebind": "change several bindings of an exchange atomically",
-}
 
-
-def add_parser(commands: Any) -> None:
-    for verb, text in COMMANDS.items():
-        description = text[0].upper() + text[1:] + "."
-        parser = add_command(commands, verb, run, help=text, description=description, epilog=EPILOG)
-        parser.set_defaults(verb=verb)
-        parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
-        parser.add_argument("exchange", metavar="EXCHANGE", help="NAME or exchange://NAME")
-        if verb == "rebind":
-            parser.add_argument("file", metavar="FILE", help="TOML or JSON file of changes; - for standard input")
-        else:
-            parser.add_argument("queue", metavar="QUEUE", help="NAME, or exchange://NAME for another exchange")
-            parser.add_argument("key", metavar="KEY", nargs="?", default="", help="key or pattern (default: empty)")
-        if verb == "bind":
-            parser.add_argument(
-                "--argument",
-                metavar="NAME=VALUE",
-                action="append",
-                default=[],
-                help="binding argument, as a JSON scalar or plain text (repeatable)",
-            )
-            parser.add_argument("--replace", action="store_true", help="replace a binding that has different arguments")
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, epilog=EPILOG)
+    verb = parser.get_default("verb")
+    parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
+    parser.add_argument("exchange", metavar="EXCHANGE", help="NAME or exchange://NAME")
+    if verb == "rebind":
+        parser.add_argument("file", metavar="FILE", help="TOML or JSON file of changes; - for standard input")
+    else:
+        parser.add_argument("queue", metavar="QUEUE", help="NAME, or exchange://NAME for another exchange")
+        parser.add_argument("key", metavar="KEY", nargs="?", default="", help="key or pattern (default: empty)")
+    if verb == "bind":
         parser.add_argument(
-            "--timeout",
-            metavar="S",
-            type=seconds,
-            default=DEFAULT_TIMEOUT,
-            help=f"seconds to wait for a frozen exchange (default: {DEFAULT_TIMEOUT:g})",
+            "--argument",
+            metavar="NAME=VALUE",
+            action="append",
+            default=[],
+            help="binding argument, as a JSON scalar or plain text (repeatable)",
         )
-        add_connection_arguments(parser)
+        parser.add_argument("--replace", action="store_true", help="replace a binding that has different arguments")
+    parser.add_argument(
+        "--timeout",
+        metavar="S",
+        type=seconds,
+        default=DEFAULT_TIMEOUT,
+        help=f"seconds to wait for a frozen exchange (default: {DEFAULT_TIMEOUT:g})",
+    )
+    add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -12,7 +12,7 @@ from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
 from jmsish.cli.output import print_error
-from jmsish.cli.parsing import OneLineParser, add_command, port
+from jmsish.cli.parsing import OneLineParser, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_descriptor_limit
 from jmsish.engine.selection import ENGINES
@@ -55,15 +55,8 @@ A [router] section runs a router, which forwards messages and has no queues:
 DEFAULT_PORT = 5672
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "broker",
-        run,
-        help="run the bundled broker",
-        description="Run the bundled broker.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Run the bundled broker.", EPILOG)
     parser.add_argument("--host", metavar="HOST", help="address to listen on (default: 127.0.0.1)")
     parser.add_argument("--port", metavar="PORT", type=port, help="port; 0 picks a free one (default: 5672)")
     parser.add_argument("--ws-port", metavar="PORT", type=port, help="additional port for AMQP over WebSocket")

@@ -5,14 +5,13 @@ from __future__ import annotations
 import argparse
 from http import HTTPStatus
 from itertools import islice
-from typing import Any
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.management import ManagementClient, ManagementError
 from jmsish.cli.output import message_writer
-from jmsish.cli.parsing import add_command, parse_destination, positive_int
+from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int
 
 EPILOG = """\
 examples:
@@ -25,15 +24,8 @@ On the bundled broker a missing queue is an error; other brokers may create it a
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "browse",
-        run,
-        help="view the messages on a queue",
-        description="Print the messages on a queue without consuming them.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Print the messages on a queue without consuming them.", EPILOG)
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("queue", metavar="QUEUE", help="queue://NAME or NAME")
     parser.add_argument("-n", "--count", metavar="N", type=positive_int, help="show at most N messages")

@@ -14,10 +14,10 @@ import re
 from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from jmsish.cli.errors import CommandError
-from jmsish.cli.parsing import add_command, positive_int
+from jmsish.cli.parsing import OneLineParser, positive_int
 from jmsish.drivers.files import replace_file
 
 if TYPE_CHECKING:
@@ -229,14 +229,9 @@ A running broker reloads server.pem automatically.
 DEFAULT_DAYS = 365
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "cert",
-        run,
-        help="create development certificates",
-        description="Create a development certificate authority and issue certificates (requires the `cert` extra).",
-        epilog=EPILOG,
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(
+        run, "Create a development certificate authority and issue certificates (requires the `cert` extra).", EPILOG
     )
     parser.add_argument("directory", metavar="DIRECTORY", help="output directory, created if necessary")
     parser.add_argument(

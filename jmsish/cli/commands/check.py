@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import argparse
 import json
-from typing import Any
 
 from jmsish import conformance
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
 from jmsish.cli.errors import UsageError
 from jmsish.cli.logs import suppress_repeated_logs
 from jmsish.cli.output import print_line, printable
-from jmsish.cli.parsing import add_command, seconds
+from jmsish.cli.parsing import OneLineParser, seconds
 
 EPILOG = """\
 examples:
@@ -28,15 +27,8 @@ Exit status: 0 no failures, 1 a scenario failed or the broker is unreachable, 2 
 LABELS = {"pass": "ok  ", "fail": "FAIL", "not supported": "-   "}
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "check",
-        run,
-        help="run the conformance scenarios against a broker",
-        description="Run this project's conformance scenarios against a broker and print a scorecard.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Run this project's conformance scenarios against a broker and print a scorecard.", EPILOG)
     parser.add_argument("url", metavar="URL", nargs="?", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument(
         "--only", metavar="PATTERN", action="append", default=[], help="run scenarios whose names match (repeatable)"

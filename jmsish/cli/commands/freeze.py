@@ -16,7 +16,7 @@ from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.output import print_error, printable
-from jmsish.cli.parsing import add_command, seconds
+from jmsish.cli.parsing import OneLineParser, seconds
 from jmsish.cli.signals import handle_signals
 
 EPILOG = """\
@@ -34,16 +34,11 @@ The freeze always ends when this process exits.
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "freeze",
-        run,
-        help="pause exchanges while a command runs",
-        description="Pause exchanges while a command runs, or until an interrupt or the end of standard input.",
-        usage="jmsish freeze [options] URL EXCHANGE [EXCHANGE ...] [-- COMMAND ...]",
-        epilog=EPILOG,
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(
+        run, "Pause exchanges while a command runs, or until an interrupt or the end of standard input.", EPILOG
     )
+    parser.usage = "jmsish freeze [options] URL EXCHANGE [EXCHANGE ...] [-- COMMAND ...]"
     parser.takes_command = True
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("exchanges", metavar="EXCHANGE", nargs="+", help="NAME or exchange://NAME")

@@ -10,7 +10,7 @@ from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.output import print_line, printable
-from jmsish.cli.parsing import add_command, parse_entity
+from jmsish.cli.parsing import OneLineParser, parse_entity
 
 BROKER_COLUMNS = {
     "queue": ("name", "depth", "available", "acquired", "consumer_count", "enqueued", "dequeued", "dead_lettered"),
@@ -57,30 +57,20 @@ A destination is queue://NAME, topic://NAME, exchange://NAME, or NAME for a queu
 Exchange types: direct, topic, fanout, headers.
 """
 
-COMMANDS = {
-    "list": "list queues, exchanges, bindings and subscriptions, or a router's state",
-    "create": "create a queue, topic or exchange",
-    "update": "change the settings of a queue or an exchange",
-    "delete": "delete a queue, topic or exchange and its contents",
-    "purge": "remove all available messages from a queue",
-}
 
-
-def add_parser(commands: Any) -> None:
-    for verb, text in COMMANDS.items():
-        description = text[0].upper() + text[1:] + "."
-        parser = add_command(commands, verb, run, help=text, description=description, epilog=EPILOG)
-        parser.set_defaults(verb=verb)
-        parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
-        if verb == "list":
-            parser.add_argument("--json", action="store_true", help="print all attributes, one JSON object per line")
-            parser.add_argument("--policy", action="store_true", help="list virtual hosts, groups and denial counts")
-        else:
-            help_text = "queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue"
-            parser.add_argument("destination", metavar="DESTINATION", help=help_text)
-        if verb in ("create", "update"):
-            parser.add_argument("settings", metavar="NAME=VALUE", nargs="*", help="queue or exchange settings")
-        add_connection_arguments(parser)
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, epilog=EPILOG)
+    verb = parser.get_default("verb")
+    parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
+    if verb == "list":
+        parser.add_argument("--json", action="store_true", help="print all attributes, one JSON object per line")
+        parser.add_argument("--policy", action="store_true", help="list virtual hosts, groups and denial counts")
+    else:
+        help_text = "queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue"
+        parser.add_argument("destination", metavar="DESTINATION", help=help_text)
+    if verb in ("create", "update"):
+        parser.add_argument("settings", metavar="NAME=VALUE", nargs="*", help="queue or exchange settings")
+    add_connection_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -21,7 +21,7 @@ from jmsish.cli.connection import (
 )
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.output import print_error, printable
-from jmsish.cli.parsing import add_command, parse_destination, positive_int, seconds
+from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 from jmsish.cli.sending import send_confirmed
 
 ORIGINAL_QUEUE = "x-opt-dead-letter-from"
@@ -46,15 +46,8 @@ status 1. Headers, properties and body are kept; the message ID, timestamp and d
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "move",
-        run,
-        help="move messages to another queue or broker",
-        description="Move messages from one queue to another destination.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Move messages from one queue to another destination.", EPILOG)
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("source", metavar="FROM", help="queue://NAME or NAME")
     parser.add_argument(

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.output import MessageWriter, message_writer
-from jmsish.cli.parsing import add_command, non_negative_int, parse_destination, positive_int, seconds
+from jmsish.cli.parsing import (
+    OneLineParser,
+    non_negative_int,
+    parse_destination,
+    positive_int,
+    seconds,
+)
 
 EPILOG = """\
 examples:
@@ -29,15 +34,8 @@ The exit status is 1 if --timeout expires before -n messages have arrived.
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "receive",
-        run,
-        help="consume messages and print them",
-        description="Consume messages from a destination and print one body per line.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Consume messages from a destination and print one body per line.", EPILOG)
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("destination", metavar="DESTINATION", help="queue://NAME, topic://NAME, or NAME (a queue)")
     parser.add_argument("-n", "--count", metavar="N", type=positive_int, help="stop after N messages")

@@ -16,7 +16,7 @@ from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error
-from jmsish.cli.parsing import add_command, parse_destination, positive_int, seconds
+from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 from jmsish.cli.sending import send_confirmed
 
 MAX_LINE_LENGTH = 64 * 1024 * 1024
@@ -41,15 +41,8 @@ delivery-mode (persistent or non-persistent).
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "send",
-        run,
-        help="send lines, JSON or files",
-        description="Send each line of the input as a message.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Send each line of the input as a message.", EPILOG)
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("destination", metavar="DESTINATION", help="queue://NAME, topic://NAME, or NAME (a queue)")
     parser.add_argument("lines", metavar="FILE", nargs="?", default="-", help="lines to send; - is standard input")

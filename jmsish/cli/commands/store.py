@@ -5,11 +5,10 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 from time import monotonic
-from typing import Any
 
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import print_error, print_line
-from jmsish.cli.parsing import OneLineParser, add_command
+from jmsish.cli.parsing import OneLineParser, add_subparser
 
 EPILOG = """\
 examples:
@@ -23,21 +22,21 @@ Both commands work while a broker is running, and report progress on standard er
 PROGRESS_SECONDS = 1.0
 
 
-def add_parser(commands: Any) -> None:
-    text = "check or back up a broker's message store"
-    parser = commands.add_parser("store", help=text, description=f"{text.capitalize()}.", epilog=EPILOG)
+def configure(parser: OneLineParser) -> None:
+    parser.epilog = EPILOG
     actions = parser.add_subparsers(metavar="ACTION", required=True, parser_class=OneLineParser)
     for name, text in (("check", "verify a store and list its queues"), ("backup", "copy a store")):
-        subparser = add_command(actions, name, run, help=text, description=f"{text.capitalize()}.")
+        subparser = add_subparser(actions, name, text)
+        subparser.set_command(run)
         subparser.add_argument("directory", metavar="DIRECTORY", type=Path, help="the store")
         if name == "backup":
             subparser.add_argument("destination", metavar="DESTINATION", type=Path, help="a new or empty directory")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from jmsish.stores import maintenance  # the other commands must work on a Python built without sqlite3
+    from jmsish.stores import maintenance  # here, so that a missing sqlite3 is reported in one line
 
-    if "destination" in arguments:
+    if arguments.verb == "backup":
         maintenance.backup(arguments.directory, arguments.destination, _ProgressPrinter())
         print_line(f"backed up {arguments.directory} to {arguments.destination}")
         return 0

@@ -6,7 +6,6 @@ import argparse
 import getpass
 import sys
 from collections.abc import Callable
-from typing import Any
 
 from jmsish._textio import TextError, read_lines, read_text
 from jmsish.broker.config.credentials import User, UserDirectory
@@ -14,7 +13,7 @@ from jmsish.broker.config.users import SCRAM_KEYS, login_name
 from jmsish.broker.config.users_file import ITERATIONS, create_user, format_users, parse_users
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import printable
-from jmsish.cli.parsing import OneLineParser, add_command, positive_int
+from jmsish.cli.parsing import OneLineParser, add_subparser, positive_int
 from jmsish.drivers.files import lock_for_update, replace_file
 
 EPILOG = """\
@@ -36,13 +35,8 @@ replaced atomically. Name it in the broker's configuration; the broker reloads i
 UserTable = dict[str, User]
 
 
-def add_parser(commands: Any) -> None:
-    parser: OneLineParser = commands.add_parser(
-        "user",
-        help="manage a broker's users file",
-        description="Manage a broker's users file.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.epilog = EPILOG
     actions = parser.add_subparsers(metavar="ACTION", required=True, parser_class=OneLineParser)
     for name, action, text in (
         ("add", add, "add a user"),
@@ -51,7 +45,8 @@ def add_parser(commands: Any) -> None:
         ("verify", verify, "check a user's password"),
         ("list", list_users, "list the users and their credential types"),
     ):
-        subparser = add_command(actions, name, action, help=text, description=text[0].upper() + text[1:] + ".")
+        subparser = add_subparser(actions, name, text)
+        subparser.set_command(action)
         subparser.add_argument("file", metavar="FILE", help="users file (TOML)")
         if name != "list":
             subparser.add_argument("name", metavar="NAME", help="name of the user")

@@ -7,12 +7,11 @@ import importlib
 import logging
 import os
 import sys
-from typing import Any
 
 import jmsish
 from jmsish.cli.errors import UsageError
 from jmsish.cli.logs import log_to_stderr
-from jmsish.cli.parsing import add_command
+from jmsish.cli.parsing import OneLineParser
 
 EPILOG = """\
 examples:
@@ -24,15 +23,8 @@ command exits with status 0. A second signal ends it immediately, and the broker
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "worker",
-        run,
-        help="run a worker's message handlers",
-        description="Import a jmsish.Worker or jmsish.aio.Worker, and run it until it is stopped.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Import a jmsish.Worker or jmsish.aio.Worker, and run it until it is stopped.", EPILOG)
     parser.add_argument("worker", metavar="MODULE[:NAME]", help="the module and variable (default name: worker)")
 
 
@@ -42,7 +34,7 @@ def run(arguments: argparse.Namespace) -> int:
         if isinstance(worker, jmsish.Worker):
             worker.run()
         else:
-            import asyncio  # slow to import, and most commands do not need it
+            import asyncio  # slow to import, and a threaded worker does not need it
 
             asyncio.run(worker.run())
     return 0

@@ -13,7 +13,6 @@ import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import resources
-from typing import Any
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
@@ -29,7 +28,7 @@ from jmsish.cli.demo.workflow import Queues, WorkflowError
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error, printable
-from jmsish.cli.parsing import add_command, non_negative_int, positive_int, seconds
+from jmsish.cli.parsing import OneLineParser, non_negative_int, positive_int, seconds
 from jmsish.engine.selection import ENGINES
 
 DEFAULT_FILE = "orders.csv"
@@ -59,15 +58,8 @@ broker's own delivery limit is below --max-attempts, failing orders are reported
 """
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "demo",
-        run,
-        help="process orders in transactions and verify the result",
-        description=DESCRIPTION,
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, DESCRIPTION, EPILOG)
     parser.add_argument("file", metavar="FILE", nargs="?", help="text, CSV or JSON Lines file; - for standard input")
     parser.add_argument("--url", metavar="URL", help="use this broker instead of an embedded one")
     parser.add_argument("--tcp", action="store_true", help="connect to the embedded broker over TCP")

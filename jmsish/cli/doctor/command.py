@@ -18,7 +18,7 @@ from jmsish.cli.doctor.stages import ConnectionProbe
 from jmsish.cli.doctor.trials import TRIALS
 from jmsish.cli.logs import suppress_repeated_logs
 from jmsish.cli.output import print_line, printable
-from jmsish.cli.parsing import add_command, seconds
+from jmsish.cli.parsing import OneLineParser, seconds
 from jmsish.conformance import Scenario, scorecard
 from jmsish.conformance.stage import Stage
 from jmsish.errors import JMSError, JMSSecurityError, OperationTimeoutError
@@ -39,15 +39,8 @@ Exit status: 0 success, 1 a trial failed or no message could be sent and receive
 LABELS = {OK: "ok  ", MISSING: "-   ", FAILED: "FAIL", SKIPPED: "    "}
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "doctor",
-        run,
-        help="diagnose a connection and test a broker's features",
-        description="Connect to a broker step by step and report which features work.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Connect to a broker step by step and report which features work.", EPILOG)
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("--queue", metavar="NAME", help="use this existing queue; its messages are deleted")
     parser.add_argument("--timeout", metavar="S", type=seconds, default=5.0, help="seconds per stage (default: 5)")

@@ -5,13 +5,12 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.output import print_line
-from jmsish.cli.parsing import add_command
+from jmsish.cli.parsing import OneLineParser
 from jmsish.cli.topology import broker, network, network_render, svg, text
 from jmsish.cli.topology.broker import Topology
 
@@ -36,15 +35,8 @@ NETWORK_RENDERERS: dict[str, Callable[[network.Network], str]] = {
 }
 
 
-def add_parser(commands: Any) -> None:
-    parser = add_command(
-        commands,
-        "topology",
-        run,
-        help="draw exchanges, bindings and queues, or a network of routers",
-        description="Draw the bundled broker's exchanges, bindings and queues, or a router network.",
-        epilog=EPILOG,
-    )
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(run, "Draw the bundled broker's exchanges, bindings and queues, or a router network.", EPILOG)
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("-o", "--output", metavar="FILE", help="FILE.svg, FILE.mmd (Mermaid) or FILE.txt")
     parser.add_argument("--all", action="store_true", help="include unused predeclared exchanges")
