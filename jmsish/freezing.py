@@ -206,19 +206,7 @@ class FrozenExchange:
     def rebind(self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = ()) -> None:
         """Stage several changes, or none if one is invalid; see :meth:`.ExchangeView.rebind`."""
         added, removed = named_items(add), named_items(remove)
-
-        def stage(changes: ChangeSet) -> None:
-            savepoint = changes.savepoint()
-            try:
-                for item in removed:
-                    changes.remove(item)
-                for item in added:
-                    changes.add(item)
-            except Exception:
-                changes.roll_back_to(savepoint)
-                raise
-
-        self._stage(stage)
+        self._stage(lambda changes: changes.rebind(added, removed))
 
     def __repr__(self) -> str:
         return f"<FrozenExchange {self.name!r}>"

@@ -1,14 +1,15 @@
-"""The connection arguments shared by all commands that talk to a broker."""
+"""Connection arguments, connecting and confirmed sends, shared by the commands that talk to a broker."""
 
 from __future__ import annotations
 
 import argparse
 import os
 from collections.abc import Sequence
+from queue import Empty, SimpleQueue
 from typing import Any
 
 import jmsish
-from jmsish.cli.errors import UsageError
+from jmsish.cli.errors import CommandError, UsageError
 from jmsish.options import ConnectionTarget, parse_url
 from jmsish.profiles.shared_access import is_connection_string
 
@@ -79,3 +80,20 @@ def connect(arguments: argparse.Namespace, **overrides: Any) -> jmsish.Connectio
     url, options = url_with_options(arguments.url, arguments.option), connection_options(arguments) | overrides
     parse_target(url, options)
     return jmsish.connect(url, **options)
+
+
+def send_confirmed(
+    producer: jmsish.MessageProducer, message: jmsish.Message, timeout: float | None, **options: Any
+) -> None:
+    """Send a message and wait up to ``timeout`` seconds for the broker to accept it.
+
+    A plain `send` of a non-persistent message returns before the broker has responded.
+    """
+    outcome: SimpleQueue[BaseException | None] = SimpleQueue()
+    producer.send(message, on_completion=lambda _, error: outcome.put(error), **options)
+    try:
+        error = outcome.get(timeout=timeout)
+    except Empty:
+        raise CommandError(f"the broker did not confirm a message within {timeout:g} s; it may still arrive") from None
+    if error is not None:
+        raise error

@@ -14,8 +14,7 @@ from importlib import import_module
 
 from jmsish._version import VERSION
 from jmsish.cli.errors import CommandError, UsageError
-from jmsish.cli.logs import log_to_stderr
-from jmsish.cli.output import mask_secrets, print_error
+from jmsish.cli.output import log_to_stderr, mask_secrets, print_error
 from jmsish.cli.parsing import OneLineParser, add_diagnostic_arguments, add_subparser
 from jmsish.errors import JMSError
 

@@ -9,8 +9,7 @@ from typing import Any, NoReturn
 
 import jmsish
 from jmsish.cli.errors import UsageError
-from jmsish.cli.logs import LOG_LEVELS
-from jmsish.cli.output import print_error
+from jmsish.cli.output import LOG_LEVELS, print_error
 
 Command = Callable[[argparse.Namespace], int]
 

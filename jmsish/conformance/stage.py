@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from threading import Event
 from typing import Any
 
@@ -171,13 +172,17 @@ class Stage:
 
     def close(self) -> None:
         """Close the connections, remove the subscriptions and empty the queues."""
+        # Each step may fail because the resource is already gone or the broker is unavailable.
         for connection in self._connections:
-            _ignore_errors(connection.close)
+            with suppress(JMSError):
+                connection.close()
         self._connections.clear()
         for client_id, name in self._subscriptions:
-            _ignore_errors(self._unsubscribe, client_id, name)
+            with suppress(JMSError):
+                self._unsubscribe(client_id, name)
         for name in self._queue_names:
-            _ignore_errors(self._drain, name)
+            with suppress(JMSError):
+                self._drain(name)
 
     def _unsubscribe(self, client_id: str | None, name: str) -> None:
         options = self._options if client_id is None else {**self._options, "client_id": client_id}
@@ -195,14 +200,6 @@ class Stage:
     prefetched = wait_for_prefetch
     waits = wait_until_blocked
     leave = close
-
-
-def _ignore_errors(action: Any, *arguments: Any) -> None:
-    """Run a cleanup step. It may fail because the resource is already gone or the broker is unavailable."""
-    try:
-        action(*arguments)
-    except JMSError:
-        pass
 
 
 def expect_equal(actual: object, expected: object, label: str) -> None:

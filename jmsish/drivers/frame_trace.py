@@ -45,11 +45,12 @@ class _Trace:
 
     def __init__(self, raw: bool) -> None:
         self._raw = raw
-        self._reset()
-        self._thread: threading.Thread | None = None
+        self.reset()
         _traces.add(self)
 
-    def _reset(self) -> None:
+    def reset(self) -> None:
+        """Create the queue and locks. A forked child does this again, and starts its own thread when needed."""
+        self._thread: threading.Thread | None = None
         self._queue: Mailbox[tuple[Any, ...]] = Mailbox()
         self._start_lock = threading.Lock()
         self._log_lock = threading.Lock()
@@ -120,11 +121,6 @@ class _Trace:
             self._forking_thread = 0
             self._log_lock.release()
 
-    def disown(self) -> None:
-        """Reset in a forked child, which starts its own thread when needed."""
-        self._reset()
-        self._thread, self._pid = None, 0
-
     def shut_down(self, timeout: float) -> None:
         """Flush, and block further logging.
 
@@ -170,7 +166,7 @@ def _after_fork() -> None:
 
 def _in_child() -> None:
     for trace in list(_traces):
-        trace.disown()
+        trace.reset()
 
 
 if hasattr(os, "register_at_fork"):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
 from weakref import WeakSet
 
-from jmsish._textio import read_text
+from jmsish._textio import parse_toml, read_text
 from jmsish.broker.config import BrokerConfig, ConfigurationError
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.listeners import ListenerConfig
@@ -55,7 +55,6 @@ from jmsish.freezing import Freeze, Name, change, current_owner, name_of
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-from jmsish._textio import parse_toml
 
 _T = TypeVar("_T")
 _numbers = count(1)
@@ -559,11 +558,11 @@ class EmbeddedBroker:
             InvalidDestinationError: The exchange does not exist.
         """
         node_name = name_of(name)
-        return self._view(self._call(lambda: self._broker.exchange(node_name)))
+        return self._exchange_view(self._call(lambda: self._broker.exchange(node_name)))
 
     def exchanges(self) -> list[ExchangeView]:
         """Return live views of all exchanges, including temporary topics."""
-        return [self._view(view) for view in self._call(self._broker.exchanges)]
+        return [self._exchange_view(view) for view in self._call(self._broker.exchanges)]
 
     def declare_exchange(self, name: str, type: str, **settings: Unpack[ExchangeOptions]) -> ExchangeView:
         """Create an exchange, or change the given settings of an existing one.
@@ -583,7 +582,7 @@ class EmbeddedBroker:
             TypeError: A setting has the wrong type.
             InvalidDestinationError: The alternate exchange does not exist.
         """
-        return self._view(self._call(lambda: self._broker.declare_exchange(name, type, **settings)))
+        return self._exchange_view(self._call(lambda: self._broker.declare_exchange(name, type, **settings)))
 
     def delete_exchange(self, name: Name, *, timeout: float | None = None) -> None:
         """Delete an exchange with its bindings and subscriptions, and detach its producers and consumers.
@@ -621,7 +620,7 @@ class EmbeddedBroker:
         """
         return Freeze(self._driver, self._broker.freezes, names, timeout, max_hold)
 
-    def _view(self, view: BrokerExchangeView) -> ExchangeView:
+    def _exchange_view(self, view: BrokerExchangeView) -> ExchangeView:
         public = ExchangeView(self._driver, view, self._broker.freezes)
         self._views.add(public)
         return public

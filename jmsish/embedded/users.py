@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 
 from jmsish._textio import read_text
 from jmsish.broker.config.credentials import User
-from jmsish.broker.config.users_file import parse_users
+from jmsish.broker.config.users import parse_users
 from jmsish.drivers.files import FileWatcher
 
 _log = logging.getLogger("jmsish.broker")

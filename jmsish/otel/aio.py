@@ -5,9 +5,7 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from jmsish._api.arguments import (
-    Duration,
-)
+from jmsish._api.arguments import Duration
 from jmsish.aio.consumer import Listener, MessageConsumer
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Acknowledger, Session

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish._api.arguments import (
-    Duration,
-)
-from jmsish._api.listeners import (
-    check_sync_listener,
-)
+from jmsish._api.arguments import Duration
+from jmsish._api.listeners import check_sync_listener
 from jmsish.engine.native.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span

@@ -7,14 +7,14 @@ and prefetch buffers are sampled when metrics are collected.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from time import time_ns
 from typing import Any, ClassVar
 
 from opentelemetry import metrics, trace
 from opentelemetry.context import Context
-from opentelemetry.metrics import MeterProvider
+from opentelemetry.metrics import CallbackOptions, Histogram, Meter, MeterProvider, Observation
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 
 from jmsish._version import VERSION
@@ -24,7 +24,6 @@ from jmsish.errors import JMSError, TransactionInDoubtError, TransactionRolledBa
 from jmsish.events import ConnectionEvent, ConnectionRestored, DeliveriesLost
 from jmsish.message import Message
 from jmsish.otel import carrier
-from jmsish.otel.instruments import Instruments
 
 INJECTIONS = ("annotations", "properties")
 
@@ -259,3 +258,54 @@ def context_of(message: Message) -> Context:
         message: A received message. If it has no trace context, the result is an empty context.
     """
     return carrier.extract(message)
+
+
+BOUNDARIES = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
+"""The histogram buckets that the conventions recommend, in seconds."""
+
+Depths = Callable[[], Iterable[tuple[int, dict[str, Any]]]]
+"""Returns prefetched message counts with their attributes."""
+
+
+class Instruments:
+    """The counters and histograms of one meter."""
+
+    def __init__(self, meter: Meter, depths: Depths) -> None:
+        self.durations = _histogram(
+            meter, "messaging.client.operation.duration", "Duration of a send, a receive or a settlement."
+        )
+        self.process_durations = _histogram(
+            meter, "messaging.process.duration", "Duration of the processing of a message."
+        )
+        count = meter.create_counter
+        self.sent = count("messaging.client.sent.messages", "{message}", "Messages sent.")
+        self.consumed = count("messaging.client.consumed.messages", "{message}", "Messages handed to the application.")
+        self.redelivered = count(
+            "jmsish.client.redelivered.messages", "{message}", "Consumed messages that were redeliveries."
+        )
+        self.rolled_back = count(
+            "jmsish.client.rolled_back.transactions",
+            "{transaction}",
+            "Transactions rolled back by the application or the broker.",
+        )
+        self.in_doubt = count(
+            "jmsish.client.in_doubt.operations", "{operation}", "Sends and commits whose outcome is not known."
+        )
+        self.reconnects = count("jmsish.client.reconnects", "{connection}", "Successful reconnections.")
+
+        self.lost = count(
+            "jmsish.client.lost.deliveries",
+            "{message}",
+            "Unsettled deliveries lost with a connection, which the broker redelivers.",
+        )
+
+        def observe(options: CallbackOptions) -> Iterable[Observation]:
+            return [Observation(depth, attributes) for depth, attributes in depths()]
+
+        meter.create_observable_up_down_counter(
+            "jmsish.client.prefetched.messages", [observe], "{message}", "Messages in prefetch buffers."
+        )
+
+
+def _histogram(meter: Meter, name: str, description: str) -> Histogram:
+    return meter.create_histogram(name, "s", description, explicit_bucket_boundaries_advisory=BOUNDARIES)

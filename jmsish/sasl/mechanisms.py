@@ -7,28 +7,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
-from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
-
-__all__ = [
-    "CONTROL_CHARACTERS",
-    "AUTH_FAILED",
-    "SYSTEM_ERROR",
-    "TEMPORARY_ERROR",
-    "AnonymousClient",
-    "AnonymousServer",
-    "StepResult",
-    "Authenticate",
-    "ClientMechanism",
-    "Credentials",
-    "ExternalClient",
-    "ExternalServer",
-    "PlainClient",
-    "PlainServer",
-    "DeferredStep",
-    "ServerMechanism",
-    "Verdict",
-]
-
 CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Characters forbidden in any identity. They could truncate the name elsewhere, or forge log and terminal output."""
 
@@ -70,13 +48,13 @@ class ClientMechanism:
         """Return whether the credentials are sufficient for this mechanism."""
         raise NotImplementedError
 
-    def start(self) -> bytes | None:
+    def start(self) -> bytes:
         """Return the initial response."""
         raise NotImplementedError
 
     def respond(self, challenge: bytes) -> bytes:
-        """Return the response to a challenge."""
-        raise ProtocolError(UNAUTHORIZED_ACCESS, f"{self.name}: the server sent an unexpected challenge")
+        """Return the response to a challenge. A single-step mechanism repeats its initial response."""
+        return self.start()
 
     def finish(self, additional: bytes | None) -> None:
         """Handle a successful outcome. Raise ProtocolError if the server failed to authenticate itself."""
@@ -94,9 +72,6 @@ class ExternalClient(ClientMechanism):
     def start(self) -> bytes:
         return (self.credentials.username or "").encode()
 
-    def respond(self, challenge: bytes) -> bytes:
-        return self.start()
-
 
 class PlainClient(ClientMechanism):
     """User name and password in the clear (RFC 4616)."""
@@ -111,9 +86,6 @@ class PlainClient(ClientMechanism):
     def start(self) -> bytes:
         return f"\0{self.credentials.username}\0{self.credentials.password}".encode()
 
-    def respond(self, challenge: bytes) -> bytes:
-        return self.start()
-
 
 class AnonymousClient(ClientMechanism):
     """Unauthenticated access (RFC 4505)."""
@@ -126,9 +98,6 @@ class AnonymousClient(ClientMechanism):
 
     def start(self) -> bytes:
         return (self.credentials.username or "anonymous").encode()
-
-    def respond(self, challenge: bytes) -> bytes:
-        return self.start()
 
 
 # Server mechanisms

@@ -22,17 +22,6 @@ from jmsish.sasl.mechanisms import (
     Verdict,
 )
 
-__all__ = [
-    "TOKEN_MECHANISMS",
-    "TokenAuthenticator",
-    "Bearer",
-    "OAuthBearerClient",
-    "TokenServer",
-    "XOAuth2Client",
-    "check_token",
-    "read_bearer",
-]
-
 OAUTHBEARER: Final = "OAUTHBEARER"
 XOAUTH2: Final = "XOAUTH2"
 TOKEN_MECHANISMS: Final = (OAUTHBEARER, XOAUTH2)
@@ -129,9 +118,6 @@ class _TokenClient(ClientMechanism):
         self._rejected = True
         self.failure_detail = _status(challenge)
         return self._dummy_response
-
-    def start(self) -> bytes:
-        raise NotImplementedError
 
 
 def _status(challenge: bytes) -> str:

@@ -17,19 +17,6 @@ from typing import Any, Final
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
 from jmsish.sasl.mechanisms import ClientMechanism, Credentials, ServerMechanism, StepResult, Verdict
 
-__all__ = [
-    "DEFAULT_ITERATIONS",
-    "MAX_ITERATIONS",
-    "SCRAM_MECHANISMS",
-    "KeyLookup",
-    "KeyPreparation",
-    "ScramKey",
-    "ScramServer",
-    "ScramSha256Client",
-    "ScramSha512Client",
-    "normalise",
-]
-
 SCRAM_MECHANISMS: Final = {"SCRAM-SHA-512": 64, "SCRAM-SHA-256": 32}
 """Key length in bytes by mechanism, strongest first."""
 

@@ -83,8 +83,8 @@ class Harness:
         routes = {"q1": ("INT.B", "broker"), "evil": ("INT.A", "evil")}
         self.network = Network(TOPOLOGY, routes=routes, multicast=("news",))
         self.network.brokers.pop("evil")
-        self.take_dials = self.network["INT.A"].take_dials
-        self.network["INT.A"].take_dials = self.dial  # type: ignore[method-assign]
+        self.take_dials = self.network.take_dials
+        self.network.take_dials = self.dial  # type: ignore[method-assign]
         self.rng = Random(0)
         self.broker_is_up = False
         """Whether the fuzzed broker accepts connections."""
@@ -92,10 +92,10 @@ class Harness:
         self.sender = self.network.connect("EA1").sender("others")
         self.post = self.network.connect("EA1").sender("q1.x")
 
-    def dial(self) -> list[Any]:
+    def dial(self, node: Any) -> list[Any]:
         """Answer connection attempts to the fuzzed broker, and return the other attempts."""
         others = []
-        for dial in self.take_dials():
+        for dial in self.take_dials(node):
             if dial.url != "vm://evil":
                 others.append(dial)
             elif not self.broker_is_up:

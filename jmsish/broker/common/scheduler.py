@@ -8,6 +8,7 @@ While work remains the broker reports ``unfinished``, and the driver reads new i
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Final, Protocol
@@ -85,6 +86,31 @@ class TimerTarget(Protocol):
 
     def on_timer(self, now: float) -> None:
         """Handle a timer. ``now`` is at or after the requested time."""
+
+
+class CallbackTimer:
+    """A timer target that calls a function."""
+
+    __slots__ = ("_callback",)
+
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback = callback
+
+    def on_timer(self, now: float) -> None:
+        self._callback()
+
+
+class TimerService(Protocol):
+    """The clock and timers of a broker or router."""
+
+    def now(self) -> float:
+        """Return seconds since the epoch."""
+
+    def call_at(self, due: float, target: TimerTarget) -> None:
+        """Call the target at time ``due``."""
+
+    def cancel_timers(self, target: TimerTarget) -> None:
+        """Cancel all timers of a target."""
 
 
 class Timers:

@@ -275,10 +275,6 @@ def matcher(pattern: str) -> Callable[[str], bool]:
     return lambda key: not has_too_many_words(key) and bool(find_matches(root, key))
 
 
-def matches(pattern: str, key: str) -> bool:
-    return matcher(pattern)(key)
-
-
 def covers(pattern: str, other: str) -> bool:
     """Return whether ``pattern`` matches every key that ``other`` matches.
 

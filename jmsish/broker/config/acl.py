@@ -46,7 +46,7 @@ def check_item(item: str) -> None:
 def check_pattern(pattern: str) -> None:
     """Raise ValueError if an address pattern is invalid."""
     _check_placeholders(pattern)
-    words = _words(pattern)
+    words = address_words(pattern)
     for index, word in enumerate(words):
         if USER in word and (word != USER or 0 < index < len(words) - 1):
             raise ValueError(f"{pattern!r}: {USER} must be the whole first or last word of a pattern")
@@ -63,7 +63,7 @@ def _check_placeholders(text: str) -> None:
         raise ValueError(f"{text!r}: {USER} is allowed once")
 
 
-def _words(text: str) -> list[str]:
+def address_words(text: str) -> list[str]:
     """Split into words, treating the slash after an exchange name as a dot."""
     return words_of(text.replace("/", "."))
 
@@ -107,7 +107,7 @@ def _list_predicate(items: Iterable[str], user: str) -> AddressPredicate:
         if not has_wildcard(address.replace("/", ".")):
             return True
         # `a.#` also covers `a`, which may not have the prefix.
-        shortest = ".".join(word for word in _words(address) if word != ANY)
+        shortest = ".".join(word for word in address_words(address) if word != ANY)
         return shortest.startswith(tuple(prefix.replace("/", ".") for prefix in prefix_tuple))
 
     return is_allowed
@@ -115,10 +115,10 @@ def _list_predicate(items: Iterable[str], user: str) -> AddressPredicate:
 
 def _pattern_predicate(patterns: Iterable[str], user: str) -> AddressPredicate:
     root: Node[str] = Node()
-    user_words = _words(user)
+    user_words = address_words(user)
     expanded = []
     for pattern in patterns:
-        words = _words(pattern)
+        words = address_words(pattern)
         if USER in words:
             if ONE in user_words or ANY in user_words:
                 continue

@@ -25,15 +25,9 @@ MAX_TRANSACTION_SIZE: Final = 100_000
 """Bounds a transaction's memory and the time its discharge blocks other work (about 50 ms at this size)."""
 
 
-def read_policy(config: ConfigTable) -> dict[str, Any]:
+def read_policy(table: ConfigTable) -> dict[str, Any]:
     """Parse the ``[policy]`` section into BrokerConfig fields."""
-    table = config.subtable("policy")
     table.check_keys(POLICY_KEYS)
-    return read_policy_values(table)
-
-
-def read_policy_values(table: ConfigTable) -> dict[str, Any]:
-    """Read the values of a policy table, without checking for unknown keys."""
     if table.get("default_vhost") == "":
         table.report_invalid("default_vhost", "the name of a virtual host")
     return {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -97,13 +97,15 @@ class ConfigTable:
 
     # --- values
 
+    def _read(self, key: str, default: Any, expected: str, is_valid: Callable[[Any], bool]) -> Any:
+        if key in self.values and not is_valid(self.values[key]):
+            self.report_invalid(key, expected)
+            return default
+        return self.values.get(key, default)
+
     def flag(self, key: str, default: Any = False) -> Any:
         """Read a boolean. Strings such as ``"True"`` are invalid."""
-        value = self.values.get(key, default)
-        if key in self.values and not isinstance(value, bool):
-            self.report_invalid(key, "true or false")
-            return default
-        return value
+        return self._read(key, default, "true or false", lambda value: isinstance(value, bool))
 
     def integer(self, key: str, default: Any = 0, *, minimum: int = 0, maximum: int | None = None) -> Any:
         """Read an integer within bounds. The default maximum is that of an AMQP long."""
@@ -122,27 +124,15 @@ class ConfigTable:
 
     def seconds(self, key: str, default: float = 0.0) -> float:
         """Read a finite, non-negative number of seconds."""
-        value = self.values.get(key, default)
-        if not is_number(value) or value < 0:
-            self.report_invalid(key, "seconds, 0 or more")
-            return default
-        return float(value)
+        return float(self._read(key, default, "seconds, 0 or more", lambda value: is_number(value) and value >= 0))
 
     def string(self, key: str, default: Any = None) -> Any:
         """Read a string."""
-        value = self.values.get(key, default)
-        if key in self.values and not isinstance(value, str):
-            self.report_invalid(key, "a string")
-            return default
-        return value
+        return self._read(key, default, "a string", lambda value: isinstance(value, str))
 
     def choice(self, key: str, known: Sequence[str], default: Any = None) -> Any:
         """Read one of the known strings."""
-        value = self.values.get(key, default)
-        if key in self.values and value not in known:
-            self.report_invalid(key, f"one of {', '.join(known)}")
-            return default
-        return value
+        return self._read(key, default, f"one of {', '.join(known)}", lambda value: value in known)
 
     def strings(self, key: str, default: Any = (), *, allow_single: bool = False) -> Any:
         """Read a list of strings, or with ``allow_single`` also a single string."""

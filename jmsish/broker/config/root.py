@@ -120,7 +120,7 @@ class BrokerConfig:
         router = read_router(root)
         connectors = read_connectors(root, router)
         parsed = cls(
-            **read_policy(root),
+            **read_policy(root.subtable("policy")),
             authentication=read_authentication(root),
             users=read_users(root),
             vhosts=read_vhosts(root),

@@ -7,6 +7,7 @@ from typing import Final
 from jmsish.broker.common.names import check_text
 from jmsish.broker.config.acl import AccessList, check_item, check_pattern
 from jmsish.broker.config.hostnames import HostnameIndex
+from jmsish.broker.config.limits import MAX_CHANNEL, MAX_UINT
 from jmsish.broker.config.policy import MAX_ULONG
 from jmsish.broker.config.reader import ConfigTable
 from jmsish.broker.config.remote_hosts import RemoteHosts, parse_ranges
@@ -22,6 +23,7 @@ from jmsish.broker.config.settings import (
     VhostSettings,
     duplicate_members,
 )
+from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 
 VHOST_KEYS: Final = (
     "aliases", "max_message_size", "max_connections", "max_connections_per_user", "max_connections_per_host",
@@ -33,10 +35,6 @@ GROUP_KEYS: Final = (
     "source_pattern", "target_pattern", "allow_anonymous_sender", "allow_dynamic_source", "allow_user_id_proxy",
     *PERMISSION_KEYS,
 )  # fmt: skip
-MIN_FRAME_SIZE: Final = 512
-"""MIN-MAX-FRAME-SIZE (AMQP 1.0, 2.4.1)."""
-MAX_FRAME_SIZE: Final = (1 << 32) - 1
-MAX_SESSIONS: Final = 1 << 16
 
 
 def read_vhosts(config: ConfigTable) -> dict[str, VhostSettings]:
@@ -79,9 +77,9 @@ def read_vhost(table: ConfigTable) -> VhostSettings:
 def read_group(table: ConfigTable) -> GroupSettings:
     """Parse one ``[vhosts.NAME.groups.NAME]`` table."""
     table.check_keys(GROUP_KEYS)
-    frame_size = table.integer("max_frame_size", 0, maximum=MAX_FRAME_SIZE)
-    if 0 < frame_size < MIN_FRAME_SIZE:
-        table.report_invalid("max_frame_size", f"0, or at least {MIN_FRAME_SIZE} bytes")
+    frame_size = table.integer("max_frame_size", 0, maximum=MAX_UINT)
+    if 0 < frame_size < MIN_MAX_FRAME_SIZE:
+        table.report_invalid("max_frame_size", f"0, or at least {MIN_MAX_FRAME_SIZE} bytes")
         frame_size = 0
     users = table.strings("users")
     if "" in users:
@@ -93,7 +91,7 @@ def read_group(table: ConfigTable) -> GroupSettings:
         max_connections_per_user=table.integer("max_connections_per_user", None, maximum=MAX_LONG),
         max_connections_per_host=table.integer("max_connections_per_host", None, maximum=MAX_LONG),
         max_frame_size=frame_size,
-        max_sessions=table.integer("max_sessions", 0, maximum=MAX_SESSIONS),
+        max_sessions=table.integer("max_sessions", 0, maximum=MAX_CHANNEL + 1),
         max_session_window=table.integer("max_session_window", 0, maximum=MAX_LONG),
         max_senders=table.integer("max_senders", UNLIMITED, maximum=MAX_LONG),
         max_receivers=table.integer("max_receivers", UNLIMITED, maximum=MAX_LONG),

@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.config.bindings import (
-    QUEUE,
-    Binding,
-    BindingOptions,
-)
+from jmsish.broker.config.bindings import QUEUE, Binding, BindingOptions
 from jmsish.broker.queues.entries import Arrival
 from jmsish.codec.message.selectors import Predicate
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, Binding, parse_binding, with_ulongs
@@ -128,6 +128,18 @@ class ChangeSet:
         del self._added[added:], self._removed[removed:]
 
     # --- changes by target name
+
+    def rebind(self, add: Iterable[BindingSpec], remove: Iterable[BindingSpec]) -> None:
+        """Stage removals and then additions, or nothing if any item is invalid."""
+        savepoint = self.savepoint()
+        try:
+            for item in remove:
+                self.remove(item)
+            for item in add:
+                self.add(item)
+        except Exception:
+            self.roll_back_to(savepoint)
+            raise
 
     def add(self, item: BindingSpec, *, replace: bool = False) -> bool:
         """Stage a binding, identifying it in any error."""

@@ -234,10 +234,7 @@ class Exchange:
     def rebind(self, add: Iterable[BindingSpec] = (), remove: Iterable[BindingSpec] = ()) -> None:
         """Remove and add bindings atomically. If any item is invalid, nothing changes."""
         changes = self._changes_if_open()
-        for item in remove:
-            changes.remove(item)
-        for item in add:
-            changes.add(item)
+        changes.rebind(add, remove)
         changes.commit()
 
     def unbind_all(self, target: str) -> None:

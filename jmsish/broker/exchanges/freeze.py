@@ -10,10 +10,11 @@ that they have closed; threads and tasks are polled while anything waits at the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from jmsish.broker.common.scheduler import CallbackTimer, TimerService
 from jmsish.broker.exchanges.gates import DRAINING, FREEZER, WRITER, Gate, GateClosed, Waiter
 from jmsish.broker.exchanges.routing import Traversal
 from jmsish.broker.queues.message_parser import subject_of
@@ -26,7 +27,6 @@ from jmsish.errors import (
 )
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.exchanges.changeset import ChangeSet, Savepoint
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.exchanges.registry import ExchangeRegistry
@@ -36,14 +36,13 @@ WAITING, HOLDING, ENDED = range(3)
 
 
 class Hold:
-    """One frozen exchange, with its nesting depth and staged changes."""
+    """One frozen exchange and its staged changes."""
 
-    __slots__ = ("_changes", "check_scheduled", "depth", "exchange", "freeze", "deleted_targets", "missing_target")
+    __slots__ = ("_changes", "check_scheduled", "exchange", "freeze", "deleted_targets", "missing_target")
 
     def __init__(self, exchange: Exchange, freeze: Freeze) -> None:
         self.exchange = exchange
         self.freeze = freeze
-        self.depth = 1
         self._changes: ChangeSet | None = None
         self.deleted_targets: dict[str, None] = {}
         """The ids of targets deleted during the hold."""
@@ -125,7 +124,7 @@ class Freeze(Waiter):
         """The reason, if the broker ended the freeze."""
 
     def __repr__(self) -> str:
-        return f"<Freeze of {', '.join(self.names)} {('waiting', 'holding', 'over')[self.state]}>"
+        return f"<Freeze of {', '.join(self.names)} {('waiting', 'holding', 'ended')[self.state]}>"
 
     @property
     def is_held(self) -> bool:
@@ -136,17 +135,12 @@ class Freeze(Waiter):
         """Return the hold on an exchange; raise FreezeExpiredError or IllegalStateError if not holding."""
         if self.state != HOLDING:
             raise self.expired_error() if self.revoke_reason else IllegalStateError("the exchange is not frozen")
-        for hold in self._all_holds():
+        for hold in (*self.holds, *(shared for shared, _ in self.inner)):
             if hold.exchange.name == name:
                 return hold
         if name in self.names:
             raise InvalidDestinationError(f"the exchange {name!r} was deleted during the freeze")
         raise ValueError(f"{name!r} is not among the exchanges of this freeze: {', '.join(map(repr, self.names))}")
-
-    def _all_holds(self) -> Iterator[Hold]:
-        yield from self.holds
-        for hold, _ in self.inner:
-            yield hold
 
     def expired_error(self) -> FreezeExpiredError:
         """Return the error for the owner of a freeze that the broker ended."""
@@ -161,7 +155,6 @@ class Freeze(Waiter):
                 return self._freezes.fail(self, _deleted_error(exchange))
             hold = exchange.gate.hold
             if isinstance(hold, Hold) and hold.freeze.owner == self.owner:
-                hold.depth += 1
                 self.inner.append((hold, hold.changes.savepoint()))
                 self._remaining.pop(0)
             elif exchange.gate.enter(self):
@@ -190,36 +183,7 @@ class Freeze(Waiter):
     def on_timer(self, now: float) -> None:
         """Expire the freeze after ``max_hold``."""
         if self.state == HOLDING:
-            self._freezes.expire(self, now)
-
-
-class TimeoutTimer:
-    """A timer that runs a callback."""
-
-    __slots__ = ("_on_timeout",)
-
-    def __init__(self, on_timeout: Callable[[], None]) -> None:
-        self._on_timeout = on_timeout
-
-    def on_timer(self, now: float) -> None:
-        self._on_timeout()
-
-
-class OwnerCheck:
-    """A timer that checks that a freeze's owner is alive while anything waits at the gate."""
-
-    __slots__ = ("_freezes", "_gate", "_hold")
-
-    def __init__(self, freezes: FreezeManager, gate: Gate, hold: Hold) -> None:
-        self._freezes = freezes
-        self._gate = gate
-        self._hold = hold
-
-    def on_timer(self, now: float) -> None:
-        if self._gate.hold is self._hold:
-            self._hold.check_scheduled = False
-            if self._gate.waiting:
-                self._freezes.watch_owner(self._gate)
+            self._freezes.revoke(self, f"it was held longer than {self.max_hold:g} s")
 
 
 class PendingChange(Waiter):
@@ -266,19 +230,6 @@ DRAIN_BATCH: Final = 2000
 
 AddressLookup = Callable[[str, str], "tuple[Exchange, str | None] | None"]
 """Resolves an address and its terminus capability to an exchange and routing key."""
-
-
-class TimerService(Protocol):
-    """The broker's clock and timers."""
-
-    def now(self) -> float:
-        """Return the time in seconds."""
-
-    def call_at(self, due: float, target: TimerTarget) -> None:
-        """Schedule a timer for the time ``due``."""
-
-    def cancel_timers(self, target: TimerTarget) -> None:
-        """Cancel a timer."""
 
 
 class FreezeManager:
@@ -333,7 +284,7 @@ class FreezeManager:
         if timeout <= 0:
             on_timeout()
         else:
-            self._timers.call_at(self._timers.now() + timeout, TimeoutTimer(on_timeout))
+            self._timers.call_at(self._timers.now() + timeout, CallbackTimer(on_timeout))
 
     def _would_deadlock(self, freeze: Freeze) -> bool:
         """Return whether the gate's holder waits, directly or indirectly, for this freeze's owner.
@@ -393,10 +344,7 @@ class FreezeManager:
         deleted_target = (
             next((hold.missing_target for hold in freeze.holds if hold.missing_target), None) if commit else None
         )
-        if commit and deleted_target is None:
-            self._end(freeze, commit=True)
-            return
-        self._end(freeze)
+        self._end(freeze, commit=commit and deleted_target is None)
         if deleted_target is not None:
             raise InvalidDestinationError(
                 f"the {deleted_target.replace(':', ' ', 1)} was deleted meanwhile; nothing was changed"
@@ -411,7 +359,6 @@ class FreezeManager:
                 del self._by_owner[freeze.owner]
         self._timers.cancel_timers(freeze)
         for hold, savepoint in freeze.inner:
-            hold.depth -= 1
             if not commit and hold.freeze.state == HOLDING:
                 hold.roll_back_to(savepoint)
         self._transfer_holds(freeze, commit)
@@ -437,7 +384,6 @@ class FreezeManager:
             for hold, savepoint in shared:
                 if not commit:
                     hold.discard()
-                hold.depth -= 1
                 hold.freeze = other
                 freeze.holds.remove(hold)
                 other.inner.remove((hold, savepoint))
@@ -446,11 +392,7 @@ class FreezeManager:
                 self._timers.cancel_timers(other)
                 self._timers.call_at(self._timers.now() + other.max_hold, other)
 
-    def expire(self, freeze: Freeze, now: float) -> None:
-        """End a freeze that has exceeded ``max_hold``."""
-        self._revoke(freeze, f"it was held longer than {freeze.max_hold:g} s")
-
-    def _revoke(self, freeze: Freeze, reason: str) -> None:
+    def revoke(self, freeze: Freeze, reason: str) -> None:
         """Forcibly end a freeze and those nested in it."""
         nested = [
             other
@@ -473,7 +415,7 @@ class FreezeManager:
         if freeze.state == WAITING:
             self.fail(freeze, IllegalStateError(reason))
         elif freeze.state == HOLDING:
-            self._revoke(freeze, reason)
+            self.revoke(freeze, reason)
 
     def stop(self) -> None:
         """Discard all freezes and fail all waiters at shutdown."""
@@ -508,7 +450,13 @@ class FreezeManager:
             self._drop_dead(hold.freeze)
         else:
             hold.check_scheduled = True
-            self._timers.call_at(self._timers.now() + OWNER_CHECK_SECONDS, OwnerCheck(self, gate, hold))
+            self._set_timeout(OWNER_CHECK_SECONDS, lambda: self._recheck_owner(gate, hold))
+
+    def _recheck_owner(self, gate: Gate, hold: Hold) -> None:
+        if gate.hold is hold:
+            hold.check_scheduled = False
+            if gate.waiting:
+                self.watch_owner(gate)
 
     def _drop_dead(self, freeze: Freeze) -> None:
         for other in (freeze, *(other for other in self._by_owner.get(freeze.owner, ()) if other is not freeze)):
@@ -522,8 +470,7 @@ class FreezeManager:
         The future fails with FreezeTimeoutError after ``timeout`` seconds. Raise FreezeReentryError if ``owner``
         holds the exchange.
         """
-        hold = exchange.gate.hold
-        if isinstance(hold, Hold) and owner is not None and hold.freeze.owner == owner:
+        if owner is not None and self.is_held_by(exchange, owner):
             raise FreezeReentryError(
                 f"the caller has frozen the exchange {exchange.name!r}, so this would deadlock: make the change "
                 "through the freeze"

@@ -20,7 +20,6 @@ EVENTS: Final = ("reader", "writer", "freezer", "resume reader", "resume writer"
 _RESUME_EVENTS: Final = {READER: RESUME_READER, WRITER: RESUME_WRITER, FREEZER: RESUME_FREEZER}
 
 PASS, WAIT, HOLD, DRAIN, IDLE = range(5)
-ACTIONS: Final = ("pass", "wait", "hold", "drain", "idle")
 
 TRANSITIONS: Final[dict[tuple[int, int], tuple[int, int]]] = {
     (OPEN, READER): (OPEN, PASS),

@@ -85,7 +85,7 @@ class Traversal:
         self._message = (payload, count, origin)
         self._queues: dict[Queue, Exchange | None] = {}
         self._retainers: list[tuple[Exchange, str, Exchange | None]] = []
-        self._seen: dict[tuple[Exchange, str], _Hop] = {}
+        self._seen: dict[Exchange, _Hop] = {}
         self._matched: list[ActiveBinding] = []
         self._start: Exchange | None = None
 
@@ -101,7 +101,7 @@ class Traversal:
                 next_exchange = None if hop.reached else hop.alternate
                 hop.alternate = None
             if next_exchange is not None:
-                visited = self._seen.get((next_exchange, self._key))
+                visited = self._seen.get(next_exchange)
                 if visited is None:
                     stack.append(self._visit(next_exchange, hop.sequencer))
                 else:
@@ -115,7 +115,7 @@ class Traversal:
         payload, count, origin = self._message
         if exchange.gate.closed:
             raise GateClosed(exchange.gate, self._start)
-        hop = self._seen[exchange, self._key] = _Hop(exchange, sequencer)
+        hop = self._seen[exchange] = _Hop(exchange, sequencer)
         for binding in exchange.table.match(self._key, payload).bindings:
             if binding.accepts is not None and not binding.accepts(payload, count, origin):
                 continue

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, parse_binding
 from jmsish.broker.config.settings import suggest_name
-from jmsish.broker.exchanges.bindings import target_id
+from jmsish.broker.exchanges.bindings import ActiveBinding, target_id
 from jmsish.broker.management.authorization import check_binding
 from jmsish.broker.management.exchanges import EXCHANGE_PREFIX, BindingEntity, ExchangeEntity, split_binding_identity
 from jmsish.broker.management.leases import staged_changes
@@ -174,6 +174,11 @@ def _find_target(exchange: Exchange, item: RequestedBinding) -> Queue | Exchange
     return queue if queue is not None else other  # type: ignore[return-value]
 
 
+def _find_staged(changes: ChangeSet, item: RequestedBinding) -> ActiveBinding | None:
+    key = changes.exchange.normalise_key(item.key)
+    return changes.table.find(target_id(_find_target(changes.exchange, item)), key)
+
+
 def _apply(context: RequestContext, exchange: Exchange, stage: Callable[[ChangeSet], Response]) -> ResponseOrFuture:
     """Stage changes in the request's lease or, without one, commit them once the exchange is not frozen."""
     lease = context.text("lease")
@@ -210,7 +215,7 @@ def create(context: RequestContext) -> ResponseOrFuture:
 def _bind(context: RequestContext, exchange: Exchange, item: RequestedBinding) -> ResponseOrFuture:
     def stage(changes: ChangeSet) -> Response:
         changed = _stage_bind(changes, item, context.connection)
-        active = changes.table.find(target_id(_find_target(exchange, item)), exchange.normalise_key(item.key))
+        active = _find_staged(changes, item)
         assert active is not None
         status, description = (CREATED, "Created") if changed else (OK, "OK")
         return Response(status, description, _BINDINGS.describe_binding(active.binding))
@@ -235,11 +240,10 @@ def update(context: RequestContext) -> ResponseOrFuture:
     exchange, item = _resolve_binding(context)
 
     def stage(changes: ChangeSet) -> Response:
-        key = exchange.normalise_key(item.key)
-        if changes.table.find(target_id(_find_target(exchange, item)), key) is None:
+        if _find_staged(changes, item) is None:
             raise ManagementError(NOT_FOUND, f"{item.where}: there is no such binding in {exchange.name!r}")
         _stage_bind(changes, item._replace(replace=True), context.connection)
-        active = changes.table.find(target_id(_find_target(exchange, item)), key)
+        active = _find_staged(changes, item)
         assert active is not None
         return Response(OK, "OK", _BINDINGS.describe_binding(active.binding))
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, SETTING_NAMES, QueueSettings
 from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, EntityType, ManagementError
-from jmsish.broker.management.views import ConnectionView, QueueView, SubscriptionView
+from jmsish.broker.management.views import ConnectionView, QueueView, SubscriptionView, ViewableConnection
+from jmsish.broker.security.permissions import Permissions
 from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
@@ -51,13 +53,10 @@ class QueueEntity(EntityType["ManagedBroker"]):
         broker.declare_queue(name, **_queue_settings(attributes))
         return self.read(broker, name)
 
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(self._find(broker, name))
-
     def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        view = self._find(broker, name)
-        updated = replace(view.settings, **_validate(_queue_settings(attributes), name))
-        broker.declare_queue(name, **asdict(updated))
+        current, changes = self.find(broker, name).settings, _queue_settings(attributes)
+        QueueSettings.from_mapping(changes, f"the queue {name!r}")  # gives better errors than replace()
+        broker.declare_queue(name, **asdict(replace(current, **changes)))
         return self.read(broker, name)
 
     def routing_targets(self, attributes: Mapping[str, Any]) -> list[str]:
@@ -65,26 +64,27 @@ class QueueEntity(EntityType["ManagedBroker"]):
         return [address for address in addresses if isinstance(address, str) and address]
 
     def delete(self, broker: ManagedBroker, name: str) -> None:
-        self._find(broker, name)
+        self.find(broker, name)
         broker.delete_queue(name)
 
     def purge(self, broker: ManagedBroker, name: str) -> int:
-        return self._find(broker, name).purge()
+        return self.find(broker, name).purge()
 
     def entities(self, broker: ManagedBroker) -> Iterable[QueueView]:
         return broker.queues()
 
     def describe(self, entity: QueueView) -> dict[str, Any]:
         settings = entity.settings
-        attributes: dict[str, Any] = {"name": entity.name, "identity": entity.name, "type": self.name}
-        attributes["temporary"] = entity.is_temporary
-        attributes["redirected_to"] = entity.redirected_to
-        attributes.update((name, getattr(settings, name)) for name in SETTING_NAMES)
-        attributes.update((name, getattr(entity, name)) for name in _COUNTERS)
-        attributes["bytes"] = attributes["octets"]
-        return attributes
+        return {
+            **self.identify(entity.name),
+            "temporary": entity.is_temporary,
+            "redirected_to": entity.redirected_to,
+            **{name: getattr(settings, name) for name in SETTING_NAMES},
+            **{name: getattr(entity, name) for name in _COUNTERS},
+            "bytes": entity.octets,
+        }
 
-    def _find(self, broker: ManagedBroker, name: str) -> QueueView:
+    def find(self, broker: ManagedBroker, name: str) -> QueueView:
         if name not in broker.nodes.queues:
             raise ManagementError(NOT_FOUND, f"there is no queue {name!r}")
         return broker.queue(name)
@@ -111,28 +111,16 @@ def coerce(value: Any, expected: type) -> Any:
         if expected is bool:
             return {"true": True, "false": False}.get(value.lower(), value)
         if expected is float:
-            return _parse_float(value)
+            with suppress(ValueError):  # validation reports it later
+                return float(value)
         return int(value) if expected is int and value.isascii() and value.isdigit() else value
     return int(value) if type(value) is not bool and isinstance(value, int) else value
-
-
-def _parse_float(text: str) -> Any:
-    try:
-        return float(text)
-    except ValueError:
-        return text  # validation reports it later
-
-
-def _validate(settings: dict[str, Any], name: str) -> dict[str, Any]:
-    QueueSettings.from_mapping(settings, f"the queue {name!r}")
-    return settings
 
 
 class TopicEntity(EntityType["ManagedBroker"]):
     """Topics that have been declared: exchanges of the type topic."""
 
     name = "topic"
-    aliases = ()
     operations = ("CREATE", "READ", "DELETE")
     attributes = ("name", "identity", "type", "temporary", "bindings", "received", "routed", "dropped")
 
@@ -144,23 +132,18 @@ class TopicEntity(EntityType["ManagedBroker"]):
         broker.declare_exchange(name, self.name)
         return self.read(broker, name)
 
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(self._find(broker, name))
-
     def delete(self, broker: ManagedBroker, name: str) -> None:
-        broker.delete_exchange(self._find(broker, name).name)
+        broker.delete_exchange(self.find(broker, name).name)
 
     def blocking_exchange(self, broker: ManagedBroker, name: str) -> Exchange | None:
-        return self._find(broker, name)
+        return self.find(broker, name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Exchange]:
         return (exchange for exchange in broker.nodes.exchanges if exchange.type == self.name)
 
     def describe(self, entity: Exchange) -> dict[str, Any]:
         return {
-            "name": entity.name,
-            "identity": entity.name,
-            "type": self.name,
+            **self.identify(entity.name),
             "temporary": entity.owner is not None,
             "bindings": entity.table.size,
             "received": entity.received,
@@ -168,7 +151,7 @@ class TopicEntity(EntityType["ManagedBroker"]):
             "dropped": entity.dropped,
         }
 
-    def _find(self, broker: ManagedBroker, name: str) -> Exchange:
+    def find(self, broker: ManagedBroker, name: str) -> Exchange:
         exchange = broker.nodes.exchanges.get(name)
         if exchange is None or exchange.type != self.name:
             raise ManagementError(NOT_FOUND, f"there is no topic {name!r}")
@@ -179,18 +162,14 @@ class SubscriptionEntity(EntityType["ManagedBroker"]):
     """Topic subscriptions. Their names are not unique, so they are identified by queue name."""
 
     name = "subscription"
-    aliases = ()
     operations = ("READ", "DELETE")
     attributes = (
         "name", "identity", "type", "client_id", "topic", "selector", "no_local", "durable", "shared", "depth",
         "consumers",
     )  # fmt: skip
 
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(self._find(broker, name))
-
     def delete(self, broker: ManagedBroker, name: str) -> None:
-        broker.delete_queue(self._find(broker, name).queue.name)
+        broker.delete_queue(self.find(broker, name).queue.name)
 
     def entities(self, broker: ManagedBroker) -> Iterable[Subscription]:
         return broker.nodes.subscriptions
@@ -200,7 +179,7 @@ class SubscriptionEntity(EntityType["ManagedBroker"]):
         attributes["identity"] = attributes.pop("queue")
         return {"type": self.name, **attributes}
 
-    def _find(self, broker: ManagedBroker, name: str) -> Subscription:
+    def find(self, broker: ManagedBroker, name: str) -> Subscription:
         queue = broker.nodes.queues.get(name)
         subscription = None if queue is None else broker.nodes.subscriptions.of(queue)
         if subscription is None:
@@ -217,18 +196,13 @@ class BrokerEntity(EntityType["ManagedBroker"]):
     operations = ("READ", "getStatistics")
     attributes = ("name", "identity", "type", "queues", "messages", "connections")
 
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(broker)
-
     def entities(self, broker: ManagedBroker) -> Iterable[ManagedBroker]:
         return (broker,)
 
     def describe(self, entity: ManagedBroker) -> dict[str, Any]:
         broker, queues = entity, entity.nodes.queues.values()
         return {
-            "name": broker.name,
-            "identity": broker.name,
-            "type": self.name,
+            **self.identify(broker.name),
             "queues": len(queues),
             "messages": sum(queue.depth for queue in queues),
             "connections": len(broker.opened_connections()),
@@ -247,7 +221,6 @@ class ConnectionEntity(EntityType["ManagedBroker"]):
     """Open connections, identified by number. Closing one requires ``may_manage = true``."""
 
     name = "connection"
-    aliases = ()
     operations = ("READ", "DELETE")
     attributes = (
         "name", "identity", "type", "container_id", "peer", "user", "vhost", "group", "sessions", "senders",
@@ -255,24 +228,23 @@ class ConnectionEntity(EntityType["ManagedBroker"]):
     )  # fmt: skip
     permissions = {"DELETE": "may_administer"}
 
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(self._find(broker, name))
-
     def delete(self, broker: ManagedBroker, name: str) -> None:
-        self._find(broker, name).close(AmqpError("amqp:connection:forced", "closed by management"))
+        self.find(broker, name).close(AmqpError("amqp:connection:forced", "closed by management"))
 
     def entities(self, broker: ManagedBroker) -> Iterable[ManagedConnection]:
         return broker.opened_connections()
 
     def describe(self, entity: ManagedConnection) -> dict[str, Any]:
-        permissions, name = entity.permissions, str(entity.number)
-        attributes = asdict(ConnectionView(entity))
-        identity = {"name": name, "identity": name, "type": self.name}
-        policy = {"user": permissions.user, "vhost": permissions.vhost, "group": permissions.group}
-        return {**{key: attributes[key] for key in self.attributes if key in attributes}, **policy, **identity}
+        return {**describe_connection(entity, entity.permissions), **self.identify(str(entity.number))}
 
-    def _find(self, broker: ManagedBroker, name: str) -> ManagedConnection:
+    def find(self, broker: ManagedBroker, name: str) -> ManagedConnection:
         for connection in broker.opened_connections():
             if str(connection.number) == name:
                 return connection
         raise ManagementError(NOT_FOUND, f"there is no connection {name!r}")
+
+
+def describe_connection(connection: ViewableConnection, permissions: Permissions) -> dict[str, Any]:
+    """Return the attributes that the connections of brokers and routers have in common."""
+    policy = {"user": permissions.user, "vhost": permissions.vhost, "group": permissions.group}
+    return {**asdict(ConnectionView(connection)), **policy}

@@ -65,14 +65,7 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
         type, settings = self._parse_attributes(attributes)
         if type is None:
             raise ManagementError(BAD_REQUEST, f"{_TYPE} is missing: direct, topic, fanout or headers")
-        try:
-            broker.declare_exchange(name, type, **settings)
-        except InvalidDestinationError as error:
-            raise ManagementError(BAD_REQUEST, f"alternate: {error}") from None
-        return self.read(broker, name)
-
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(self.find(broker, name))
+        return self._declare(broker, name, type, settings)
 
     def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         exchange = self.find(broker, name)
@@ -87,8 +80,11 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
                 raise ManagementError(
                     BAD_REQUEST, f"{key} is fixed when the exchange is created; only {changeable} can change"
                 )
+        return self._declare(broker, name, exchange.type, settings)
+
+    def _declare(self, broker: ManagedBroker, name: str, type: str, settings: dict[str, Any]) -> dict[str, Any]:
         try:
-            broker.declare_exchange(name, exchange.type, **settings)
+            broker.declare_exchange(name, type, **settings)
         except InvalidDestinationError as error:
             raise ManagementError(BAD_REQUEST, f"alternate: {error}") from None
         return self.read(broker, name)
@@ -111,26 +107,22 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
         return broker.nodes.exchanges
 
     def describe(self, entity: Exchange) -> dict[str, Any]:
-        attributes: dict[str, Any] = {
-            "name": entity.name,
-            "identity": entity.name,
-            "type": self.name,
+        return {
+            **self.identify(entity.name),
             _TYPE: entity.type,
+            "temporary": entity.owner is not None,
+            **{name: getattr(entity.settings, name) for name in EXCHANGE_SETTING_NAMES},
+            "unroutable": entity.unroutable,
+            "bindings": entity.table.size,
+            "bytes": entity.received_bytes,
+            "octets": entity.received_bytes,
+            **{name: getattr(entity, name) for name in _COUNTERS},
+            "frozen": entity.gate.hold is not None,
+            "waiting": entity.gate.waiting,
         }
-        attributes["temporary"] = entity.owner is not None
-        attributes.update((name, getattr(entity.settings, name)) for name in EXCHANGE_SETTING_NAMES)
-        attributes["unroutable"] = entity.unroutable
-        attributes["bindings"] = entity.table.size
-        attributes["bytes"] = attributes["octets"] = entity.received_bytes
-        attributes.update((name, getattr(entity, name)) for name in _COUNTERS)
-        return {**attributes, "frozen": entity.gate.hold is not None, "waiting": entity.gate.waiting}
 
     def find(self, broker: ManagedBroker, name: str) -> Exchange:
-        """Return an exchange, or fail with status 404."""
-        exchange = broker.nodes.exchanges.get(name)
-        if exchange is None:
-            raise ManagementError(NOT_FOUND, f"there is no exchange {name!r}")
-        return exchange
+        return broker.nodes.exchanges.require(name)
 
     def _parse_attributes(self, attributes: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
         """Return the exchange type, if given, and the settings in a request's attributes."""
@@ -179,9 +171,6 @@ class BindingEntity(EntityType["ManagedBroker"]):
     permissions = dict.fromkeys(("CREATE", "UPDATE", "DELETE"), "may_bind")
     attributes = ("name", "identity", "type", "exchange", "queue", "key", "kind", "arguments", "durable", "matched")
 
-    def read(self, broker: ManagedBroker, name: str) -> dict[str, Any]:
-        return self.describe(self.find(broker, name))
-
     def entities(self, broker: ManagedBroker) -> Iterable[tuple[Exchange, ActiveBinding]]:
         for exchange in broker.nodes.exchanges:
             exchange.table.flush_hits()
@@ -197,9 +186,7 @@ class BindingEntity(EntityType["ManagedBroker"]):
         """Return the attributes that staged and committed bindings have in common."""
         identity = binding_identity(binding)
         return {
-            "name": identity,
-            "identity": identity,
-            "type": self.name,
+            **self.identify(identity),
             "exchange": binding.exchange,
             "queue": binding.queue,
             "key": binding.key,
@@ -236,9 +223,7 @@ def split_binding_identity(broker: ManagedBroker, name: str) -> tuple[Exchange, 
     exchange_name, slash, rest = name.partition("/")
     if not slash or not rest:
         raise ManagementError(BAD_REQUEST, f"a binding name must be exchange/queue/key or exchange/queue, not {name!r}")
-    exchange = broker.nodes.exchanges.get(exchange_name)
-    if exchange is None:
-        raise ManagementError(NOT_FOUND, f"there is no exchange {exchange_name!r}")
+    exchange = broker.nodes.exchanges.require(exchange_name)
     candidates = []
     slashes = [index for index, char in enumerate(rest) if char == "/"][:_MAX_SLASHES]
     for split in (*slashes, len(rest)):

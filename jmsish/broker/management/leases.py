@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from jmsish.broker.exchanges.freeze import ENDED, HOLDING
 from jmsish.broker.management.request import (
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
 MAX_ENDED_LEASES: Final = 100
 """Ended leases remembered per connection, so that a late request learns why its lease ended."""
-_T = TypeVar("_T")
-_U = TypeVar("_U")
 
 
 class Lease(NamedTuple):
@@ -79,21 +77,6 @@ class Leases:
         return lease
 
 
-def _map_future(done: Future[_T], transform: Callable[[_T], _U]) -> Future[_U]:
-    """Return a future for the transformed result of another, propagating its exception."""
-    mapped: Future[_U] = Future()
-
-    def propagate(done: Future[_T]) -> None:
-        error = done.exception()
-        if error is not None:
-            mapped.set_exception(error)
-        else:
-            mapped.set_result(transform(done.result()))
-
-    done.add_done_callback(propagate)
-    return mapped
-
-
 def freeze(context: RequestContext) -> Future[Response]:
     """Handle FREEZE. The response carries the lease id."""
     context.check_arguments("exchanges", "timeout", "max_hold")
@@ -113,12 +96,18 @@ def freeze(context: RequestContext) -> Future[Response]:
     connection.leases.add(Lease(id, freeze))
     body = {"lease": id, "exchanges": list(freeze.names), "max_hold": float(freeze.max_hold)}
 
-    def held(_: None) -> Response:
-        return Response(OK, "OK", body)
+    response: Future[Response] = Future()
 
-    # The callbacks must not refer to the freeze, which would create a reference cycle.
-    freeze.granted.add_done_callback(lambda done: connection.leases.remove(id) if done.exception() else None)
-    return _map_future(freeze.granted, held)
+    def respond(granted: Future[None]) -> None:
+        # This must not refer to the freeze, which would create a reference cycle.
+        if granted.exception() is None:
+            response.set_result(Response(OK, "OK", body))
+        else:
+            connection.leases.remove(id)
+            response.set_exception(granted.exception())
+
+    freeze.granted.add_done_callback(respond)
+    return response
 
 
 def _require_connection(context: RequestContext) -> ManagedConnection:

@@ -86,8 +86,7 @@ class Requester(Protocol):
 
 BROKER_ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (
     QueueEntity(), TopicEntity(), ExchangeEntity(), BindingEntity(), SubscriptionEntity(), BrokerEntity(),
-    PolicyEntity(),
-    VhostEntity(), GroupEntity(), ConnectionEntity(),
+    PolicyEntity(), VhostEntity(), GroupEntity(), ConnectionEntity(),
 )  # fmt: skip
 
 
@@ -315,10 +314,6 @@ def _statistics(context: RequestContext) -> Response:
     return Response(OK, "OK", context.entity_type.statistics(context.broker))
 
 
-def _thaw(context: RequestContext) -> Response:
-    return leases.thaw(context, bindings.stage_thaw_changes)
-
-
 _HANDLERS: Final[dict[str, Callable[[RequestContext], ResponseOrFuture]]] = {
     "DELETE": _delete,
     "PURGE": _purge,
@@ -328,7 +323,7 @@ _HANDLERS: Final[dict[str, Callable[[RequestContext], ResponseOrFuture]]] = {
     "UNBIND": bindings.unbind,
     "REBIND": bindings.rebind,
     "FREEZE": leases.freeze,
-    "THAW": _thaw,
+    "THAW": partial(leases.thaw, stage=bindings.stage_thaw_changes),
     "CANCEL": leases.cancel,
     "bind": bindings.bind_as_broker_j,
     "unbind": bindings.unbind_as_broker_j,
@@ -346,21 +341,19 @@ _TYPE_HANDLERS: Final[dict[tuple[str, str], Callable[[RequestContext], ResponseO
 def _create_query(node: object, entity_types: EntityTypes, request: Request) -> Query:
     """Prepare a QUERY (section 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
     requested = _requested_attributes(request.body)
-    entity_types = (
-        entity_types if _requested_type(request) is None else (_find_type(entity_types, str(_requested_type(request))),)
-    )
+    entity_types = _requested_types(entity_types, request)
     columns = requested or tuple(dict.fromkeys(name for entity_type in entity_types for name in entity_type.attributes))
     offset, count = _read_count(request, "offset", 0), _read_count(request, "count", maxsize)
     return Query(entity_types, node, columns, min(offset, maxsize), min(offset + count, maxsize))
 
 
-def _requested_type(request: Request) -> str | None:
+def _requested_types(entity_types: EntityTypes, request: Request) -> EntityTypes:
     type_name = request.properties.get("entityType")
     if type_name is None and request.type not in NODE_TYPES:
         type_name = request.type
     if type_name is not None and not isinstance(type_name, str):
         raise ManagementError(BAD_REQUEST, f"entityType must be a string, not {type_name!r}")
-    return type_name
+    return entity_types if type_name is None else (_find_type(entity_types, type_name),)
 
 
 def _requested_attributes(body: Any) -> tuple[str, ...]:
@@ -383,8 +376,7 @@ def _discover(entity_types: EntityTypes, request: Request) -> Response:
     """Handle GET-TYPES and the other discovery operations (section 3.3)."""
     if request.operation == "GET-MGMT-NODES":
         return Response(OK, "OK", [])
-    type_name = _requested_type(request)
-    entity_types = entity_types if type_name is None else (_find_type(entity_types, type_name),)
+    entity_types = _requested_types(entity_types, request)
     getters: dict[str, Callable[[EntityType[Any]], list[str]]] = {
         "GET-TYPES": lambda entity_type: [],
         "GET-ANNOTATIONS": lambda entity_type: [],

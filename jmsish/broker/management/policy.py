@@ -6,7 +6,8 @@ Their attributes are the configuration keys plus counters. Changes affect connec
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict, fields
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -66,15 +67,11 @@ class PolicyEntity(EntityType[PolicyOwner]):
     """The broker-wide policy. The name in a request is ignored."""
 
     name = "policy"
-    aliases = ()
     is_singleton = True
     operations = ("READ", "UPDATE", "RESET")
     attributes = ("name", "identity", "type", *POLICY_KEYS, *_GLOBAL_COUNTERS)
     settings = frozenset(POLICY_KEYS)
     permissions = _ADMIN_OPERATIONS
-
-    def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
-        return self.describe(broker)
 
     def update(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         broker.change_policy(_to_config(attributes))
@@ -84,7 +81,7 @@ class PolicyEntity(EntityType[PolicyOwner]):
         return (broker,)
 
     def describe(self, entity: PolicyOwner) -> dict[str, Any]:
-        identity = {"name": entity.name, "identity": entity.name, "type": self.name}
+        identity = self.identify(entity.name)
         counters = {name: getattr(entity.denials, name) for name in _GLOBAL_COUNTERS}
         return {**identity, **with_ulongs(entity.admission.policy_settings()), **counters}
 
@@ -93,7 +90,6 @@ class VhostEntity(EntityType[PolicyOwner]):
     """Virtual hosts and their connection counts."""
 
     name = "vhost"
-    aliases = ()
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
     attributes = ("name", "identity", "type", *VHOST_KEYS, *_COUNTERS, "per_user", "per_host")
     settings = frozenset(VHOST_KEYS)
@@ -106,10 +102,8 @@ class VhostEntity(EntityType[PolicyOwner]):
         return self._put(broker, name, attributes, create=False)
 
     def _put(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any], *, create: bool) -> dict[str, Any]:
-        try:
+        with _lookup_errors_as(CONFLICT if create else NOT_FOUND):
             broker.admission.put_vhost(name, _to_config(attributes), create=create)
-        except LookupError as error:
-            raise _request_error(error, create) from None
         return self.describe((broker, name))
 
     def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
@@ -118,10 +112,8 @@ class VhostEntity(EntityType[PolicyOwner]):
         return self.describe((broker, name))
 
     def delete(self, broker: PolicyOwner, name: str) -> None:
-        try:
+        with _lookup_errors_as(NOT_FOUND):
             broker.admission.delete_vhost(name)
-        except LookupError as error:
-            raise _request_error(error, False) from None
 
     def entities(self, broker: PolicyOwner) -> Iterable[tuple[PolicyOwner, str]]:
         return ((broker, name) for name in broker.admission.vhosts)
@@ -130,9 +122,7 @@ class VhostEntity(EntityType[PolicyOwner]):
         broker, name = entity
         vhost, counts = broker.admission.vhosts[name], broker.admission.connection_counts(name)
         return {
-            "name": name,
-            "identity": name,
-            "type": self.name,
+            **self.identify(name),
             **with_ulongs(vhost.to_mapping()),
             "groups": {key: with_ulongs(item.to_mapping()) for key, item in vhost.groups.items()},
             **asdict(broker.denials.vhost(name)),
@@ -145,7 +135,6 @@ class GroupEntity(EntityType[PolicyOwner]):
     """User groups, identified as ``vhost/group``."""
 
     name = "group"
-    aliases = ()
     operations = ("CREATE", "READ", "UPDATE", "DELETE")
     attributes = ("name", "identity", "type", "vhost", *GROUP_KEYS)
     settings = frozenset(GROUP_KEYS)
@@ -159,10 +148,8 @@ class GroupEntity(EntityType[PolicyOwner]):
 
     def _put(self, broker: PolicyOwner, name: str, attributes: Mapping[str, Any], *, create: bool) -> dict[str, Any]:
         vhost, group = self._split_name(broker, name)
-        try:
+        with _lookup_errors_as(CONFLICT if create else NOT_FOUND):
             broker.admission.put_group(vhost, group, _to_config(attributes), create=create)
-        except LookupError as error:
-            raise _request_error(error, create) from None
         return self.describe((broker, vhost, group))
 
     def read(self, broker: PolicyOwner, name: str) -> dict[str, Any]:
@@ -173,10 +160,8 @@ class GroupEntity(EntityType[PolicyOwner]):
 
     def delete(self, broker: PolicyOwner, name: str) -> None:
         vhost, group = self._split_name(broker, name)
-        try:
+        with _lookup_errors_as(NOT_FOUND):
             broker.admission.delete_group(vhost, group)
-        except LookupError as error:
-            raise _request_error(error, False) from None
 
     def entities(self, broker: PolicyOwner) -> Iterable[tuple[PolicyOwner, str, str]]:
         vhosts = broker.admission.vhosts
@@ -186,7 +171,7 @@ class GroupEntity(EntityType[PolicyOwner]):
         broker, vhost, group = entity
         name = f"{vhost}/{group}"
         settings = broker.admission.vhosts[vhost].groups[group]
-        return {"name": name, "identity": name, "type": self.name, "vhost": vhost, **with_ulongs(settings.to_mapping())}
+        return {**self.identify(name), "vhost": vhost, **with_ulongs(settings.to_mapping())}
 
     def _split_name(self, broker: PolicyOwner, name: str) -> tuple[str, str]:
         """Split ``vhost/group``, where either part may contain slashes.
@@ -204,8 +189,12 @@ class GroupEntity(EntityType[PolicyOwner]):
         raise ManagementError(NOT_FOUND, f"there is no virtual host {name.partition('/')[0]!r}")
 
 
-def _request_error(error: LookupError, create: bool) -> ManagementError:
-    return ManagementError(CONFLICT if create else NOT_FOUND, str(error.args[0]))
+@contextmanager
+def _lookup_errors_as(status: int) -> Iterator[None]:
+    try:
+        yield
+    except LookupError as error:
+        raise ManagementError(status, str(error.args[0])) from None
 
 
 def _to_config(attributes: Mapping[str, Any]) -> dict[str, Any]:

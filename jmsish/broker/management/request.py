@@ -36,9 +36,9 @@ class EntityType(Generic[NodeT]):
     """A type of manageable entity. Subclasses implement the methods for the operations they list."""
 
     name: ClassVar[str]
-    aliases: ClassVar[tuple[str, ...]]
+    aliases: ClassVar[tuple[str, ...]] = ()
     """Other brokers' names for the type. Requests that use them may carry attributes that are ignored."""
-    operations: ClassVar[tuple[str, ...]]
+    operations: ClassVar[tuple[str, ...]] = ("READ",)
     attributes: ClassVar[tuple[str, ...]]
     settings: ClassVar[Container[str]] = ()
     """The writable attributes, including other brokers' names for them."""
@@ -57,7 +57,18 @@ class EntityType(Generic[NodeT]):
 
     def read(self, broker: NodeT, name: str) -> dict[str, Any]:
         """Return an entity's attributes. Fail if it does not exist."""
-        raise NotImplementedError
+        return self.describe(self.find(broker, name))
+
+    def find(self, broker: NodeT, name: str) -> Any:
+        """Return the entity with this name or identity, or fail with status 404. By default, search all entities."""
+        for entity in self.entities(broker):
+            if self.is_singleton or name in map(self.describe(entity).get, ("identity", "name")):
+                return entity
+        raise ManagementError(NOT_FOUND, f"{self.name} {name!r} not found")
+
+    def identify(self, name: str) -> dict[str, Any]:
+        """Return the attributes that all entities have, for one whose name is also its identity."""
+        return {"name": name, "identity": name, "type": self.name}
 
     def update(self, broker: NodeT, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         """Change the given attributes and return all of them."""

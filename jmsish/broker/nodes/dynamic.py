@@ -7,11 +7,12 @@ queue is never deleted in the middle of an operation on it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.errors import Rejection
+from jmsish.broker.common.scheduler import TimerService
 from jmsish.broker.config.bindings import TOPIC, TYPES
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, suggest_name
 from jmsish.broker.exchanges.exchange import Exchange
@@ -20,7 +21,6 @@ from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND
 from jmsish.types import Array, Described, Symbol, ULong
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.exchanges.registry import ExchangeRegistry
 
 PERMANENT: Final = 0
@@ -144,24 +144,6 @@ def _grant_modes(requested: Mapping[Any, Any], topic: bool, granted: dict[Any, A
 # --- lifetimes
 
 
-class _TimerService(Protocol):
-    """The broker's clock and timers."""
-
-    def now(self) -> float:
-        """Return seconds since the epoch."""
-
-    def call_at(self, due: float, target: TimerTarget) -> None:
-        """Call the target at time ``due``."""
-
-    def cancel_timers(self, target: TimerTarget) -> None:
-        """Cancel all timers of a target."""
-
-
-class _QueueDeleter(Protocol):
-    def delete(self, queue: Queue) -> None:
-        """Remove a queue."""
-
-
 class Lifetime:
     """Applies the lifetime policy of a dynamic queue that can outlive its link."""
 
@@ -187,7 +169,7 @@ class Lifetime:
         if queue.deleted or not self._is_unlinked:
             return
         if self.policy == NO_LINKS or not queue.depth:
-            self._lifetimes.deleter.delete(queue)
+            self._lifetimes.delete_queue(queue)
             return
         if queue.blocked_producers is None:
             queue.blocked_producers = []
@@ -216,9 +198,9 @@ class Lifetime:
 class Lifetimes:
     """Tracks the dynamic nodes that can outlive the links that created them."""
 
-    def __init__(self, timers: _TimerService, deleter: _QueueDeleter) -> None:
+    def __init__(self, timers: TimerService, delete_queue: Callable[[Queue], None]) -> None:
         self.timers = timers
-        self.deleter = deleter
+        self.delete_queue = delete_queue
         self._by_queue: dict[Queue, Lifetime] = {}
         self._exchanges: dict[Exchange, int] = {}
         """The policy of each such exchange."""

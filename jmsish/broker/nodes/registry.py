@@ -60,7 +60,7 @@ class NodeRegistry:
         self.exchanges = ExchangeRegistry(self.queues)
         self.freezes = FreezeManager(self.exchanges, host, self.exchange_of)
         self.subscriptions = Subscriptions(self, host)
-        self.lifetimes = Lifetimes(host, self)
+        self.lifetimes = Lifetimes(host, self.delete)
         self.config = config
         self._host = host
         for name, settings in config.queues.items():

@@ -18,6 +18,7 @@ from urllib.parse import quote
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.common.names import SUBSCRIPTION
+from jmsish.broker.common.scheduler import TimerService
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.config.exchanges import AMQ_TOPIC
 from jmsish.broker.config.settings import QueueSettings
@@ -32,7 +33,6 @@ from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Source
 
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.nodes.registry import NodeRegistry
     from jmsish.broker.security.permissions import Permissions
     from jmsish.engine.native.link import Link
@@ -42,14 +42,8 @@ SESSION_END: Final = "session-end"
 CONNECTION_CLOSE: Final = "connection-close"
 
 
-class NodeHost(QueueHost, Protocol):
+class NodeHost(TimerService, QueueHost, Protocol):
     """What nodes need from the broker."""
-
-    def call_at(self, due: float, target: TimerTarget) -> None:
-        """Call the target at time ``due``."""
-
-    def cancel_timers(self, target: TimerTarget) -> None:
-        """Cancel all timers of a target."""
 
     def create_queue(self, name: str, settings: QueueSettings, owner: object) -> Queue:
         """Construct a queue, backed by the store if there is one."""

@@ -14,7 +14,7 @@ from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.router import ADDRESS_LIMIT
 from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message import USER_ID
-from jmsish.codec.message.sections import SectionValidator, bare_offset, check_order, property_at
+from jmsish.codec.message.sections import bare_offset, check_order, property_at
 
 if TYPE_CHECKING:
     from jmsish.broker.router.interfaces import LinkHost
@@ -52,11 +52,6 @@ def _reject_malformed(field_name: str) -> Iterator[None]:
         yield
     except (IndexError, ValueError) as error:
         raise Rejection(DECODE_ERROR, f"cannot read the message's {field_name!r} field: {error}") from None
-
-
-def create_section_validator(connection: LinkHost) -> SectionValidator | None:
-    """Return a validator for the sections of a streamed message, or None if the user-id is not checked."""
-    return SectionValidator() if checks_user_id(connection) else None
 
 
 def check_length(address: str) -> None:

@@ -25,7 +25,7 @@ from jmsish.broker.router.control import (
 )
 from jmsish.broker.router.egress import OUTPUT_LIMIT, Egress
 from jmsish.broker.router.forwarding import Copy, ForwardedMessage, forget_copies
-from jmsish.broker.router.ingress import Ingress
+from jmsish.broker.router.ingress import IncomingEndpoint, Ingress
 from jmsish.broker.router.link_routes import RelayConnector
 from jmsish.broker.router.management import execute_request
 from jmsish.broker.router.relay import RelayIn
@@ -429,7 +429,7 @@ class RouterConnection(BaseConnection):
     def _partial(self, link: Link, delivery: Delivery) -> None:
         endpoint = link.context
         # A delivery that has completed in the meantime also gets a DELIVERED event.
-        if isinstance(endpoint, (Ingress, RelayIn)) and not endpoint.ended:
+        if isinstance(endpoint, IncomingEndpoint) and not endpoint.ended:
             if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
             elif not delivery.complete:
@@ -438,7 +438,7 @@ class RouterConnection(BaseConnection):
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
 
     def _arrived(self, link: Link, delivery: Delivery) -> None:
-        if isinstance(link.context, (Ingress, RelayIn)):
+        if isinstance(link.context, IncomingEndpoint):
             link.context.data_arrived(delivery)
 
     def _sent(self, link: Link, delivery: Delivery) -> None:
@@ -448,7 +448,7 @@ class RouterConnection(BaseConnection):
     def _aborted(self, link: Link, delivery: Delivery) -> None:
         if delivery.oversize:
             self._oversize.ended(self, link, delivery)
-        elif isinstance(link.context, (Ingress, RelayIn)) and not link.context.ended:
+        elif isinstance(link.context, IncomingEndpoint) and not link.context.ended:
             link.context.aborted(delivery)
 
     def _disposed(
@@ -462,7 +462,7 @@ class RouterConnection(BaseConnection):
         elif settled:
             for delivery in deliveries:
                 endpoint = delivery.link.context
-                if isinstance(endpoint, (Ingress, RelayIn)):
+                if isinstance(endpoint, IncomingEndpoint):
                     endpoint.settled(delivery)
 
     def _failed(self, error: AmqpError) -> None:
@@ -474,7 +474,7 @@ class RouterConnection(BaseConnection):
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
         elif isinstance(endpoint, ControlReceiver):
             endpoint.too_large()
-        elif isinstance(endpoint, (Ingress, RelayIn)) and isinstance(delivery.context, ForwardedMessage):
+        elif isinstance(endpoint, IncomingEndpoint) and isinstance(delivery.context, ForwardedMessage):
             endpoint.aborted(delivery)  # Abort the forwarded copies now; the rejection may be sent later.
         self._oversize.begun(self, link, delivery)
 
@@ -527,7 +527,7 @@ class RouterConnection(BaseConnection):
         return "closed" if error is None else error.description or error.condition
 
 
-_EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
+RouterConnection.handlers = {
     events.OPENED: RouterConnection._opened,
     events.CLOSED: RouterConnection._closed,
     events.BEGUN: RouterConnection._begun,
@@ -549,4 +549,3 @@ _EVENT_HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.SASL_DEFERRED: lambda connection, check: connection.login.defer_check(check),
     events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
 }
-RouterConnection.handlers = _EVENT_HANDLERS

@@ -12,6 +12,7 @@ The router requests a connection attempt; the driver performs it and reports the
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Final
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
     from jmsish.broker.router.link_routes import RelayConnector
     from jmsish.broker.router.node import RouterNode
+
+_log = logging.getLogger("jmsish.broker")
 
 DOWN, DIALLING, OPENING, UP, CLOSED = range(5)
 STATES: Final = ("down", "dialling", "opening", "up", "closed")
@@ -114,7 +117,8 @@ class Connector:
         """Record that the peer accepted the connection."""
         if self._advance(OPENED):
             self._delay, self.error = 0.0, ""
-            self.node.connector_up(self)
+            self.node.link_routes.announce(self)
+            _log.info("the router %r is connected to %s", self.node.router, self.redacted_url)
 
     def lost(self, reason: str) -> None:
         """Schedule a reconnection after either side ended the connection."""
@@ -123,12 +127,12 @@ class Connector:
         if self._advance(LOST) and self.state == DOWN:
             self._retry(reason, RECONNECT_DELAY)
         if was_up:
-            self.node.connector_down(self)
+            self.node.link_routes.withdraw(self)
 
     def _retry(self, reason: str, min_delay: float) -> None:
         previous, self.error = self.error, reason  # Set before logging, so that a log handler sees it.
         if reason != previous:
-            self.node.log_down(self, reason)
+            _log.warning("the router %r is not connected to %s: %s", self.node.router, self.redacted_url, reason)
         self._delay = min(max(self._delay * 2, min_delay), MAX_DELAY)
         self.node.call_at(self.node.now() + self._delay * self._jitter.uniform(0.7, 1), self)
 
@@ -137,9 +141,10 @@ class Connector:
         was_up = self.is_up
         self._advance(CLOSE)
         if was_up:
-            self.node.connector_down(self)
+            self.node.link_routes.withdraw(self)
         self.node.cancel_timers(self)
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.close(None)
-        self.node.connector_closed(self)
+        if self.node.connectors.get(self.name) is self:
+            del self.node.connectors[self.name]

@@ -70,13 +70,9 @@ def decode_update(payload: bytes) -> Update:
     for key in remove:
         if not _is_key(key):
             raise DecodeError(f"invalid key: {key!r}", 0)
-    return Update(
-        int(number),
-        {
-            str(key): int(hops) for key, hops in add.items() if key[0] in KEY_TYPES
-        },  # Ignore key types of later versions.
-        [str(key) for key in remove if key[0] in KEY_TYPES],
-    )
+    # Key types of later versions are ignored.
+    known = {str(key): int(hops) for key, hops in add.items() if key[0] in KEY_TYPES}
+    return Update(int(number), known, [str(key) for key in remove if key[0] in KEY_TYPES])
 
 
 def _is_key(key: object) -> bool:

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
+from jmsish.broker.management.entities import describe_connection
 from jmsish.broker.management.policy import GroupEntity, PolicyEntity, VhostEntity
 from jmsish.broker.management.request import NOT_FOUND, EntityType, ManagementError
-from jmsish.broker.management.views import ConnectionView
 from jmsish.broker.router import views
 from jmsish.broker.router.connectors import STATES
 from jmsish.broker.router.routing_table import ADDRESS, ROUTER
@@ -19,15 +19,11 @@ if TYPE_CHECKING:
     from jmsish.broker.router.connectors import Connector
     from jmsish.broker.router.node import RouterNode
 
-READ_ONLY: Final = ("READ",)
-
 
 class RouterType(EntityType["RouterNode"]):
     """The routers of the network. Remote routers have only a name and a hop count."""
 
     name = "router"
-    aliases = ()
-    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "mode", "hops", "neighbours", "addresses", "link_routes", "connections", "links",
     )  # fmt: skip
@@ -46,50 +42,42 @@ class RouterType(EntityType["RouterNode"]):
 
     def describe(self, entity: tuple[RouterNode, str, int]) -> dict[str, Any]:
         node, router, hops = entity
-        found: dict[str, Any] = {"name": router, "identity": router, "type": self.name, "hops": hops}
         if router != node.router:
-            return found
-        found["mode"] = node.mode
-        found["neighbours"] = len(node.neighbours)
-        found["addresses"] = len(node.routing_table.keys(ADDRESS))
-        found["link_routes"] = len(node.link_routes.routes())
+            return {**self.identify(router), "hops": hops}
         connections = node.opened_connections()
-        found["connections"] = len(connections)
-        found["links"] = sum(len(session.context) for each in connections for session in each.sessions)
-        return found
+        return {
+            **self.identify(router),
+            "hops": hops,
+            "mode": node.mode,
+            "neighbours": len(node.neighbours),
+            "addresses": len(node.routing_table.keys(ADDRESS)),
+            "link_routes": len(node.link_routes.routes()),
+            "connections": len(connections),
+            "links": sum(len(session.context) for each in connections for session in each.sessions),
+        }
 
 
 class JoinType(EntityType["RouterNode"]):
     """The connections between routers, that is, the edges of the network's tree."""
 
     name = "join"
-    aliases = ()
-    operations = READ_ONLY
     attributes = ("name", "identity", "type", "role", "dialler", "dialled")
-
-    def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[views.Join]:
         return views.joins(broker)
 
     def describe(self, entity: views.Join) -> dict[str, Any]:
         name = f"{entity.dialler}-{entity.dialled}"
-        return {"name": name, "identity": name, "type": self.name, **asdict(entity)}
+        return {**self.identify(name), **asdict(entity)}
 
 
 class NeighbourType(EntityType["RouterNode"]):
     """The neighbours of this router."""
 
     name = "neighbour"
-    aliases = ()
-    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "mode", "role", "up", "hops", "connector", "connection", "peer", "behind",
     )  # fmt: skip
-
-    def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[views.NeighbourView]:
         return views.neighbours(broker)
@@ -97,15 +85,13 @@ class NeighbourType(EntityType["RouterNode"]):
     def describe(self, entity: views.NeighbourView) -> dict[str, Any]:
         found = asdict(entity)
         name = found.pop("router")
-        return {"name": name, "identity": name, "type": self.name, "hops": 1, **found}
+        return {**self.identify(name), "hops": 1, **found}
 
 
 class AddressType(EntityType["RouterNode"]):
     """Mobile addresses that have a receiver anywhere or a local sender."""
 
     name = "address"
-    aliases = ()
-    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "multicast", "hops", "towards", "receivers", "senders", "deliveries_in",
         "deliveries_out", "waiting",
@@ -130,12 +116,7 @@ class LinkRouteType(EntityType["RouterNode"]):
     """The link routes of all routers; ``up`` while their broker can be reached."""
 
     name = "link_route"
-    aliases = ()
-    operations = READ_ONLY
     attributes = ("name", "identity", "type", "prefix", "router", "connector", "hops", "up")
-
-    def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[tuple[str, str, int, bool]]:
         routes = broker.link_routes
@@ -146,28 +127,21 @@ class LinkRouteType(EntityType["RouterNode"]):
         router, _, connector = broker_id.partition("/")
         name = f"{prefix}@{broker_id}"
         where = {"prefix": prefix, "router": router, "connector": connector, "hops": hops, "up": is_up}
-        return {"name": name, "identity": name, "type": self.name, **where}
+        return {**self.identify(name), **where}
 
 
 class ConnectorType(EntityType["RouterNode"]):
     """Outbound connectors. URLs are shown without passwords."""
 
     name = "connector"
-    aliases = ()
-    operations = READ_ONLY
     attributes = ("name", "identity", "type", "url", "role", "up", "state", "error", "router", "connection")
-
-    def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[Connector]:
         return list(broker.connectors.values())
 
     def describe(self, entity: Connector) -> dict[str, Any]:
         return {
-            "name": entity.name,
-            "identity": entity.name,
-            "type": self.name,
+            **self.identify(entity.name),
             "url": entity.redacted_url,
             "role": entity.role,
             "up": entity.is_up,
@@ -182,7 +156,6 @@ class RouterConnectionType(EntityType["RouterNode"]):
     """Open connections, named by number. DELETE requires ``may_manage = true``."""
 
     name = "connection"
-    aliases = ()
     operations = ("READ", "DELETE")
     attributes = (
         "name", "identity", "type", "role", "router", "container_id", "peer", "user", "vhost", "group", "sessions",
@@ -190,24 +163,22 @@ class RouterConnectionType(EntityType["RouterNode"]):
     )  # fmt: skip
     permissions = {"DELETE": "may_administer"}
 
-    def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return self.describe(self._find(broker, name))
-
     def delete(self, broker: RouterNode, name: str) -> None:
-        self._find(broker, name).close(AmqpError("amqp:connection:forced", "closed by management"))
+        self.find(broker, name).close(AmqpError("amqp:connection:forced", "closed by management"))
 
     def entities(self, broker: RouterNode) -> Iterable[RouterConnection]:
         return broker.opened_connections()
 
     def describe(self, entity: RouterConnection) -> dict[str, Any]:
-        permissions, neighbour, name = entity.permissions, entity.neighbour, str(entity.number)
-        found = asdict(ConnectionView(entity))
-        found.update(role=entity.neighbour_role, router=None if neighbour is None else neighbour.router)
-        found.update(user=permissions.user, vhost=permissions.vhost, group=permissions.group)
-        named = {"name": name, "identity": name, "type": self.name}
-        return {**{key: found[key] for key in self.attributes if key in found}, **named}
+        attributes = {
+            **describe_connection(entity, entity.permissions),
+            **self.identify(str(entity.number)),
+            "role": entity.neighbour_role,
+            "router": None if entity.neighbour is None else entity.neighbour.router,
+        }
+        return {key: attributes[key] for key in self.attributes}
 
-    def _find(self, broker: RouterNode, name: str) -> RouterConnection:
+    def find(self, broker: RouterNode, name: str) -> RouterConnection:
         for connection in broker.opened_connections():
             if str(connection.number) == name:
                 return connection
@@ -218,15 +189,10 @@ class LinkType(EntityType["RouterNode"]):
     """The links of this router's connections, as seen from the router."""
 
     name = "link"
-    aliases = ()
-    operations = READ_ONLY
     attributes = (
         "name", "identity", "type", "connection", "direction", "kind", "address", "peer", "credit", "unsettled",
         "delivered",
     )  # fmt: skip
-
-    def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        return _read_by_name(self, broker, name)
 
     def entities(self, broker: RouterNode) -> Iterable[views.LinkView]:
         return views.links(broker)
@@ -234,15 +200,6 @@ class LinkType(EntityType["RouterNode"]):
     def describe(self, entity: views.LinkView) -> dict[str, Any]:
         identity = f"{entity.connection}/{entity.direction}/{entity.name}"
         return {"identity": identity, "type": self.name, **asdict(entity)}
-
-
-def _read_by_name(entity_type: EntityType[RouterNode], node: RouterNode, name: str) -> dict[str, Any]:
-    """Return the attributes of the entity with this name or identity."""
-    for entity in entity_type.entities(node):
-        found = entity_type.describe(entity)
-        if name in (found["identity"], found["name"]):
-            return found
-    raise ManagementError(NOT_FOUND, f"{entity_type.name} {name!r} not found")
 
 
 ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (

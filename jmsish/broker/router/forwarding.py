@@ -291,7 +291,7 @@ class ForwardedMessage:
 
     def _stop(self, copy: Copy, *, force: bool = False) -> None:
         """Stop sending an incomplete copy."""
-        if copy.stream is not None and not (self.fully_sent and not force):
+        if copy.stream is not None and (force or not self.fully_sent):
             copy.stream.abort()
             copy.egress.connection.schedule_output()
             copy.egress.stream_ended(copy)

@@ -13,13 +13,7 @@ from typing import TYPE_CHECKING
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import MANAGEMENT
 from jmsish.broker.links.coordinator import allows_rejected
-from jmsish.broker.router.authorization import (
-    check_to,
-    check_user,
-    checks_user_id,
-    create_section_validator,
-    read_field,
-)
+from jmsish.broker.router.authorization import check_to, check_user, checks_user_id, read_field
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.forwarding import DirectForward, ForwardedMessage
 from jmsish.codec.conditions import (
@@ -30,13 +24,13 @@ from jmsish.codec.conditions import (
     EngineStateError,
 )
 from jmsish.codec.message import TO
+from jmsish.codec.message.sections import SectionValidator
 from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.native.transfers import IncomingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.interfaces import LinkHost
-    from jmsish.codec.message.sections import SectionValidator
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
@@ -191,12 +185,16 @@ class Branch:
     def _reevaluate(self, state: DeliveryState, *, connection_lost: bool) -> None:
         self.nearest = None
         if not self.is_reachable:
-            waiting, self.waiting = self.waiting, deque()
-            for message in waiting:
-                message.return_to_sender(state)
+            self.return_waiting(state)
         elif self.waiting:
             self.address.wake_for(self)
         self.ingress.routes_changed(connection_lost=connection_lost)
+
+    def return_waiting(self, state: DeliveryState) -> None:
+        """Settle all waiting messages with ``state``."""
+        waiting, self.waiting = self.waiting, deque()
+        for message in waiting:
+            message.return_to_sender(state)
 
     def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
@@ -206,7 +204,7 @@ class Branch:
             ingress.connection.schedule_output()
 
     def section_validator(self) -> SectionValidator | None:
-        return create_section_validator(self.ingress.connection)
+        return self.ingress.section_validator()
 
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a malformed streamed message and close the link, as for an oversized message."""
@@ -248,36 +246,72 @@ class Branch:
         self.ingress.closed(self)
 
 
-class Ingress:
-    """An incoming link. If it has no address (anonymous relay), each message is routed by its ``to`` field."""
+class IncomingEndpoint:
+    """Base class of the links on which a router receives messages: for mobile addresses and for link routes."""
 
-    __slots__ = (
-        "_checks_user_id",
-        "_branches",
-        "_credit",
-        "_fixed_branch",
-        "_unchecked_branch",
-        "_window",
-        "connection",
-        "in_flight",
-        "link",
-        "ended",
-        "partial",
-    )
+    __slots__ = ("_checks_user_id", "connection", "ended", "link", "partial")
 
-    def __init__(self, connection: LinkHost, link: Link, address: Address | None) -> None:
+    def __init__(self, connection: LinkHost, link: Link) -> None:
         self.connection = connection
         self.link = link
-        self.in_flight = 0
         self.ended = False
         self.partial: ForwardedMessage | None = None
         """The streamed message that is arriving."""
+        self._checks_user_id = checks_user_id(connection)
+
+    def delivered(self, delivery: Delivery) -> None:
+        raise NotImplementedError
+
+    def stream_started(self, delivery: Delivery) -> None:
+        """Handle the start of a streamed message."""
+        self.delivered(delivery)
+        context = delivery.context
+        self.partial = context if isinstance(context, ForwardedMessage) and not context.finished else None
+
+    def section_validator(self) -> SectionValidator | None:
+        """Return a validator for the sections of a streamed message, or None if the user-id is not checked."""
+        return SectionValidator() if self._checks_user_id else None
+
+    def data_arrived(self, delivery: Delivery) -> None:
+        """Forward newly received data of a streamed message."""
+        message = delivery.context
+        if delivery.complete:
+            self.partial = None
+        if isinstance(message, ForwardedMessage) and not message.finished:
+            message.pump()
+
+    def settled(self, delivery: Delivery) -> None:
+        """Relay the sender's settlement."""
+        message = delivery.context
+        if isinstance(message, DirectForward) or (isinstance(message, ForwardedMessage) and not message.finished):
+            message.settle()
+
+    def aborted(self, delivery: Delivery) -> None:
+        """Abort the copies of a message that the sender aborted."""
+        self.partial = None
+        message = delivery.context
+        if isinstance(message, ForwardedMessage) and not message.finished:
+            message.abort()
+
+    def _abort_partial(self) -> None:
+        partial, self.partial = self.partial, None
+        if partial is not None and not partial.finished:
+            partial.abort()
+
+
+class Ingress(IncomingEndpoint):
+    """An incoming link. If it has no address (anonymous relay), each message is routed by its ``to`` field."""
+
+    __slots__ = ("_branches", "_credit", "_fixed_branch", "_unchecked_branch", "_window", "in_flight")
+
+    def __init__(self, connection: LinkHost, link: Link, address: Address | None) -> None:
+        super().__init__(connection, link)
+        self.in_flight = 0
         self._credit = NO_CREDIT
         self._window = 2 * WINDOW if connection.is_neighbour else WINDOW
         """A neighbour has at most `WINDOW` messages in flight, so with twice that it never waits for credit."""
         self._fixed_branch = None if address is None else Branch(self, address)
         """The only branch of a link that has an address."""
-        self._checks_user_id = checks_user_id(connection)
         self._unchecked_branch = None if self._checks_user_id else self._fixed_branch
         """The same branch, if its messages need no checks."""
         self._branches: dict[str, Branch] = (
@@ -329,6 +363,11 @@ class Ingress:
         if self._credit == OPEN and not self.ended and window - self.in_flight - link.credit >= window // 2:
             self._grant()
 
+    def restore_credit(self) -> None:
+        """Restore the credit of a message that was not forwarded."""
+        self.in_flight += 1
+        self.finished()
+
     def _grant(self) -> None:
         self.link.flow(max(self._window - self.in_flight, 0))
         self.connection.schedule_output()
@@ -336,18 +375,12 @@ class Ingress:
     # --- messages
 
     def delivered(self, delivery: Delivery) -> None:
-        """Route a complete message."""
+        """Route a complete message, or the start of a streamed one."""
         branch = self._unchecked_branch
         if branch is not None and delivery.remote_state is None and not self.ended:
             branch.arrived(delivery)
         else:
             self._route(delivery)
-
-    def stream_started(self, delivery: Delivery) -> None:
-        """Route the start of a streamed message."""
-        self._route(delivery)
-        context = delivery.context
-        self.partial = context if isinstance(context, ForwardedMessage) and not context.finished else None
 
     def _route(self, delivery: Delivery) -> None:
         if self.ended:
@@ -410,33 +443,12 @@ class Ingress:
         else:
             link.session.disposition(delivery, Rejected(error), True)
         self.connection.schedule_output()
-        self.in_flight += 1
-        self.finished()
-
-    def data_arrived(self, delivery: Delivery) -> None:
-        """Forward newly received data of a streamed message."""
-        message = delivery.context
-        if delivery.complete:
-            self.partial = None
-        if isinstance(message, ForwardedMessage) and not message.finished:
-            message.pump()
+        self.restore_credit()
 
     def aborted(self, delivery: Delivery) -> None:
-        """Abort the copies of a message that the sender aborted, and restore its credit."""
-        self.partial = None
-        message = delivery.context
-        if isinstance(message, ForwardedMessage):
-            if not message.finished:
-                message.abort()
-        else:
-            self.in_flight += 1
-            self.finished()
-
-    def settled(self, delivery: Delivery) -> None:
-        """Relay the sender's settlement."""
-        message = delivery.context
-        if isinstance(message, DirectForward) or (isinstance(message, ForwardedMessage) and not message.finished):
-            message.settle()
+        if not isinstance(delivery.context, ForwardedMessage):
+            self.restore_credit()
+        super().aborted(delivery)
 
     # --- cleanup
 
@@ -451,9 +463,7 @@ class Ingress:
     def force_detach(self, error: AmqpError) -> None:
         """Release the waiting messages and detach with an error."""
         for branch in self._branches.values():
-            waiting, branch.waiting = branch.waiting, deque()
-            for message in waiting:
-                message.return_to_sender(RELEASED)
+            branch.return_waiting(RELEASED)
         self.link.detach(error=error)
         self.lost()
         self.connection.schedule_output()
@@ -468,9 +478,7 @@ class Ingress:
             return
         self.ended = True
         self.connection.node.cancel_timers(self)
-        partial, self.partial = self.partial, None
-        if partial is not None and not partial.finished:
-            partial.abort()
+        self._abort_partial()
         for branch in list(self._branches.values()):
             branch.sender_lost()
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
+from jmsish.broker.common.scheduler import TimerService
+
 if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import TimerTarget
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.egress import Egress
     from jmsish.broker.router.ingress import Ingress
@@ -24,12 +25,11 @@ if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
 
 
-class RouterContext(Protocol):
+class RouterContext(TimerService, Protocol):
     """Address lookup, dispatch scheduling and timers."""
 
     router: str
     routing_table: RoutingTable[LinkHost]
-    now: Callable[[], float]
 
     def address(self, name: str) -> Address: ...
     def known_address(self, name: str) -> Address | None: ...
@@ -37,8 +37,6 @@ class RouterContext(Protocol):
     def remove_if_unused(self, address: Address) -> None: ...
     def wake(self, address: Address) -> None: ...
     def schedule_drain(self, egress: Egress) -> None: ...
-    def call_at(self, due: float, target: TimerTarget) -> None: ...
-    def cancel_timers(self, target: TimerTarget) -> None: ...
     def log_rejected_link(self, connection: LinkHost, address: str, error: AmqpError | None) -> None: ...
 
 

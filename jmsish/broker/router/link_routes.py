@@ -170,9 +170,7 @@ class LinkRoutes:
             )
         session = relays.get(broker_id)
         if session is None or session.ended:
-            session = relays[broker_id] = RelaySession(
-                link.session, self._path(connection, origin, broker_id, container)
-            )
+            session = relays[broker_id] = RelaySession(self._path(connection, origin, broker_id, container))
         if address is None:
             self._coordinators[link.session] = broker_id
         relay = RelayLink(session, link, name, connection)

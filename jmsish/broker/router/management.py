@@ -35,7 +35,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class RequestLink(Ingress):
-    """An incoming link for management requests. Responses are sent pre-settled."""
+    """An incoming link for management requests. Like an anonymous link, it has credit regardless of routes."""
 
     __slots__ = ()
 
@@ -44,11 +44,6 @@ class RequestLink(Ingress):
         link.attach(max_message_size=min(limit, REQUEST_LIMIT) if limit else REQUEST_LIMIT)
         super().__init__(connection, link, None)
         self.routes_changed()
-
-    @property
-    def is_anonymous(self) -> bool:
-        """Always true, so that the link has credit regardless of routes."""
-        return True
 
     def delivered(self, delivery: Delivery) -> None:
         """Execute a request."""
@@ -84,8 +79,7 @@ def execute_request(connection: RouterConnection, ingress: Ingress, delivery: De
     if isinstance(response, Future):
         raise TypeError("router management operations must complete synchronously")
     if reply_to is None or not _reply(connection, ingress, reply_to, response):
-        ingress.in_flight += 1
-        ingress.finished()
+        ingress.restore_credit()
 
 
 def _reply(connection: RouterConnection, ingress: Ingress, reply_to: str, response: bytes) -> bool:

@@ -247,11 +247,6 @@ class RouterNode:
         """Request a connection attempt from the driver."""
         self.dials.append(Dial(connector, connector.url))
 
-    def take_dials(self) -> list[Dial]:
-        """Return and clear the requested connection attempts."""
-        dials, self.dials = self.dials, []
-        return dials
-
     def free_name(self) -> str:
         """Return an unused connector name."""
         return next(name for number in count(1) if (name := f"connector-{number}") not in self.connectors)
@@ -377,22 +372,6 @@ class RouterNode:
         # A plain detach can follow a size violation that was already reported.
         level = logging.INFO if error is None else logging.WARNING
         _log.log(level, text, connection, self.router, shortened(address), shortened(str(reason)))
-
-    def connector_up(self, connector: Connector) -> None:
-        """Advertise the link routes of a connector that is now up."""
-        self.link_routes.announce(connector)
-        _log.info("the router %r is connected to %s", self.router, connector.redacted_url)
-
-    def connector_down(self, connector: Connector) -> None:
-        """Withdraw the link routes of a connector that is now down."""
-        self.link_routes.withdraw(connector)
-
-    def log_down(self, connector: Connector, reason: str) -> None:
-        _log.warning("the router %r is not connected to %s: %s", self.router, connector.redacted_url, reason)
-
-    def connector_closed(self, connector: Connector) -> None:
-        if self.connectors.get(connector.name) is connector:
-            del self.connectors[connector.name]
 
     def forget(self, connection: RouterConnection) -> None:
         """Remove an ended connection and the routes learned from it."""

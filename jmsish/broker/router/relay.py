@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.size_limit import DESCRIPTION, LINK
-from jmsish.broker.router.authorization import check_user, checks_user_id, create_section_validator
+from jmsish.broker.router.authorization import check_user
 from jmsish.broker.router.egress import Egress
-from jmsish.broker.router.forwarding import DirectForward, ForwardedMessage
-from jmsish.broker.router.ingress import STREAM_FROM, discard_stream
+from jmsish.broker.router.forwarding import ForwardedMessage
+from jmsish.broker.router.ingress import STREAM_FROM, IncomingEndpoint, discard_stream
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
 from jmsish.codec.states import AmqpError, DeliveryState, Rejected, TransactionalState
 from jmsish.codec.termini import Coordinator
@@ -31,40 +31,25 @@ if TYPE_CHECKING:
     from typing import Any
 
     from jmsish.broker.router.interfaces import LinkHost
-    from jmsish.codec.message.sections import SectionValidator
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
 
 
-class RelayIn:
+class RelayIn(IncomingEndpoint):
     """The endpoint of a relayed link that receives messages."""
 
-    __slots__ = (
-        "_checks_user_id",
-        "_out",
-        "connection",
-        "link",
-        "ended",
-        "drain_pending",
-        "echo_pending",
-        "partial",
-        "relay",
-        "waiting",
-    )
+    __slots__ = ("_out", "drain_pending", "echo_pending", "relay", "waiting")
 
     def __init__(self, connection: LinkHost, link: Link, relay: RelayLink) -> None:
-        self.connection = connection
-        self.link = link
+        super().__init__(connection, link)
         self.relay = relay
         self._out: RelayOut | None = None
-        self.ended = False
         self.echo_pending = False
         self.drain_pending = False
-        self.partial: ForwardedMessage | None = None
         self.waiting: deque[ForwardedMessage] = deque()
         link.stream_threshold = STREAM_FROM
-        self._checks_user_id = checks_user_id(connection) and not relay.is_control
+        self._checks_user_id &= not relay.is_control
 
     @property
     def out(self) -> RelayOut | None:
@@ -94,7 +79,6 @@ class RelayIn:
             self.drain_pending = True
         if self.link.echo_requested:
             self.link.echo_requested = False
-            out.echo_pending = True
             out.link.session.write_link_flow(out.link, echo=True)
             out.connection.schedule_output()
         self._answer_flow()
@@ -179,12 +163,6 @@ class RelayIn:
                 self.relay_credit(out)  # The broker's credit was not used.
         self.connection.schedule_output()
 
-    def stream_started(self, delivery: Delivery) -> None:
-        """Handle the start of a streamed message."""
-        self.delivered(delivery)
-        context = delivery.context
-        self.partial = context if isinstance(context, ForwardedMessage) and not context.finished else None
-
     def wake(self) -> None:
         """Forward waiting messages while the outgoing link can take them."""
         out = self.out
@@ -201,30 +179,6 @@ class RelayIn:
             out.connection.schedule_output()
         if not self.waiting and (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
             self._answer_flow()
-
-    def data_arrived(self, delivery: Delivery) -> None:
-        """Forward newly received data of a streamed message."""
-        message = delivery.context
-        if delivery.complete:
-            self.partial = None
-        if isinstance(message, ForwardedMessage) and not message.finished:
-            message.pump()
-
-    def aborted(self, delivery: Delivery) -> None:
-        """Relay the sender's abort."""
-        self.partial = None
-        message = delivery.context
-        if isinstance(message, ForwardedMessage) and not message.finished:
-            message.abort()
-
-    def settled(self, delivery: Delivery) -> None:
-        """Relay the sender's settlement."""
-        message = delivery.context
-        if isinstance(message, DirectForward) or (isinstance(message, ForwardedMessage) and not message.finished):
-            message.settle()
-
-    def section_validator(self) -> SectionValidator | None:
-        return create_section_validator(self.connection) if self._checks_user_id else None
 
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a malformed streamed message and close the link."""
@@ -323,11 +277,6 @@ class RelayIn:
         for message in waiting:
             message.forget()
 
-    def _abort_partial(self) -> None:
-        partial, self.partial = self.partial, None
-        if partial is not None and not partial.finished:
-            partial.abort()
-
     def lost(self) -> None:
         """Do nothing: the `RelaySession` ends the other side."""
 
@@ -335,12 +284,11 @@ class RelayIn:
 class RelayOut(Egress):
     """The endpoint of a relayed link that sends messages."""
 
-    __slots__ = ("echo_pending", "relay")
+    __slots__ = ("relay",)
 
     def __init__(self, connection: LinkHost, link: Link, relay: RelayLink) -> None:
         super().__init__(connection, link, relay, is_local=False)
         self.relay = relay
-        self.echo_pending = False
 
     def attached(self) -> None:
         self.relay.attached()
@@ -357,7 +305,6 @@ class RelayOut(Egress):
 
     def flowed(self) -> None:
         """Relay the receiver's flow frame."""
-        self.echo_pending = False
         source = self.relay.incoming
         if source is not None and not self.stopped:
             source.wake()
@@ -440,12 +387,11 @@ class RelayPath:
 
 
 class RelaySession:
-    """A client-side session and its broker-side counterpart."""
+    """The broker-side counterpart of a client-side session, and the links relayed between them."""
 
-    __slots__ = ("far", "links", "near", "ended", "path")
+    __slots__ = ("far", "links", "ended", "path")
 
-    def __init__(self, near: EngineSession, path: RelayPath) -> None:
-        self.near = near
+    def __init__(self, path: RelayPath) -> None:
         self.path = path
         self.far: EngineSession | None = None
         self.links: list[RelayLink] = []
@@ -482,7 +428,10 @@ class RelaySession:
     def refuse(self, error: AmqpError) -> None:
         """Detach all links, because the far session is unavailable."""
         self.ended = True
-        self._fail_links(error)
+        for link in self.links[:]:
+            link.fail(error)
+        self.links.clear()
+        self.path.leave(self)
 
     def add(self, link: RelayLink) -> None:
         self.links.append(link)
@@ -503,16 +452,8 @@ class RelaySession:
 
     def far_lost(self, error: AmqpError) -> None:
         """Detach the near links with an error after the far session ended."""
-        if self.ended:
-            return
-        self.ended = True
-        self._fail_links(error)
-
-    def _fail_links(self, error: AmqpError) -> None:
-        for link in self.links[:]:
-            link.fail(error)
-        self.links.clear()
-        self.path.leave(self)
+        if not self.ended:
+            self.refuse(error)
 
 
 class RelayLink:
@@ -529,9 +470,9 @@ class RelayLink:
         self.is_control = isinstance(near.remote_target, Coordinator)
         self._forwarding = False
         near.relays_echo = True
-        self._end(connection, near)
+        self._create_endpoint(connection, near)
 
-    def _end(self, connection: LinkHost, link: Link) -> RelayEnd:
+    def _create_endpoint(self, connection: LinkHost, link: Link) -> RelayEnd:
         end = RelayOut(connection, link, self) if link.is_sender else RelayIn(connection, link, self)
         link.context = end
         return end
@@ -600,7 +541,7 @@ class RelayLink:
             return
         far.relays_echo = True
         far.stream_threshold = 0 if far.is_sender else STREAM_FROM
-        session.context.append(self._end(connection, far))
+        session.context.append(self._create_endpoint(connection, far))
         connection.schedule_output()
 
     # --- peer events
@@ -624,7 +565,7 @@ class RelayLink:
         for end in self.ends.values():
             if isinstance(end, RelayIn) or end.has_pending_flow:
                 end.flowed()
-        _touch(near)
+        _schedule_output(near)
 
     @property
     def _is_lookup(self) -> bool:
@@ -648,7 +589,7 @@ class RelayLink:
             other.detach(closed=closed, error=error)
             if isinstance(other.context, RelayIn):
                 other.context.report_dropped(other.context.unforwarded(ended_here=True))
-        _touch(other)
+        _schedule_output(other)
 
     def _finish_detach(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         """Detach whichever side is still open, and remove the link from its session."""
@@ -658,7 +599,7 @@ class RelayLink:
             link.detach(closed=closed)
         if other is not None and not other.local_closed:
             other.detach(closed=closed, error=error)
-            _touch(other)
+            _schedule_output(other)
         if self in self.session.links:
             self.session.links.remove(self)
 
@@ -675,7 +616,7 @@ class RelayLink:
             self.near.detach(closed=True, error=error)
         if dropped:
             end.report_dropped(dropped)
-        _touch(self.near)
+        _schedule_output(self.near)
 
     def stop_relaying(self) -> None:
         """Stop relaying on both endpoints."""
@@ -684,7 +625,7 @@ class RelayLink:
             end.stop_relaying()
 
 
-def _touch(link: Link) -> None:
+def _schedule_output(link: Link) -> None:
     """Schedule the output of the link's connection, if the link still has an endpoint."""
     if link.context is not None:
         link.context.connection.schedule_output()

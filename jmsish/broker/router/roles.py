@@ -20,11 +20,10 @@ if TYPE_CHECKING:
 
 INTERIOR: Final = "interior"
 EDGE: Final = "edge"
+"""A mode, and also the role of an edge router's uplink and of the interior router's listener for it."""
 
 NORMAL: Final = "normal"
 INTER_ROUTER: Final = "inter-router"
-ROLES: Final = (NORMAL, INTER_ROUTER, EDGE)
-"""``edge`` is the role of both an edge router's uplink and the interior router's listener for it."""
 
 CAPABILITIES: Final = {INTER_ROUTER: "jmsish:inter-router", EDGE: "jmsish:edge"}
 MODE_PROPERTY: Final = Symbol("router-mode")

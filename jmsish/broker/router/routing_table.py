@@ -74,9 +74,6 @@ class RoutingTable(Generic[Neighbour]):
         self._changed(key)
         return True
 
-    def is_local(self, key: str) -> bool:
-        return key in self._local
-
     # --- learned keys
 
     def add_neighbour(self, neighbour: Neighbour) -> None:

@@ -11,7 +11,6 @@ from jmsish.broker.router.control import ControlReceiver, ControlSender
 from jmsish.broker.router.relay import RelayIn, RelayOut
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, INTERIOR
 from jmsish.broker.router.routing_table import ADDRESS, JOIN, ROUTER, SEPARATOR
-from jmsish.codec.termini import Coordinator
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import LinkEndpoint, RouterConnection
@@ -173,7 +172,7 @@ def _links_of(connection: RouterConnection) -> Iterator[LinkView]:
                 link.name,
                 "out" if link.is_sender else "in",
                 _kind(endpoint),
-                _address(endpoint, link),
+                _address(link),
                 connection.container_id if connection.neighbour is None else connection.neighbour.router,
                 link.credit,
                 unsettled[id(link)],
@@ -187,9 +186,7 @@ def _kind(endpoint: LinkEndpoint) -> str:
     return "route" if isinstance(endpoint, (RelayIn, RelayOut)) else "mobile"
 
 
-def _address(endpoint: LinkEndpoint, link: Link) -> str | None:
+def _address(link: Link) -> str | None:
     terminus = (link.source or link.remote_source) if link.is_sender else (link.target or link.remote_target)
-    if terminus is None or isinstance(terminus, Coordinator):
-        return None
     name = getattr(terminus, "address", None)
     return name if isinstance(name, str) else None

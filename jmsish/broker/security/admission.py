@@ -20,7 +20,7 @@ from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.common.names import check_text
 from jmsish.broker.config import BrokerConfig, ConfigTable, ErrorCollector
 from jmsish.broker.config.hostnames import HostnameIndex
-from jmsish.broker.config.policy import POLICY_KEYS, read_policy_values
+from jmsish.broker.config.policy import POLICY_KEYS, read_policy
 from jmsish.broker.config.settings import (
     DEFAULT,
     IMPLICIT_GROUP,
@@ -353,8 +353,7 @@ class Admission:
         """Validate changes to ``[policy]`` and return the resulting BrokerConfig fields, without applying them."""
         errors = ErrorCollector()
         table = ConfigTable(_merge(self.policy_settings(), settings), "[policy]", errors)
-        table.check_keys(POLICY_KEYS)
-        parsed = read_policy_values(table)
+        parsed = read_policy(table)
         errors.raise_if_any()
         return parsed
 

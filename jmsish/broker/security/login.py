@@ -6,7 +6,7 @@ import logging
 from typing import Final, Protocol
 
 from jmsish.broker.common.log_limiter import LogRateLimiter
-from jmsish.broker.common.scheduler import TimerTarget
+from jmsish.broker.common.scheduler import CallbackTimer, TimerService
 from jmsish.broker.security.throttle import LoginThrottle, throttle_key
 from jmsish.engine.native.connection import Engine
 from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, DeferredStep, Verdict
@@ -16,16 +16,13 @@ _log = logging.getLogger("jmsish.broker")
 THROTTLED: Final = Verdict(None, code=TEMPORARY_ERROR, reason="too many attempts from this host are pending")
 
 
-class SecurityContext(Protocol):
+class SecurityContext(TimerService, Protocol):
     """The clock, timers and rate limiters of a broker or router."""
 
     auth_steps: list[tuple[LoginConnection, DeferredStep]]
     """Slow credential checks for the driver to run, each with its connection."""
     login_throttle: LoginThrottle
     log_limiter: LogRateLimiter
-
-    def now(self) -> float: ...
-    def call_at(self, due: float, timer: TimerTarget, /) -> None: ...
 
 
 class LoginConnection(Protocol):
@@ -91,7 +88,7 @@ class Login:
             if suffix is not None:
                 _log.warning("a login from %s is refused: %s%s", connection.peer, verdict.reason, suffix)
         if due > now:
-            broker.call_at(due, _DelayedVerdict(self, verdict))
+            broker.call_at(due, CallbackTimer(lambda: self._send(verdict)))
         else:
             self._send(verdict)
 
@@ -103,16 +100,3 @@ class Login:
     def _send(self, result: bytes | Verdict) -> None:
         self._connection.engine.resume_sasl(result)
         self._connection.process_events()
-
-
-class _DelayedVerdict:
-    """A timer that sends a throttled verdict."""
-
-    __slots__ = ("_login", "_verdict")
-
-    def __init__(self, login: Login, verdict: Verdict) -> None:
-        self._login = login
-        self._verdict = verdict
-
-    def on_timer(self, now: float) -> None:
-        self._login._send(self._verdict)

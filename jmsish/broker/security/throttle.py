@@ -11,8 +11,10 @@ free attempts. This module only computes times and never sleeps.
 from __future__ import annotations
 
 from collections import OrderedDict
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv6Address
 from typing import Final
+
+from jmsish.broker.config.remote_hosts import parse_ip
 
 FREE_FAILURES: Final = 3
 FIRST_DELAY: Final = 0.25
@@ -28,15 +30,10 @@ MAX_PENDING: Final = 16
 def throttle_key(peer: str) -> str:
     """Return the host of ``host:port``. For IPv6, return the /64 network, which one party usually controls."""
     text = peer.rpartition(":")[0].strip("[]").partition("%")[0] or peer
-    try:
-        address = ip_address(text)
-    except ValueError:
-        return text
+    address = parse_ip(text)
     if isinstance(address, IPv6Address):
-        if address.ipv4_mapped is not None:
-            return str(address.ipv4_mapped)
         return f"{IPv6Address(int(address) >> 64 << 64)}/64"
-    return str(address)
+    return text if address is None else str(address)
 
 
 class _Record:

@@ -8,8 +8,7 @@ import json
 from jmsish import conformance
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
 from jmsish.cli.errors import UsageError
-from jmsish.cli.logs import suppress_repeated_logs
-from jmsish.cli.output import print_line, printable
+from jmsish.cli.output import print_line, printable, suppress_repeated_logs
 from jmsish.cli.parsing import OneLineParser, seconds
 
 EPILOG = """\

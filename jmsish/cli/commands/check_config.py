@@ -10,10 +10,11 @@ from typing import Any
 
 from jmsish._textio import read_text
 from jmsish.broker import Broker, ConfigurationError
-from jmsish.broker.common.topic_trie import ANY, ONE, words_of
+from jmsish.broker.common.topic_trie import ANY, ONE
+from jmsish.broker.config.acl import address_words
 from jmsish.broker.config.remote_hosts import IN_PROCESS_HOST, normalise_host
 from jmsish.broker.config.settings import DEFAULT, IMPLICIT_GROUP, PERMISSION_KEYS, GroupSettings, VhostSettings
-from jmsish.broker.config.users_file import parse_users
+from jmsish.broker.config.users import parse_users
 from jmsish.broker.security.admission import ConnectionDenied
 from jmsish.broker.security.permissions import Permissions
 from jmsish.cli.errors import UsageError
@@ -165,16 +166,12 @@ def _vhost_warnings(prefix: str, vhost: VhostSettings) -> Iterable[str]:
             for item in filter(_is_pattern, access.items):
                 yield f"{section_name} {role}s treats the '#' in {item!r} literally; did you mean {role}_pattern?"
             for pattern in access.patterns:
-                for word in filter(_is_near_wildcard, _words(pattern)):
+                for word in filter(_is_near_wildcard, address_words(pattern)):
                     yield f"{section_name} {role}_pattern {pattern!r} treats {word!r} literally (not a wildcard)"
 
 
-def _words(text: str) -> list[str]:
-    return words_of(text.replace("/", "."))
-
-
 def _is_pattern(item: str) -> bool:
-    return ANY in _words(item)
+    return ANY in address_words(item)
 
 
 def _is_near_wildcard(word: str) -> bool:

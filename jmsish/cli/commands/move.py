@@ -17,12 +17,12 @@ from jmsish.cli.connection import (
     connection_options,
     credentials,
     parse_target,
+    send_confirmed,
     url_with_options,
 )
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
-from jmsish.cli.sending import send_confirmed
 
 ORIGINAL_QUEUE = "x-opt-dead-letter-from"
 ACK_TYPE_RELEASED = 3

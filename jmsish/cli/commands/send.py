@@ -12,12 +12,11 @@ from typing import IO, Any
 
 import jmsish
 from jmsish.cli import bodies
-from jmsish.cli.connection import add_connection_arguments, connect
+from jmsish.cli.connection import add_connection_arguments, connect, send_confirmed
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
-from jmsish.cli.sending import send_confirmed
 
 MAX_LINE_LENGTH = 64 * 1024 * 1024
 

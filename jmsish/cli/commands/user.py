@@ -9,8 +9,7 @@ from collections.abc import Callable
 
 from jmsish._textio import TextError, read_lines, read_text
 from jmsish.broker.config.credentials import User, UserDirectory
-from jmsish.broker.config.users import SCRAM_KEYS, login_name
-from jmsish.broker.config.users_file import ITERATIONS, create_user, format_users, parse_users
+from jmsish.broker.config.users import ITERATIONS, SCRAM_KEYS, create_user, format_users, login_name, parse_users
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import printable
 from jmsish.cli.parsing import OneLineParser, add_subparser, positive_int

@@ -10,7 +10,7 @@ import sys
 
 import jmsish
 from jmsish.cli.errors import UsageError
-from jmsish.cli.logs import log_to_stderr
+from jmsish.cli.output import log_to_stderr
 from jmsish.cli.parsing import OneLineParser
 
 EPILOG = """\

@@ -17,13 +17,12 @@ from importlib import resources
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
 from jmsish.cli.demo import aio_runner, sync_runner
-from jmsish.cli.demo.audit import Audit, plain_table, table_rows
+from jmsish.cli.demo.audit import Audit, OrderTracker, plain_table, table_rows
 from jmsish.cli.demo.orders import FORMATS, OrderFile, parse_orders
 from jmsish.cli.demo.plan import Plan
 from jmsish.cli.demo.progress import show_progress
 from jmsish.cli.demo.run import Run
 from jmsish.cli.demo.trace import LOGGER, TraceCollector, add_inferred_events, draw
-from jmsish.cli.demo.tracker import OrderTracker
 from jmsish.cli.demo.workflow import Queues, WorkflowError
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
@@ -119,8 +118,8 @@ def run(arguments: argparse.Namespace) -> int:
         collector = stack.enter_context(tracing(demo, arguments.trace)) if arguments.trace else None
         print_unless_quiet(arguments, format_heading(arguments, file, demo))
         started = time.monotonic()
-        with show_progress(len(file.orders), quiet=arguments.quiet) as progress:
-            demo.report = progress.update
+        with show_progress(len(file.orders), quiet=arguments.quiet) as update_progress:
+            demo.report = update_progress
             perform(demo, aio=arguments.aio)
         elapsed = time.monotonic() - started
     audit = demo.audit()

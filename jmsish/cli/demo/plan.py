@@ -12,7 +12,6 @@ class Plan:
     total: int
     fail_every: int = 7
     max_attempts: int = 3
-    incidents: bool = True
 
     def __post_init__(self) -> None:
         if self.fail_every < 0:
@@ -22,10 +21,6 @@ class Plan:
 
     def fails(self, number: int) -> bool:
         return self.fail_every > 0 and number % self.fail_every == 0
-
-    @property
-    def expected_dead(self) -> int:
-        return self.total // self.fail_every if self.fail_every else 0
 
     @property
     def close_at(self) -> int | None:
@@ -39,7 +34,7 @@ class Plan:
 
     def _nearest_good_order(self, preferred: int) -> int | None:
         """Return an order at or near ``preferred`` that does not fail, or ``preferred`` if all orders fail."""
-        if not self.incidents or self.total < 1:
+        if self.total < 1:
             return None
         later = (number for number in range(preferred, self.total + 1) if not self.fails(number))
         earlier = (number for number in range(preferred, 0, -1) if not self.fails(number))

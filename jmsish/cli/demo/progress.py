@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, TextIO
 
-from jmsish.cli.demo.tracker import OrderTracker
+from jmsish.cli.demo.audit import OrderTracker
 
 REFRESH_SECONDS = 0.1
 
@@ -18,71 +19,38 @@ def plain_bar(done: int, total: int, tail: str = "", width: int = 30) -> str:
     return f"[{'#' * filled}{'-' * (width - filled)}] {done:,}/{total:,}{tail}"
 
 
-def _failure_counts(tracker: OrderTracker) -> str:
-    return f"  {tracker.rollbacks} rolled back, {tracker.dead_lettered} dead-lettered"
-
-
-class Progress:
-    """Base class that displays nothing."""
-
-    def update(self, tracker: OrderTracker) -> None:
-        """Show the tracker's current totals."""
-
-
-class PlainProgress(Progress):
-    """Redraws one line, at most ten times a second."""
-
-    def __init__(self, stream: TextIO) -> None:
-        self.stream = stream
-        self.next_refresh = 0.0
-
-    def update(self, tracker: OrderTracker) -> None:
-        now = time.monotonic()
-        if now < self.next_refresh and not tracker.done:
-            return
-        self.next_refresh = now + REFRESH_SECONDS
-        bar = plain_bar(tracker.processed + tracker.dead_lettered, tracker.total, _failure_counts(tracker))
-        self.stream.write("\r" + bar)
-        self.stream.flush()
-
-    def clear(self) -> None:
-        self.stream.write("\r\x1b[K")
-        self.stream.flush()
-
-
-class RichProgress(Progress):
-    """One task of a `rich.progress.Progress`."""
-
-    def __init__(self, bar: Any, total: int) -> None:
-        self.bar = bar
-        self.task = bar.add_task("orders", total=total, tail="")
-        self.next_refresh = 0.0
-
-    def update(self, tracker: OrderTracker) -> None:
-        now = time.monotonic()
-        if now < self.next_refresh and not tracker.done:
-            return
-        self.next_refresh = now + REFRESH_SECONDS
-        self.bar.update(self.task, completed=tracker.processed + tracker.dead_lettered, tail=_failure_counts(tracker))
-
-
 @contextmanager
-def show_progress(total: int, *, quiet: bool = False, stream: TextIO | None = None) -> Iterator[Progress]:
-    """Show a progress bar, using rich if it is installed."""
+def show_progress(
+    total: int, *, quiet: bool = False, stream: TextIO | None = None
+) -> Iterator[Callable[[OrderTracker], None]]:
+    """Show a progress bar, using rich if it is installed, and yield the function that updates it."""
     target = stream or sys.stderr
     if quiet or not target.isatty():
-        yield Progress()
-        return
-    rich = _rich_bar(target)
-    if rich is not None:
-        with rich:
-            yield RichProgress(rich, total)
-        return
-    plain = PlainProgress(target)
-    try:
-        yield plain
-    finally:
-        plain.clear()
+        yield lambda tracker: None
+    elif (bar := _rich_bar(target)) is not None:
+        with bar:
+            task = bar.add_task("orders", total=total, tail="")
+            yield _throttled(lambda done, tail: bar.update(task, completed=done, tail=tail))
+    else:
+        write = partial(print, end="", file=target, flush=True)
+        try:
+            yield _throttled(lambda done, tail: write("\r" + plain_bar(done, total, tail)))
+        finally:
+            write("\r\x1b[K")
+
+
+def _throttled(draw: Callable[[int, str], None]) -> Callable[[OrderTracker], None]:
+    """Return a function that draws a tracker's totals once per `REFRESH_SECONDS`, and at the end."""
+    next_refresh = 0.0
+
+    def update(tracker: OrderTracker) -> None:
+        nonlocal next_refresh
+        if time.monotonic() >= next_refresh or tracker.done:
+            next_refresh = time.monotonic() + REFRESH_SECONDS
+            failures = f"  {tracker.rollbacks} rolled back, {tracker.dead_lettered} dead-lettered"
+            draw(tracker.processed + tracker.dead_lettered, failures)
+
+    return update
 
 
 def _rich_bar(stream: TextIO) -> Any:

@@ -6,10 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from jmsish.cli.demo.audit import Audit, FinalMessage, compare
+from jmsish.cli.demo.audit import Audit, FinalMessage, OrderTracker, compare
 from jmsish.cli.demo.orders import Body, Order
 from jmsish.cli.demo.plan import Plan
-from jmsish.cli.demo.tracker import OrderTracker
 from jmsish.cli.demo.workflow import Delivery, Queues, Worker, Workflow, collect, produce
 from jmsish.message import Message
 

@@ -23,18 +23,15 @@ class TraceEvent:
     event: str
     message_id: str
     queue: str = ""
-    consumer: str = ""
-    delivery_id: int = -1
     count: int = 0
 
 
 @dataclass(frozen=True)
 class EventStyle:
-    """An event's symbol and the line that follows it. ``plain_line`` is the ASCII fallback."""
+    """An event's symbol and the line that follows it."""
 
     mark: str
     line: str
-    plain_line: str
     meaning: str
 
 
@@ -42,24 +39,20 @@ QUEUE, BUFFER, APPLICATION, GONE = "·", "─", "━", " "
 _PLAIN = {QUEUE: ".", BUFFER: "-", APPLICATION: "=", GONE: " "}
 
 
-def _style(mark: str, line: str, meaning: str) -> EventStyle:
-    return EventStyle(mark, line, _PLAIN[line], meaning)
-
-
 STYLES: dict[str, EventStyle] = {
-    "sent": _style("s", QUEUE, "sent"),
-    "prefetched": _style("p", BUFFER, "prefetched, unread"),
-    "handed_over": _style("1", APPLICATION, "received (the digit is the delivery count)"),
-    "enlisted": _style("e", APPLICATION, "enlisted in the transaction"),
-    "committed": _style("C", GONE, "committed"),
-    "acknowledged": _style("A", GONE, "acknowledged"),
-    "rolled_back": _style("X", QUEUE, "rolled back, counted"),
-    "released": _style("r", QUEUE, "released, not counted"),
-    "modified": _style("m", QUEUE, "requeued, counted"),
-    "lost": _style("!", QUEUE, "connection lost"),
-    "dead_lettered": _style("D", GONE, "dead-lettered"),
+    "sent": EventStyle("s", QUEUE, "sent"),
+    "prefetched": EventStyle("p", BUFFER, "prefetched, unread"),
+    "handed_over": EventStyle("1", APPLICATION, "received (the digit is the delivery count)"),
+    "enlisted": EventStyle("e", APPLICATION, "enlisted in the transaction"),
+    "committed": EventStyle("C", GONE, "committed"),
+    "acknowledged": EventStyle("A", GONE, "acknowledged"),
+    "rolled_back": EventStyle("X", QUEUE, "rolled back, counted"),
+    "released": EventStyle("r", QUEUE, "released, not counted"),
+    "modified": EventStyle("m", QUEUE, "requeued, counted"),
+    "lost": EventStyle("!", QUEUE, "connection lost"),
+    "dead_lettered": EventStyle("D", GONE, "dead-lettered"),
 }
-_OTHER = _style("?", QUEUE, "other")
+_OTHER = EventStyle("?", QUEUE, "other")
 COLOURS = {"X": "31;1", "D": "31;1", "!": "35;1", "C": "32;1", "A": "32;1", "r": "33", "m": "33", "s": "36", "p": "34"}
 COLOURS |= dict.fromkeys("123456789+", "1")
 HELD = ("prefetched", "handed_over", "enlisted")
@@ -128,14 +121,12 @@ def parse_record(record: logging.LogRecord) -> TraceEvent | None:
     event, message_id = fields.get("event"), fields.get("message_id")
     if not isinstance(event, str) or not message_id:
         return None
-    number, count = fields.get("delivery_id"), fields.get("count")
+    count = fields.get("count")
     return TraceEvent(
         time=record.created,
         event=event,
         message_id=str(message_id),
         queue=bare_name(fields.get("queue")),
-        consumer=str(fields.get("consumer") or ""),
-        delivery_id=number if isinstance(number, int) else -1,
         count=count if isinstance(count, int) else 0,
     )
 
@@ -210,7 +201,7 @@ class _Grid:
             symbol = STYLES.get(event.event, _OTHER)
             cells[column] = mark(event)
             for index in range(column + 1, end):
-                cells[index] = symbol.plain_line if self.plain else symbol.line
+                cells[index] = _PLAIN[symbol.line] if self.plain else symbol.line
         return "".join(cells)
 
     def ruler(self, start: int, lane_width: int, margin: int) -> str:

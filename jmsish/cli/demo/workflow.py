@@ -10,10 +10,9 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from jmsish.cli.demo.audit import FinalMessage
+from jmsish.cli.demo.audit import FinalMessage, OrderTracker
 from jmsish.cli.demo.orders import Body, Order, digest
 from jmsish.cli.demo.plan import Plan
-from jmsish.cli.demo.tracker import OrderTracker
 from jmsish.errors import JMSError
 
 CONSUMERS = ("A", "B")

@@ -16,8 +16,7 @@ from jmsish.cli.connection import add_connection_arguments, connection_options, 
 from jmsish.cli.doctor.findings import FAILED, MISSING, OK, SKIPPED, Finding, Report, StageError
 from jmsish.cli.doctor.stages import ConnectionProbe
 from jmsish.cli.doctor.trials import TRIALS
-from jmsish.cli.logs import suppress_repeated_logs
-from jmsish.cli.output import print_line, printable
+from jmsish.cli.output import print_line, printable, suppress_repeated_logs
 from jmsish.cli.parsing import OneLineParser, seconds
 from jmsish.conformance import Scenario, scorecard
 from jmsish.conformance.stage import Stage

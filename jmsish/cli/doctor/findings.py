@@ -38,9 +38,8 @@ class Report:
     url: str
     findings: list[Finding] = field(default_factory=list)
 
-    def add(self, finding: Finding) -> Finding:
+    def add(self, finding: Finding) -> None:
         self.findings.append(finding)
-        return finding
 
     def with_result(self, result: str) -> list[Finding]:
         return [finding for finding in self.findings if finding.result == result]
@@ -56,7 +55,7 @@ class Report:
 
     def summary(self) -> str:
         failed, missing = _join_names(self.with_result(FAILED)), _join_names(self.with_result(MISSING))
-        if self.status >= 3:  # noqa: PLR2004
+        if self.status >= 3:
             return f"no connection: {failed} failed"
         if not failed and not any(finding.what == "send" for finding in self.with_result(OK)):
             return "connected; sending and receiving were not tested"

@@ -9,6 +9,7 @@ import re
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 
 from jmsish.codec.frames import SASL_HEADER, name_foreign_protocol
 
@@ -50,19 +51,13 @@ def advice_for(protocol: str) -> str:
     return ADVICE.get(protocol, DEFAULT_ADVICE)
 
 
-def _read_response(sock: socket.socket, size: int = MAX_RESPONSE_BYTES) -> bytes:
+def _read_response(sock: socket.socket) -> bytes:
     """Read the start of a response. Returns what has arrived if the connection closes or times out."""
     response = b""
-    try:
-        while len(response) < size:
-            chunk = sock.recv(size - len(response))
-            if not chunk:
-                break
+    with suppress(OSError):
+        # Eight bytes are enough to identify the protocol.
+        while len(response) < 8 and (chunk := sock.recv(MAX_RESPONSE_BYTES - len(response))):
             response += chunk
-            if len(response) >= 8:  # enough to identify the protocol
-                break
-    except OSError:
-        pass
     return response
 
 

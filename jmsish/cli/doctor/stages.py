@@ -304,10 +304,8 @@ class ConnectionProbe:
 def _read_first_frame(read: Callable[[], bytes], response: bytes = b"") -> bytes:
     """Read a protocol header and, if it is the SASL header, the frame that follows."""
     while True:
-        offset = int.from_bytes(response[8:12], "big") if len(response) >= 12 else 4  # noqa: PLR2004
-        if len(response) >= 8 and (
-            not response.startswith(b"AMQP\x03\x01\x00\x00") or len(response) >= 8 + min(offset, 4096)
-        ):  # noqa: PLR2004
+        size = int.from_bytes(response[8:12], "big") if len(response) >= 12 else 4
+        if len(response) >= 8 and (not response.startswith(SASL_HEADER) or len(response) >= 8 + min(size, 4096)):
             return response
         try:
             more = read()
@@ -321,7 +319,7 @@ def _read_first_frame(read: Callable[[], bytes], response: bytes = b"") -> bytes
 def _parse_mechanisms(response: bytes) -> list[str]:
     """Return the mechanisms in the sasl-mechanisms frame that follows the header."""
     frame = response[8:]
-    if len(frame) < 8 or frame[5] != SASL_FRAME:  # noqa: PLR2004
+    if len(frame) < 8 or frame[5] != SASL_FRAME:
         return []
     try:
         _, offset = read_descriptor(frame, frame[4] * 4)

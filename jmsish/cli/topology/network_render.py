@@ -20,13 +20,17 @@ GUTTER: Final = 90.0
 LEFT: Final = 24.0
 
 
+def _hops(count: int) -> str:
+    return "1 hop" if count == 1 else f"{count} hops"
+
+
 def _location(address: Address) -> str:
     """Describe the location of the nearest receiver."""
     if address.hops is None:
         return "no receivers"
     if address.hops == 0:
         return "here"
-    distance = f"{address.hops} hop{'' if address.hops == 1 else 's'}"
+    distance = _hops(address.hops)
     return (
         f"{distance}, at {address.nearest_router}"
         if address.nearest_router
@@ -63,7 +67,7 @@ def _branches(router: Router, indent: str) -> Iterator[str]:
 
 
 def _route_label(route: Route) -> str:
-    distance = "here" if not route.hops else f"{route.hops} hop{'' if route.hops == 1 else 's'}"
+    distance = "here" if not route.hops else _hops(route.hops)
     status = "" if route.up else ", not connected"
     return f"{distance}, connector {route.connector} of {route.router}{status}"
 
@@ -156,7 +160,7 @@ def layout(network: Network) -> Picture:
 
 
 def _build_node(router: Router, network: Network, address_rows: dict[str, list[tuple[str, str]]]) -> _TreeNode:
-    distance = "queried" if not router.hops else f"{router.hops} hop{'' if router.hops == 1 else 's'}"
+    distance = "queried" if not router.hops else _hops(router.hops)
     lines = [(truncate(router.name), router.mode), (distance, "")]
     lines += [(truncate(name), count) for name, count in address_rows.get(router.name, ())]
     tree_node = _TreeNode(

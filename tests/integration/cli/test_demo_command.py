@@ -14,7 +14,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.demo import progress
-from jmsish.cli.demo.tracker import OrderTracker
+from jmsish.cli.demo.audit import OrderTracker
 from jmsish.cli.demo.workflow import Queues
 from jmsish.cli.main import main
 from tests.support.relay import vacant_port
@@ -160,6 +160,6 @@ def test_progress_bar_on_terminal(capsys: pytest.CaptureFixture[str]) -> None:
         with pytest.MonkeyPatch.context() as patch:
             if bar is None:  # as if rich were not installed
                 patch.setattr(progress, "_rich_bar", lambda stream: None)
-            with progress.show_progress(10, stream=screen) as shown:
-                shown.update(OrderTracker(10, 3, processed=10, head=11))
+            with progress.show_progress(10, stream=screen) as update:
+                update(OrderTracker(10, 3, processed=10, head=11))
         assert "10/10" in screen.getvalue().replace(" ", "")

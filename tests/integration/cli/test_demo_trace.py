@@ -103,7 +103,7 @@ def test_collector_filters_by_queue() -> None:
     finally:
         logger.removeHandler(collector)
     assert [(event.event, event.message_id) for event in collector.events] == [("sent", "m1"), ("handed_over", "m1")]
-    assert collector.events[1].count == 2 and collector.events[1].delivery_id == 5
+    assert collector.events[1].count == 2
 
 
 def test_collector_filters_by_range() -> None:

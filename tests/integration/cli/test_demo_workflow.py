@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.cli.demo.audit import Audit, FinalMessage, compare, inversions, plain_table, table_rows
+from jmsish.cli.demo.audit import Audit, FinalMessage, OrderTracker, compare, inversions, plain_table, table_rows
 from jmsish.cli.demo.orders import Order
 from jmsish.cli.demo.plan import Plan
-from jmsish.cli.demo.tracker import OrderTracker
 from jmsish.cli.demo.workflow import Queues, Worker, WorkflowError, collect, produce
 from tests.support.cli.fake_broker import FakeBroker, FakeRunner
 

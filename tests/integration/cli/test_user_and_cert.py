@@ -14,7 +14,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 import jmsish
-from jmsish.broker.config.users_file import parse_users
+from jmsish.broker.config.users import parse_users
 from jmsish.cli.commands.user import ask_password
 from jmsish.cli.connection import connection_options, parse_target
 from jmsish.cli.errors import CommandError

@@ -7,6 +7,7 @@ from typing import Any
 from jmsish.broker import Broker
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.router.connection import RouterConnection
+from jmsish.broker.router.connectors import Dial
 from jmsish.broker.router.node import RouterNode
 from jmsish.broker.server.connection import ServerConnection
 from tests.support.broker.world import Clock, Peer
@@ -177,10 +178,14 @@ class Network:
         alive = {end for bridge in self.bridges if not bridge.is_cut for end in (bridge.near, bridge.far)}
         self.ready &= alive | {peer.connection for peer in self.peers}
 
+    def take_dials(self, node: RouterNode) -> list[Dial]:
+        dials, node.dials = node.dials, []
+        return dials
+
     def _open_transport(self) -> bool:
         dialled = False
         for node in self.nodes.values():
-            for dial in node.take_dials():
+            for dial in self.take_dials(node):
                 dialled = True
                 name = dial.url.removeprefix("vm://")
                 target = self.nodes.get(name) or self.brokers.get(name)

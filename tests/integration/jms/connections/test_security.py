@@ -15,7 +15,7 @@ import trustme
 
 import jmsish
 from jmsish.broker import read_bearer, scram_key
-from jmsish.broker.config.users_file import create_user, format_users
+from jmsish.broker.config.users import create_user, format_users
 from jmsish.drivers import frame_trace
 from jmsish.drivers.files import replace_file
 from jmsish.drivers.transports.tls import client_context

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from jmsish.broker.common.topic_trie import covers, matches, normalised
+from jmsish.broker.common.topic_trie import covers, matcher, normalised
 from jmsish.broker.config.acl import AccessList, check_item, check_pattern
 
 
@@ -139,8 +139,8 @@ KEYS = st.lists(st.sampled_from(["a", "b", "c"]), min_size=1, max_size=6).map(".
 @example("#.*", "*", "a")
 def test_covering_pattern_matches_superset(pattern: str, other: str, key: str) -> None:
     """Otherwise a subscription could collect messages that its user may not receive."""
-    if covers(normalised(pattern), normalised(other)) and matches(other, key):
-        assert matches(pattern, key)
+    if covers(normalised(pattern), normalised(other)) and matcher(other)(key):
+        assert matcher(pattern)(key)
 
 
 @given(WORDS)
@@ -158,5 +158,5 @@ def test_wildcard_address_cannot_widen_access(item: str, address: str, key: str)
         if item == address and access.items:
             continue  # an address that is listed literally is allowed
         is_allowed = access.predicate_for("joe")
-        if is_allowed(address) and matches(address, key) and "#" not in item and "*" not in item:
+        if is_allowed(address) and matcher(address)(key) and "#" not in item and "*" not in item:
             assert is_allowed(key)

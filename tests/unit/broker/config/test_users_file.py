@@ -7,8 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsish.broker.config.credentials import User, UserDirectory
-from jmsish.broker.config.users import login_name
-from jmsish.broker.config.users_file import create_user, format_users, parse_users
+from jmsish.broker.config.users import create_user, format_users, login_name, parse_users
 
 ITERATIONS = 4096
 

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jmsish.broker import Binding
-from jmsish.broker.common.topic_trie import matches, normalised
+from jmsish.broker.common.topic_trie import matcher, normalised
 from jmsish.broker.exchanges.bindings import target_id
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.tables import MAX_CACHED_MATCHES, BindingTable
@@ -265,7 +265,7 @@ def test_unbinding_overlapping_patterns_empties_trie(topology: Topology) -> None
     random.Random(4616).shuffle(order)
     while order:
         for key in ("a.b.c.d", "a", "d", "d.a", "", "a.c.x", "x.b"):
-            assert names(exchange, key) == sorted(f"p{number}" for number, pattern in order if matches(pattern, key))
+            assert names(exchange, key) == sorted(f"p{number}" for number, pattern in order if matcher(pattern)(key))
         number, pattern = order.pop()
         assert topology.unbind(exchange, f"p{number}", pattern)
     assert exchange.table.is_empty
@@ -487,7 +487,7 @@ class Model:
         if kind == "headers":
             mode = arguments.pop("x-match")
             return headers_match(mode, arguments, properties)
-        return kind == "fanout" or (key == bound_key if kind == "direct" else matches(bound_key, key))
+        return kind == "fanout" or (key == bound_key if kind == "direct" else matcher(bound_key)(key))
 
 
 exchange_names = ["x0", "x1", "x2"]

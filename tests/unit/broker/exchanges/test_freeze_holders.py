@@ -228,11 +228,11 @@ def test_outermost_release_thaws() -> None:
     outer = world.held()
     world.stage(outer, "r", "")
     inner = world.held()
-    assert inner.hold_of("x") is outer.hold_of("x") and outer.hold_of("x").depth == 2
+    assert inner.hold_of("x") is outer.hold_of("x")
     world.stage(inner, "s", "")
     world.thaw(inner)
     assert world.gate().closed and world.bound() == [("q", "")]
-    assert outer.hold_of("x").depth == 1
+    assert outer.is_held and not inner.is_held
     world.thaw(outer)
     assert world.bound() == [("q", ""), ("r", ""), ("s", "")]
 

@@ -9,7 +9,6 @@ from typing import ClassVar
 import pytest
 
 from jmsish.broker.exchanges.gates import (
-    ACTIONS,
     DRAIN,
     DRAINING,
     EVENTS,
@@ -28,6 +27,8 @@ from jmsish.broker.exchanges.gates import (
     Gate,
     Waiter,
 )
+
+ACTIONS = {PASS: "pass", WAIT: "wait", HOLD: "hold", DRAIN: "drain", IDLE: "idle"}
 
 READERS, WRITERS, FREEZERS = "reader", "writer", "freezer"
 

@@ -13,7 +13,7 @@ from jmsish.broker.common.topic_trie import (
     Node,
     PersistentMap,
     find_matches,
-    matches,
+    matcher,
     normalised,
     with_item,
     without_item,
@@ -65,14 +65,14 @@ def keys(listed: str) -> list[str]:
 
 @pytest.mark.parametrize(("pattern", "yes", "no"), TABLE)
 def test_pattern_matching(pattern: str, yes: str, no: str) -> None:
-    assert [key for key in keys(yes) if not matches(pattern, key)] == []
-    assert [key for key in keys(no) if matches(pattern, key)] == []
+    assert [key for key in keys(yes) if not matcher(pattern)(key)] == []
+    assert [key for key in keys(no) if matcher(pattern)(key)] == []
 
 
 def test_wildcards_in_key_are_literal() -> None:
     candidates = ["*", "#", "a", "*.*", "a.#", ""]
-    assert [pattern for pattern in candidates if matches(pattern, "*")] == ["*", "#"]
-    assert [pattern for pattern in candidates if matches(pattern, "#")] == ["*", "#"]
+    assert [pattern for pattern in candidates if matcher(pattern)("*")] == ["*", "#"]
+    assert [pattern for pattern in candidates if matcher(pattern)("#")] == ["*", "#"]
 
 
 @pytest.mark.parametrize(("pattern", "normal"), [
@@ -116,7 +116,7 @@ def test_all_short_patterns_match_reference() -> None:
         (pattern, key)
         for pattern in patterns
         for key in every
-        if matches(".".join(pattern), ".".join(key)) != reference_match(pattern, key)
+        if matcher(".".join(pattern))(".".join(key)) != reference_match(pattern, key)
     ]
     assert wrong == []
 

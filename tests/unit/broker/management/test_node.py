@@ -360,7 +360,7 @@ def test_query_page_describes_only_its_entities(world: World, monkeypatch: pytes
     assert manage(world, "QUERY", QUEUE, offset=ULong(2**64 - 1), count=ULong(2**64 - 1))[2]["results"] == []
 
 
-METHODS = {"CREATE": "create", "READ": "read", "UPDATE": "update", "DELETE": "delete", "PURGE": "purge",
+METHODS = {"CREATE": "create", "UPDATE": "update", "DELETE": "delete", "PURGE": "purge",
            "getStatistics": "statistics"}  # fmt: skip
 
 

@@ -8,7 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, multiple, precondition, rule
 
-from jmsish.broker.common.topic_trie import matches
+from jmsish.broker.common.topic_trie import matcher
 from jmsish.codec.states import RELEASED
 from tests.support.broker.pubsub import condition, durable, look_up, publisher, shared_durable
 from tests.support.broker.world import World, body_of, in_transaction
@@ -56,7 +56,7 @@ class TopicsMachine(RuleBasedStateMachine):
         return f"m{self.count}"
 
     def matching(self, key: str) -> list[ModelSubscription]:
-        return [subscription for subscription in self.model.values() if matches(subscription.pattern, key)]
+        return [subscription for subscription in self.model.values() if matcher(subscription.pattern)(key)]
 
     # --- Readers
 

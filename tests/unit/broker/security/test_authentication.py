@@ -10,9 +10,8 @@ import pytest
 from jmsish.broker import BrokerConfig, ConfigurationError, scram_key
 from jmsish.broker.config.authentication import AuthenticationConfig
 from jmsish.broker.config.credentials import User, UserDirectory
-from jmsish.broker.config.users_file import create_user
-from jmsish.broker.security.authentication import Authentication
-from jmsish.broker.security.certificates import identity_of, subject_text
+from jmsish.broker.config.users import create_user
+from jmsish.broker.security.authentication import Authentication, identity_of, subject_text
 from jmsish.broker.security.throttle import FREE_FAILURES, MAX_DELAY, MAX_PENDING
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.sasl.oauth import read_bearer
