@@ -27,7 +27,8 @@ def _escape_record(record: logging.LogRecord) -> bool:
     except Exception:  # the handler reports formatting errors; a filter would raise them in the caller
         return True
     if _CONTROLS.search(message):
-        record.msg, record.args = escape_controls(message), ()
+        keep = "\n" if getattr(record, "multiline", False) else ""  # its creator has escaped the peer's text
+        record.msg, record.args = escape_controls(message, keep), ()
     if record.exc_info:
         traceback = logging.Formatter().formatException(record.exc_info)
         if (escaped := escape_controls(traceback, keep="\n\t")) != traceback:

@@ -19,6 +19,7 @@ import weakref
 from time import time
 from typing import Any
 
+from jmsish._logging import escape_controls
 from jmsish.drivers.threads import Mailbox, start_daemon
 from jmsish.engine.trace import FrameLine, FrameReader, Tracer, set_tracer_factory
 
@@ -135,7 +136,8 @@ def log_frame(name: str, direction: str, line: FrameLine, at: float, raw: bool) 
     extra = {"connection": name, "direction": direction, "channel": line.channel, "performative": line.performative}
     text = f"{name} {direction} {line}"
     if raw:
-        text += "".join("\n" + row for row in hex_dump(line.raw))
+        text = "\n".join([escape_controls(text), *hex_dump(line.raw)])
+        extra["multiline"] = True
     record = log.makeRecord(log.name, logging.DEBUG, "", 0, text, (), None, "", extra)
     record.created, record.msecs = at, (at - int(at)) * 1000
     log.handle(record)

@@ -14,6 +14,7 @@ import pytest
 
 import jmsish
 from jmsish.drivers import frame_trace
+from jmsish.engine.trace import FrameReader
 
 TIMEOUT = 30.0
 PROGRAM = """
@@ -47,7 +48,7 @@ def test_secrets_are_redacted() -> None:
     logged = run("raw")
     assert "sasl-init mechanism=PLAIN initial-response=(11 bytes, not shown)" in logged
     assert "a-secret" not in logged and b"a-secret".hex(" ") not in logged
-    assert "000000  41 4d 51 50 03 01 00 00" in logged
+    assert "\n    000000  41 4d 51 50 03 01 00 00" in logged
     assert "a body" not in run("frm")
 
 
@@ -239,3 +240,10 @@ def test_nothing_is_logged_after_shutdown(monkeypatch: pytest.MonkeyPatch) -> No
     assert trace._log_lock.locked() and not logged.acquire(blocking=False)
     trace._log_lock.release()
     trace.stop(TIMEOUT)
+
+
+def test_hex_dump_keeps_only_its_own_line_breaks(caplog: pytest.LogCaptureFixture) -> None:
+    (line,) = FrameReader().feed(b"AMQP\x00\x01\x00\x00")
+    frame_trace.log_frame("two\nlines", "->", line, 0.0, raw=True)
+    heading, row = caplog.messages[-1].splitlines()
+    assert heading.startswith("two\\u000alines") and row.endswith("AMQP....")
