@@ -80,7 +80,7 @@ def read_lines(
 
     Args:
         stream: The input.
-        encoding: The encoding, or None to detect UTF-8, UTF-16 or UTF-32.
+        encoding: The encoding, or None to detect UTF-8, UTF-16 or UTF-32. A byte order mark overrides it.
         legacy: Whether detection falls back to Windows-1252.
         on_legacy: Called once if it does, since that encoding is a guess.
         max_length: Longest accepted line, in characters.
@@ -96,7 +96,7 @@ def read_lines(
         head += chunk
         if len(head) >= len(codecs.BOM_UTF32) or b"\n" in head:
             break
-    encoding = encoding or _detect_encoding(head)
+    encoding = _choose_encoding(head, encoding)
     lines = _split_lines(chain([head], chunks), encoding or "utf-8", max_length, translate_newlines)
 
     # If the encoding is still unknown, the first line that is not ASCII decides.
@@ -117,14 +117,16 @@ def read_lines(
             yield text
 
 
-def _detect_encoding(head: bytes) -> str | None:
+def _choose_encoding(head: bytes, requested: str | None) -> str | None:
     for mark, encoding in _BYTE_ORDER_MARKS.items():
         if head.startswith(mark):
             return encoding
-    # In UTF-16 without a mark, every other byte of Latin text is zero.
-    if re.match(rb"([^\0]\0){2}", head):
+    if requested is not None and codecs.lookup(requested).name != "utf-16":
+        return requested
+    # In UTF-16 without a mark, every other byte of Latin text is zero. Other scripts show it at the first line feed.
+    if re.match(rb"([^\0]\0){2}|([^\n]{2})+\n\0", head):
         return "utf-16-le"
-    return "utf-16-be" if re.match(rb"(\0[^\0]){2}", head) else None
+    return "utf-16-be" if requested or re.match(rb"(\0[^\0]){2}", head) else None
 
 
 def _split_lines(chunks: Iterator[bytes], encoding: str, max_length: int | None, translate: bool) -> Iterator[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
@@ -149,7 +150,7 @@ def parse_url(
     if not isinstance(url, str):
         raise TypeError(f"a URL must be a str such as 'amqp://host' or broker.url, not {type(url).__name__}")
     # After a query, a trailing space could belong to a password.
-    url = url.lstrip().rstrip("\r\n" if "?" in url else None)
+    url = url.removeprefix("\ufeff").lstrip().rstrip("\r\n" if "?" in url else None)
     reconnect = _take(options, FAILOVER_FIELDS)
     if options:
         make_options(options)
@@ -230,9 +231,9 @@ class _Parser:
             username, has_password, password = userinfo.partition(":")
             if re.search(r";password=|^Endpoint=", username, re.I):
                 raise self._error(url, "expected credentials as user:password@host, or a connection string on its own")
-            values["username"] = unquote(username)
+            values["username"] = self._unquote(url, username)
             if has_password:
-                values["password"] = unquote(password)
+                values["password"] = self._unquote(url, password)
         values.update(self._keywords)
         if misplaced := _take(values, FAILOVER_FIELDS):
             raise self._error(url, f"{min(misplaced)} requires a failover URL: failover:(amqp://host)?options")
@@ -293,5 +294,12 @@ class _Parser:
                 )
             if not has_value:
                 raise self._error(url, f"the option {name!r} has no value")
-            values.update(read_parameter(name, unquote(text), hide_value=self._hide))
+            if re.search(rf"[?;]{_OPTION_NAME.pattern}=", text):
+                raise self._error(url, "separate options with &; in a value, write ? as %3F and ; as %3B")
+            values.update(read_parameter(name, self._unquote(url, text), hide_value=self._hide))
         return values
+
+    def _unquote(self, url: str, text: str) -> str:
+        with suppress(UnicodeDecodeError):  # It holds the text, so it must not be chained.
+            return unquote(text, errors="strict")
+        raise self._error(url, "a %XX sequence is not valid UTF-8; write a literal % as %25")

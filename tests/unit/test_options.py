@@ -552,3 +552,22 @@ def test_every_option_has_a_description(cls):
     pairs = itertools.pairwise(body)
     described = {node.target.id for node, doc in pairs if isinstance(node, ast.AnnAssign) and isinstance(doc, ast.Expr)}
     assert described == {field.name for field in dataclasses.fields(cls)}
+
+
+@pytest.mark.parametrize(
+    ("url", "advice"),
+    [
+        ("amqp://user:secret%dead@host", "%25"),
+        ("amqp://host?jms.password=secret%E4", "%25"),
+        ("amqp://host?jms.password=secret?jms.forceSyncSend=true", "with &"),
+        ("amqp://host?jms.clientID=a;jms.forceSyncSend=true", "with &"),
+    ],
+)
+def test_value_that_would_be_misread_is_rejected(url: str, advice: str) -> None:
+    with pytest.raises(ValueError, match=advice) as raised:
+        parse_url(url)
+    assert "secret" not in str(raised.value) and raised.value.__context__ is None
+
+
+def test_url_from_a_file_with_a_byte_order_mark() -> None:
+    assert parse_url("\ufeffamqp://host\r\n") == parse_url("amqp://host")

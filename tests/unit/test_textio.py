@@ -58,3 +58,10 @@ def test_line_is_yielded_while_pipe_is_open():
     with open(reader, "rb") as source, open(writer, "wb", buffering=0) as sink:
         sink.write(b"a\n")
         assert next(read_lines(source)) == "a\n"
+
+
+@pytest.mark.parametrize(
+    ("written", "requested"), [("utf-16-le", None), ("utf-16-be", "UTF16"), ("utf-8-sig", "cp1252")]
+)
+def test_byte_order_and_mark_of_non_latin_text(written, requested):
+    assert decode_text("Привет\n".encode(written), requested) == "Привет\n"
