@@ -19,16 +19,13 @@ COMPARED = [
 ]  # fmt: skip
 
 NOT_EMULATED = {
-    # Classic keeps a released message for the link that released it, and counts deliveries per consumer.
-    "classic": [
-        "acknowledge-003", "closing-079", "closing-080", "closing-082", "closing-089", "closing-091",
-        "outcome-modified", "redelivery-001", "redelivery-008", "redelivery-010", "redelivery-011", "rollback-034",
-        "rollback-049",
-    ],
     # RabbitMQ clears first-acquirer after a release, so the client reports the message as redelivered.
     "rabbitmq": ["outcome-released"],
-}  # fmt: skip
+}
 """Scenarios that fail on the real broker but pass on its emulation."""
+
+TIMING_OUT = {"classic": ["redelivery-001", "redelivery-011"]}
+"""Scenarios that fail on both by waiting for a message that never comes, and so get a short timeout."""
 
 emulated_brokers = on_brokers(*JAVA_BROKERS, "rabbitmq:quorum")
 
@@ -51,9 +48,14 @@ def test_profile_and_capabilities(server, emulation):
 @emulated_brokers
 def test_emulation_has_the_same_scorecard(server, emulation):
     queue = emulation.declare_queue("shared").name if server.name == "rabbitmq" else None
-    card = conformance.check(emulation.url, only=COMPARED, queue=queue, patience=10.0)
-    excluded = NOT_EMULATED.get(server.name, ())
-    expected = {result.scenario: result.result for result in card.results if result.scenario not in excluded}
+    waiting = TIMING_OUT.get(server.name, [])
+    for url in (server.url, emulation.url) if waiting else ():
+        results = conformance.check(url, only=waiting, timeout=0.5).results
+        assert {result.result for result in results} == {conformance.FAIL}
+    excluded = (*waiting, *NOT_EMULATED.get(server.name, ()))
+    names = [scenario.name for scenario in conformance.scenarios(COMPARED) if scenario.name not in excluded]
+    card = conformance.check(emulation.url, only=names, queue=queue, timeout=10.0)
+    expected = {result.scenario: result.result for result in card.results}
     actual = run_scenarios(server, list(expected))
     # On Artemis a release races with the next credit, which reorders about one scenario in several hundred.
     for _ in range(3):
@@ -78,6 +80,16 @@ def test_routing(server):
 @on_brokers("artemis", "classic")
 def test_subscription_queue_outlives_its_consumer(server):
     cases.check_subscription_queue_outlives_its_consumer(server.url, server.profile)
+
+
+@on_brokers("broker-j", "rabbitmq:quorum")
+def test_groups_are_ignored(server, queue):
+    cases.check_groups_are_ignored(server.url, queue)
+
+
+@on_brokers("classic")
+def test_classic_returns(server, queue):
+    cases.check_classic_returns(server.url, queue)
 
 
 def test_artemis_queue_belongs_to_one_address(artemis):

@@ -48,7 +48,7 @@ def test_send_receive_and_complete(sdk, client, broker):
     with client.get_queue_receiver("orders") as receiver:
         message = receive(receiver)
         assert (str(message), message.application_properties[b"amount"]) == ("order", 7)
-        assert isinstance(message.lock_token, uuid.UUID)
+        assert isinstance(message.lock_token, uuid.UUID) and message.locked_until_utc is not None
         receiver.complete_message(message)
     assert broker.queue("orders").depth == 0
 
@@ -85,6 +85,7 @@ def test_send_to_a_full_queue(sdk, client, broker):
         sender.send_messages(sdk.ServiceBusMessage("second"))
 
 
+@pytest.mark.parametrize("broker", ["memory", "stored"], indirect=True)
 def test_abandon_and_dead_letter(client, broker):
     fill(broker.url, jmsish.Queue("orders"), [b"order"])
     with client.get_queue_receiver("orders", sub_queue="deadletter", receive_mode="receiveanddelete") as dead_letters:
@@ -93,7 +94,8 @@ def test_abandon_and_dead_letter(client, broker):
             message = receive(receiver)
             assert message.delivery_count == 1
             receiver.dead_letter_message(message, reason="invalid")
-        assert str(receive(dead_letters)) == "order"
+        message = receive(dead_letters)
+        assert (str(message), message.dead_letter_reason) == ("order", "invalid")
     assert [queue.depth for queue in broker.queues()] == [0, 0]
 
 

@@ -81,6 +81,33 @@ def check_artemis_queue_belongs_to_one_address(url):
             session.create_consumer(Topic(f"{name}.second::{name}"))
 
 
+def check_groups_are_ignored(url, queue):
+    with jmsish.connect(url, prefetch=0) as connection:
+        session = connection.create_session()
+        for body in "ab":
+            session.create_producer(queue).send(body, properties={"JMSXGroupID": "same"})
+            assert session.create_consumer(queue).receive(timeout=TIMEOUT).body == body
+
+
+def check_classic_returns(url, queue):
+    """Returned messages go back to the same consumer, in the order of their return, until it closes."""
+    with jmsish.connect(url, prefetch=0) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.INDIVIDUAL)
+        producer, first = session.create_producer(queue), session.create_consumer(queue)
+        for body in "abc":
+            producer.send(body)
+        for message in reversed([first.receive(timeout=TIMEOUT) for _ in "ab"]):
+            message.properties["JMS_AMQP_ACK_TYPE"] = 4  # modified with delivery-failed
+            message.acknowledge()
+        second = session.create_consumer(queue)
+        assert second.receive(timeout=TIMEOUT).body == "c"
+        for consumer, expected in ((first, ("b", 2)), (second, ("a", 1))):
+            message = consumer.receive(timeout=TIMEOUT)
+            assert (message.body, message.delivery_count) == expected
+            message.acknowledge()
+            consumer.close()
+
+
 def commit_fails_after_refused_presettled_send(url, missing):
     """Return whether the commit fails. The jmsish profile makes the client send pre-settled."""
     with jmsish.connect(url, profile="jmsish") as connection:

@@ -1,10 +1,13 @@
-"""ActiveMQ Classic: address prefixes, virtual topics, the ``>`` wildcard, and commits that ignore refused sends."""
+"""ActiveMQ Classic: its address syntax, per-consumer redelivery, and commits that ignore refused sends."""
 
 from __future__ import annotations
 
 import re
+from collections import deque
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
@@ -14,11 +17,26 @@ from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.parser import data_sections
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.links.incoming import IncomingLink
+from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.nodes.registry import QUEUE, Topic
+from jmsish.broker.persistence.outgoing import StoredOutgoingLink
+from jmsish.broker.persistence.queue import is_persistent
+from jmsish.broker.queues.dispatch import Consumer
+from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
+from jmsish.broker.server.broker import Broker
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
-from jmsish.codec.states import TransactionalState
+from jmsish.codec.states import (
+    MODIFIED_FAILED,
+    RELEASED,
+    AmqpError,
+    DeliveryState,
+    Modified,
+    Released,
+    TransactionalState,
+)
 from jmsish.engine.native.delivery import Delivery
 
 _PREFIXES: Final = {"queue://": QUEUE, "topic://": TOPIC, "temp-queue://": QUEUE, "temp-topic://": TOPIC}
@@ -52,6 +70,8 @@ class ActiveMQNodes(EmulatedNodes):
             feature = "destination options"
         elif name.startswith("ActiveMQ.Advisory."):
             feature = "advisory topics"
+        elif name.startswith(("ActiveMQ.Scheduler.Management", "ActiveMQ.Statistics.")):
+            feature = "management destinations"
         elif (kind == TOPIC or is_virtual) and "#" in words:
             feature = "'#' in topic names, because ActiveMQ's wildcard is '>'"
         elif kind != TOPIC and not is_virtual and words & {"*", ">"}:
@@ -65,6 +85,11 @@ class ActiveMQNodes(EmulatedNodes):
         with suppress(GateClosed, Rejection):  # The first link to the queue tries again and gets the error.
             self._bind_to_virtual_topic(queue)
         return queue
+
+    def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
+        """Discard a non-persistent message, as the default dead-letter strategy does."""
+        if name != self.emulation.queue_defaults.dead_letter or (entry.payload and is_persistent(entry.payload)):
+            super()._move_to(queue, entry, name, reason, error)
 
     def _bind_to_virtual_topic(self, queue: Queue) -> None:
         if match := _VIRTUAL_TOPIC_QUEUE.fullmatch(queue.name):
@@ -80,8 +105,91 @@ def _binding_key(topic: str) -> str:
     return f"{head}{dot}#" if last == ">" else topic
 
 
+class _RetainingLink(OutgoingLink):
+    """Keeps returned messages and resends them in the order of their return. They are requeued when the link ends."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._retained: deque[Entry] = deque()
+        self._failures: dict[Entry, int] = {}
+        """Added to the delivery count on this link only."""
+        self._final_outcome: DeliveryState = MODIFIED_FAILED
+
+    def retain(self, entry: Entry, failed: bool) -> None:
+        if self.ended or not entry.payload:
+            self.queue.requeue(entry)
+            return
+        self._failures[entry] = self._failures.get(entry, 0) + failed
+        self.queue.redelivered += failed
+        if not self._retained:
+            self.connection.broker.jobs.add(self)
+        self._retained.append(entry)
+
+    def flowed(self, properties: Mapping[Any, Any] | None) -> None:
+        if self._retained:
+            self.connection.broker.jobs.add(self)
+        super().flowed(properties)
+
+    def run_batch(self, budget: int) -> int:
+        """Resend retained messages. Jobs run after the input of a step and before its dispatch."""
+        while self._retained and self.link.credit > 0:
+            entry = self._retained.popleft()
+            history, failures = entry.ensure_history(), self._failures.get(entry, 0)
+            history.count += failures
+            super().deliver(entry)
+            history.count -= failures
+        self._failures = {entry: count for entry, count in self._failures.items() if entry.state == ACQUIRED}
+        return 0
+
+    def detached(self, closed: bool) -> None:
+        if self.subscription is None:
+            self._final_outcome = RELEASED
+        super().detached(closed)
+
+    def leave_queue(self) -> None:
+        super().leave_queue()
+        settlement = self.connection.broker.settlement
+        while self._retained:
+            settlement.apply_default(self, self._retained.popleft(), self._final_outcome, seen=False)
+
+
+class _StoredRetainingLink(StoredOutgoingLink, _RetainingLink):
+    """The same for a broker with a message store."""
+
+
+class ActiveMQSettlement(Settlement):
+    """Leaves released, modified and rolled-back messages with their consumer."""
+
+    __slots__ = ()
+
+    def apply(self, consumer: Consumer, entry: Entry, outcome: DeliveryState) -> bool:
+        failed = isinstance(outcome, Modified) and outcome.delivery_failed
+        if isinstance(outcome, (Released, Modified)) and _retain(consumer, entry, failed):
+            return True
+        return super().apply(consumer, entry, outcome)
+
+    def apply_default(self, consumer: Consumer, entry: Entry, default: DeliveryState | None, *, seen: bool) -> None:
+        if not (seen and _retain(consumer, entry, True)):
+            super().apply_default(consumer, entry, default, seen=seen)
+
+
+def _retain(consumer: Consumer, entry: Entry, failed: bool) -> bool:
+    """Leave a message with its consumer if possible, and return whether it stays there."""
+    if not isinstance(consumer, _RetainingLink) or consumer.ended or consumer.presettled:
+        return False
+    queue = consumer.queue
+    if queue.settings.max_delivery_attempts or queue.settings.redelivery_delay:  # Only the queue can apply these.
+        return False
+    queue.with_payload(entry, partial(consumer.retain, entry, failed))
+    return True
+
+
 class ActiveMQConnection(EmulatedConnection):
     """A connection on which a refused pre-settled send does not fail its transaction, contrary to AMQP 4.4.4.1."""
+
+    def __init__(self, broker: Broker, *arguments: Any) -> None:
+        super().__init__(broker, *arguments)
+        self.outgoing_link_class = _RetainingLink if broker.store is None else _StoredRetainingLink
 
     def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
         if len(data_sections(delivery.payload)) > 1:

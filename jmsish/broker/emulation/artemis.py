@@ -2,15 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any, Final
+
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
+from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.exchanges.exchange import Exchange
-from jmsish.broker.nodes.filters import DEFAULT_KEYS
+from jmsish.broker.nodes.filters import DEFAULT_KEYS, Filters
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS
+from jmsish.selector import Selector
+
+_FILTER_IDENTIFIERS: Final = {
+    "AMQAddress", "AMQDurable", "AMQExpiration", "AMQGroupID", "AMQPriority", "AMQSize", "AMQTimestamp", "AMQUserID"
+}  # fmt: skip
+
+
+class ArtemisConnection(EmulatedConnection):
+    """Refuses selectors on Artemis's own identifiers or on annotations (``"m.NAME"``), which would never match."""
+
+    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        filters = super().read_filters(requested)
+        for name in Selector(filters.selector).identifiers if filters.selector else ():
+            if name in _FILTER_IDENTIFIERS or name.startswith("m."):
+                raise self.emulation.unsupported(f"{name} in selectors")
+        return filters
 
 
 class ArtemisNodes(EmulatedNodes):
@@ -21,6 +41,8 @@ class ArtemisNodes(EmulatedNodes):
     """
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
+        if "?" in address:
+            raise self.emulation.unsupported(f"address parameters ({address!r})")
         address, separator, name = address.partition("::")
         if address in ("activemq.management", "activemq.notifications"):
             raise self.emulation.unsupported(f"the management address {address!r}")

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from jmsish.broker.config import BrokerConfig
-from jmsish.broker.emulation.activemq import ActiveMQConnection, ActiveMQNodes
-from jmsish.broker.emulation.artemis import ArtemisNodes
+from jmsish.broker.emulation.activemq import ActiveMQConnection, ActiveMQNodes, ActiveMQSettlement
+from jmsish.broker.emulation.artemis import ArtemisConnection, ArtemisNodes
 from jmsish.broker.emulation.broker_j import BrokerJConnection, BrokerJSettlement
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
@@ -31,8 +31,8 @@ class _Parts(NamedTuple):
 
 
 _PARTS: Final = {
-    "activemq": _Parts(ActiveMQConnection, ActiveMQNodes),
-    "artemis": _Parts(nodes=ArtemisNodes),
+    "activemq": _Parts(ActiveMQConnection, ActiveMQNodes, ActiveMQSettlement),
+    "artemis": _Parts(ArtemisConnection, ArtemisNodes),
     "broker-j": _Parts(BrokerJConnection, settlement=BrokerJSettlement),
     "rabbitmq": _Parts(RabbitMQConnection, RabbitMQNodes, QuorumSettlement),
     "rabbitmq-3": _Parts(RabbitMQ3Connection, RabbitMQ3Nodes),

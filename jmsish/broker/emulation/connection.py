@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -13,12 +14,14 @@ from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.links.transactions import UNKNOWN_ID, Enlistment
+from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import HANDLERS, SOLE_CONNECTION, ServerConnection
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import DECODE_ERROR, NOT_IMPLEMENTED
+from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.states import (
     MODIFIED_FAILED,
     RELEASED,
@@ -135,6 +138,10 @@ class EmulatedConnection(ServerConnection):
                 raise Rejection(NOT_IMPLEMENTED, "Transactions not supported")
             if isinstance(terminus, (Source, Target)):
                 self._check_terminus(terminus)
+            self.emulation.check_extensions(link.remote_properties or ())
+            if isinstance(terminus, Source):
+                for name, value in (terminus.filter or {}).items():
+                    self.emulation.check_extensions((name, getattr(value, "descriptor", "")))
         except Rejection as rejection:
             self.refuse(link, rejection.error)
             return
@@ -145,13 +152,20 @@ class EmulatedConnection(ServerConnection):
         finally:
             self._nodes.attaching = None
         handler = link.context
-        if isinstance(handler, IncomingLink) and handler.queue is None and self.emulation.releases_unroutable:
-            handler.unroutable = "release"
+        if isinstance(handler, IncomingLink) and handler.queue is None:
+            handler.unroutable = handler.unroutable or self.emulation.unroutable
         if handler is not None and self.emulation.link_idle_timeout:
             IdleLinkTimer(self, link, self.emulation.link_idle_timeout).schedule(self.broker.now())
 
     def _check_terminus(self, terminus: Source | Target) -> None:
         """Raise if the emulated broker would refuse a link with this terminus."""
+
+    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        filters, link = super().read_filters(requested), self._nodes.attaching
+        if link is not None and isinstance(link.remote_source, Source) and not self.emulation.subject_filters:
+            if self._nodes.exchange_of(link.remote_source.address or "", "") is None:
+                return replace(filters, binding_filters=())
+        return filters
 
     def _drop_ignored_settings(self, link: Link) -> None:
         """Remove from the peer's attach whatever the emulated broker ignores."""
@@ -178,6 +192,7 @@ class EmulatedConnection(ServerConnection):
         handler = link.context
         if isinstance(handler, IncomingLink) and not handler.ended:
             try:
+                self._check_message(delivery.payload)
                 self._post(handler, delivery)
                 return
             except Rejection as rejection:
@@ -185,6 +200,11 @@ class EmulatedConnection(ServerConnection):
             except DecodeError as error:
                 handler.detach(AmqpError(DECODE_ERROR, f"the message cannot be read: {error}"))
         super()._delivered(link, delivery)  # On a detached link, this drops the message and fails its transaction.
+
+    def _check_message(self, payload: bytes) -> None:
+        if any(prefix.encode() in payload for prefix in self.emulation.extensions):  # Most messages need no decoding.
+            message = ReceivedMessage(payload)
+            self.emulation.check_extensions((*message.prefix.annotations, *message.application_properties()))
 
     def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
         """Pass a message to its link's handler. An override may raise to close the link."""

@@ -41,8 +41,8 @@ class EmulatedNodes(NodeRegistry):
         return super().resolve(address, kind, permissions)
 
     def declare(self, name: str, settings: Mapping[str, Any]) -> Queue:
-        """Declare a queue. A new one takes the emulated broker's defaults for omitted settings."""
-        if isinstance(name, str) and name not in self.queues:
+        """Declare a queue, with the emulated broker's defaults for omitted settings."""
+        if isinstance(name, str):
             defaults, standard = asdict(self._default_settings(name)), asdict(DEFAULT_SETTINGS)
             settings = {**{key: value for key, value in defaults.items() if value != standard[key]}, **settings}
         return super().declare(name, settings)

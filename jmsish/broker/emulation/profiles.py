@@ -6,7 +6,7 @@ source code, SDKs or documentation and are untested.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Final, Literal
@@ -21,6 +21,9 @@ _RELAY: Final = "ANONYMOUS-RELAY"
 _DELAYED: Final = "DELAYED_DELIVERY"
 _SHARED: Final = "SHARED-SUBS"
 _LOCAL: Final = "amqp:local-transactions"
+_STREAM_FILTERS: Final = (
+    "rabbitmq:stream-", "amqp:properties-filter", "amqp:application-properties-filter", "amqp:sql-filter", "sql-filter"
+)  # fmt: skip
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -28,6 +31,8 @@ class Emulation:
     """How one broker product appears to its clients."""
 
     name: str
+    extensions: Mapping[str, str] = field(default_factory=dict)
+    """Features that are not emulated, by the prefix of the annotation, property or filter that requests them."""
 
     # Connections
     product: str
@@ -47,13 +52,16 @@ class Emulation:
     """An unknown address is a topic unless the link has the ``queue`` capability."""
     queue_defaults: QueueSettings = field(default_factory=QueueSettings)
     """In ``dead_letter``, ``{}`` stands for the name of the queue."""
-    releases_unroutable: bool = False
+    unroutable: Literal["release", "discard"] | None = None
+    """What happens to a message that matches no binding, unless its sender chooses."""
     priority_levels: Literal[1, 2, 10] = 10
     """With two levels, priorities above 4 are high and the others normal."""
 
     # Links
     link_capabilities: tuple[str, ...] = ()
     """Capabilities offered to a link that requests them."""
+    subject_filters: bool = False
+    """Binding filters also apply to queues and topics, not only to exchanges."""
     browsing: bool = True
     """If false, a browser consumes the messages."""
     shared_subscriptions: bool = True
@@ -102,6 +110,13 @@ class Emulation:
         """Return the error for a feature that the real broker has and this emulation lacks."""
         return Rejection(NOT_IMPLEMENTED, f"the {self.name} emulation does not support {feature}")
 
+    def check_extensions(self, names: Iterable[object]) -> None:
+        """Raise if one of the names requests a feature that is not emulated."""
+        for name in map(str, names):
+            for prefix, feature in self.extensions.items():
+                if name.startswith(prefix):
+                    raise self.unsupported(f"{feature} ({name})")
+
 
 def find_emulation(name: str | None) -> Emulation | None:
     """Return the emulation of a profile, or None if it needs none. Raise ``ValueError`` for an unknown profile."""
@@ -115,13 +130,14 @@ def find_emulation(name: str | None) -> Emulation | None:
 _ALL = (
     Emulation(
         name="artemis",
+        extensions={"_AMQ_DUPL_ID": "duplicate detection", "_AMQ_LVQ_NAME": "last-value queues"},
         product="apache-activemq-artemis",
         version="2.40.0",
         capabilities=(_SOLE, _DELAYED, _SHARED, _RELAY),
         link_capabilities=(_DELAYED, _SHARED),
         idle_timeout=30.0,
         topic_by_default=True,
-        queue_defaults=QueueSettings(max_delivery_attempts=10),
+        queue_defaults=QueueSettings(max_delivery_attempts=10, expiry_address="ExpiryQueue"),
         ignores_transactional_returns=True,
         counts_on_detach=False,
         counts_on_end=False,
@@ -130,6 +146,10 @@ _ALL = (
     ),
     Emulation(
         name="activemq",
+        extensions=dict.fromkeys(
+            ("AMQ_SCHEDULED_", "x-opt-delivery-repeat", "x-opt-delivery-period", "x-opt-delivery-cron"),
+            "scheduling other than a JMS delivery delay",
+        ),
         product="ActiveMQ",
         version="6.1.6",
         capabilities=(_RELAY, _DELAYED),
@@ -137,7 +157,7 @@ _ALL = (
         prefixes=("queue://", "topic://"),
         channel_max=32_767,
         idle_timeout=15.0,
-        queue_defaults=QueueSettings(dead_letter="ActiveMQ.DLQ"),
+        queue_defaults=QueueSettings(dead_letter="ActiveMQ.DLQ", expiry_address="ActiveMQ.DLQ"),
         shared_subscriptions=False,
         priority_levels=1,
         undeliverable_here_is_rejected=True,
@@ -156,11 +176,13 @@ _ALL = (
         link_capabilities=(_DELAYED, _SHARED),
         max_frame_size=32_768,
         channel_max=255,
-        queue_defaults=QueueSettings(dead_letter="", delayed_delivery=False),
+        queue_defaults=QueueSettings(dead_letter="", delayed_delivery=False, message_groups=False),
+        schedule_annotation="x-qpid-not-valid-before",
         priority_levels=1,
         counts_on_detach=True,
         counts_on_end=True,
         counts_on_loss=True,
+        unroutable="discard",
         coordinator_capabilities=(),
         coordinator_credit=1,
         unknown_transaction="detach",
@@ -169,13 +191,18 @@ _ALL = (
         name="qpidd",
         product="qpid-cpp",
         version="1.39.0",
+        subject_filters=True,
         capabilities=(_RELAY,),
         delivery_delay=False,
-        releases_unroutable=True,
+        unroutable="release",
         auto_create=False,
     ),
     Emulation(
         name="rabbitmq",
+        extensions={
+            "x-cc": "additional routing keys",
+            **dict.fromkeys(_STREAM_FILTERS, "streams"),
+        },
         product="RabbitMQ",
         version="4.2.5",
         capabilities=("LINK_PAIR_V1_0", _RELAY),
@@ -184,8 +211,8 @@ _ALL = (
         enforces_sole_connection=False,
         transactions=False,
         # A quorum queue: the first delivery plus the default limit of 20 returns.
-        queue_defaults=QueueSettings(max_delivery_attempts=21, dead_letter=""),
-        releases_unroutable=True,
+        queue_defaults=QueueSettings(max_delivery_attempts=21, dead_letter="", message_groups=False),
+        unroutable="release",
         browsing=False,
         delivery_delay=False,
         priority_levels=2,
@@ -193,6 +220,7 @@ _ALL = (
     ),
     Emulation(
         name="rabbitmq-3",
+        extensions={"rabbitmq:stream-": "streams"},
         product="RabbitMQ",
         version="3.10.8",
         max_frame_size=32_768,
@@ -200,7 +228,8 @@ _ALL = (
         idle_timeout=60.0,
         enforces_sole_connection=False,
         transactions=False,
-        queue_defaults=QueueSettings(dead_letter=""),
+        queue_defaults=QueueSettings(dead_letter="", message_groups=False),
+        browsing=False,
         delivery_delay=False,
         priority_levels=1,
         counts_on_detach=False,
@@ -209,12 +238,17 @@ _ALL = (
     ),
     Emulation(
         name="servicebus",
+        extensions={
+            "com.microsoft:session-filter": "sessions",
+            "com.microsoft:transfer-destination-address": "sending via another entity",
+        },
         product="Azure Service Bus",  # The service sends no product name; clients detect it by host name.
         max_frame_size=65_536,
         channel_max=4999,
         idle_timeout=240.0,
         auto_create=False,
-        queue_defaults=QueueSettings(max_delivery_attempts=10, dead_letter="{}/$deadletterqueue"),
+        queue_defaults=QueueSettings(max_delivery_attempts=10, dead_letter="{}/$deadletterqueue", message_groups=False),
+        priority_levels=1,
         delivery_delay=False,
         schedule_annotation="x-opt-scheduled-enqueue-time",
         link_idle_timeout=600.0,

@@ -39,11 +39,15 @@ class RabbitMQ3Nodes(EmulatedNodes):
                 return super().resolve(name, QUEUE, permissions)
             case ["", "topic", key]:
                 return Topic(self.exchanges.topic, key)
-            case ["", "exchange", name, *keys] if len(keys) <= 1:
-                return self._resolve_exchange(name, *keys)
+            case ["", "exchange", name, key]:
+                return self._resolve_exchange(name, key)
+            case ["", "exchange", name]:  # The subject of a sent message is its routing key.
+                return self._resolve_exchange(name, "" if self.is_resolving_source else None)
+            case ["", "queue"]:
+                raise self.emulation.unsupported("the address '/queue', which routes by subject")
         raise Rejection(INVALID_FIELD, f"unknown_destination: {address!r}")
 
-    def _resolve_exchange(self, name: str, key: str = "") -> Topic:
+    def _resolve_exchange(self, name: str, key: str | None = "") -> Topic:
         exchange = self.exchanges.get(name)
         if exchange is None:
             raise Rejection(NOT_FOUND, f"no exchange {name!r} in vhost '/'")
@@ -55,7 +59,7 @@ class RabbitMQNodes(RabbitMQ3Nodes):
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         match _split(address):
-            case ["", "queues", name] if name:
+            case ["", "queues", name] | ["", "amq", "queue", name] if name:
                 if name in self.queues:
                     return self.queues[name]
                 if self.attaching is not None:
@@ -94,6 +98,8 @@ class RabbitMQConnection(EmulatedConnection):
     """A connection to RabbitMQ 4."""
 
     def _check_terminus(self, terminus: Source | Target) -> None:
+        if "rabbitmq:volatile-queue" in terminus.capabilities:
+            raise self.emulation.unsupported("direct reply-to (rabbitmq:volatile-queue)")
         if terminus.dynamic and "temporary-queue" not in terminus.capabilities:
             raise Rejection(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
 

@@ -1,18 +1,20 @@
-"""Azure Service Bus: entity addresses, token authorisation, batches and lock tokens.
+"""Azure Service Bus: entity addresses, token authorisation, batches and message locks.
 
-This follows what Microsoft's Python SDK sends and expects. It has not been compared with the service.
+This follows Microsoft's documentation and Python SDK. It has not been compared with the service.
 """
 
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from copy import copy
 from http import HTTPStatus
 from typing import Any, Final
 from uuid import uuid4
 
-from jmsish.broker.common.annotations import for_delivery
+from jmsish.broker.common.annotations import annotated, for_delivery
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS
@@ -21,31 +23,36 @@ from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.parser import data_sections
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import FRAME_OVERHEAD, OutgoingLink
+from jmsish.broker.links.transactions import ROLLBACK
 from jmsish.broker.management.interfaces import ManagedConnection
 from jmsish.broker.management.node import ManagementNode
-from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.persistence.outgoing import StoredOutgoingLink
-from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.broker.server.broker import Broker
-from jmsish.codec import DecodeError
+from jmsish.codec import DecodeError, encode, encode_described
 from jmsish.codec.conditions import NOT_FOUND, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.message import Header, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.codec.states import RELEASED, AmqpError, Modified, Rejected
+from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_after
+from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError, Modified, Rejected, TransactionalState
 from jmsish.engine.native.delivery import Delivery
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, REPLY_TO
 from jmsish.profiles.shared_access import SAS_TOKEN, WEB_TOKEN, token_expiry
-from jmsish.types import Int
+from jmsish.types import Int, Timestamp
 
 _CBS: Final = "$cbs"
 _DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
 _NAMESPACE_URL: Final = re.compile(r"^(amqps?|sb)://[^/]*/")
 _SETTLE_FIRST: Final = 0
+_LOCK_SECONDS: Final = 60
+"""The default lock duration of a queue or subscription."""
+_LOCK_LOST: Final = AmqpError("com.microsoft:message-lock-lost", "the lock on the message has expired", {})
 _BATCH_FORMAT: Final = 0x80013700
 """The message format of a transfer whose data sections each hold an encoded message."""
 
@@ -69,11 +76,29 @@ class ServiceBusNodes(EmulatedNodes):
             raise Rejection(NOT_FOUND, f"there is no subscription {path!r}: {advice}")
         return super().resolve(path, TOPIC if self.exchanges.get(path) is not None else kind, permissions)
 
+    def dead_letter(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | str | None) -> None:
+        """Add ``DeadLetterReason``, and any other details of a rejection, to the application properties."""
+        details: Mapping[Any, Any] | None = error.info if isinstance(error, AmqpError) else None
+        if reason == TOO_MANY_ATTEMPTS:
+            details = {"DeadLetterReason": "MaxDeliveryCountExceeded"}
+        if details and entry.payload:
+            with suppress(DecodeError):
+                queue.replace_payload(entry, _with_properties(entry.payload, details))
+        super().dead_letter(queue, entry, reason, error)
+
     def _find_queue(self, path: str) -> Queue | None:
         """Look up a queue, ignoring case as Service Bus does."""
         if path in self.queues:
             return self.queues[path]
         return next((queue for name, queue in self.queues.items() if name.lower() == path.lower()), None)
+
+
+def _with_properties(payload: bytes, added: Mapping[Any, Any]) -> bytes:
+    message = ReceivedMessage(payload)
+    properties = message.application_properties()
+    properties.update((str(name), value) for name, value in added.items() if value is not None)
+    start, end = (offset_after(payload, section, message.bare) for section in (PROPERTIES, APPLICATION_PROPERTIES))
+    return payload[:start] + encode_described(APPLICATION_PROPERTIES, encode(properties)) + payload[end:]
 
 
 class _ServiceBusRequestNode(ManagementNode):
@@ -120,26 +145,44 @@ def _check_token(request: ReceivedMessage, now: float) -> tuple[HTTPStatus, str]
 
 
 class _PeekLockLink(OutgoingLink):
-    """Sends unsettled messages with a UUID as the delivery tag, which the SDKs read as the lock token."""
+    """Locks each unsettled message for a limited time. The SDKs read the delivery tag, a UUID, as the lock token."""
 
-    __slots__ = ()
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._locks: deque[tuple[float, Entry]] = deque()
+        """In order of expiry. A timer is set whenever this is not empty."""
 
     def deliver(self, entry: Entry) -> None:
-        payload, history = entry.payload, entry.history
+        payload, history, now = entry.payload, entry.history, self.connection.broker.now()
         if history is not None:
-            payload = for_delivery(payload, history.count, history.expires, self.connection.broker.now())
+            payload = for_delivery(payload, history.count, history.expires, now)
+        expiry = now + _LOCK_SECONDS
+        payload = annotated(payload, {"x-opt-locked-until": Timestamp(int(expiry * 1000))})
         if self.presettled or self.transaction is not None or len(payload) > self._max_size:
             super().deliver(entry)
             return
         self.connection.schedule_output()
         self.connection.output_space -= len(payload) + FRAME_OVERHEAD
         self.link.send(payload, context=entry, tag=uuid4().bytes)
+        if not self._locks:
+            self.connection.broker.call_at(expiry, self)
+        while self._locks and self._locks[0][1].state != ACQUIRED:
+            self._locks.popleft()
+        self._locks.append((expiry, entry))
+
+    def on_timer(self, now: float) -> None:
+        """Requeue the messages whose locks have expired, unless they already have an outcome in a transaction."""
+        broker = self.connection.broker
+        while self._locks and self._locks[0][0] <= now:
+            _, entry = self._locks.popleft()
+            if entry.state == ACQUIRED and entry.enlistment is None:
+                broker.settlement.apply(self, entry, MODIFIED_FAILED)
+        if self._locks:
+            broker.call_at(self._locks[0][0], self)
 
 
 class _StoredPeekLockLink(StoredOutgoingLink, _PeekLockLink):
     """The same for a broker with a message store."""
-
-    __slots__ = ()
 
 
 class ServiceBusConnection(EmulatedConnection):
@@ -172,11 +215,6 @@ class ServiceBusConnection(EmulatedConnection):
             # The SDK's sender requests "settle second", but then waits for the broker to settle first.
             link.remote_rcv_settle_mode = _SETTLE_FIRST
 
-    def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
-        if "com.microsoft:session-filter" in (requested or {}):
-            raise self.emulation.unsupported("sessions (com.microsoft:session-filter)")
-        return super().read_filters(requested)
-
     def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
         batch = data_sections(delivery.payload) if delivery.message_format == _BATCH_FORMAT else []
         messages, queue = batch or [delivery.payload], handler.queue
@@ -203,22 +241,40 @@ class ServiceBusConnection(EmulatedConnection):
         handler.posted(delivery)
 
     def _on_outcome(self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool) -> None:
-        if isinstance(state, Modified) and state.undeliverable_here:
-            self._refuse_deferral(session, deliveries, settled)
-        elif isinstance(state, Rejected) and not settled:
-            # The outcome is echoed, and the SDK takes an error in the echo to mean that dead-lettering failed.
-            super()._on_outcome(session, deliveries, Rejected(None), settled)
+        expired = [item for item in deliveries if isinstance(item.context, Entry) and item.context.state != ACQUIRED]
+        _respond(session, expired, _LOCK_LOST)
+        outcome = state
+        if isinstance(state, TransactionalState):
+            outcome = state.outcome
+            if expired and state.txn_id in self.transactions:
+                self.transactions[state.txn_id].fail(ROLLBACK, str(_LOCK_LOST))
+        if isinstance(outcome, Modified) and (outcome.undeliverable_here or outcome.message_annotations):
+            self._refuse_modified(session, deliveries, outcome, settled)
+        elif isinstance(state, Rejected):
+            # The SDK takes an error in the echoed outcome to mean that dead-lettering failed.
+            _respond(session, deliveries, None)
+            super()._on_outcome(session, deliveries, state, True)
+            if self.uses_store and not settled:
+                self.hold_output()
         else:
             super()._on_outcome(session, deliveries, state, settled)
 
-    def _refuse_deferral(self, session: EngineSession, deliveries: list[Delivery], settled: bool) -> None:
+    def _refuse_modified(
+        self, session: EngineSession, deliveries: list[Delivery], outcome: Modified, settled: bool
+    ) -> None:
         """Requeue the messages and report the error in the settlement, or else by closing the link."""
-        error = self.emulation.unsupported("deferral (the outcome modified with undeliverable-here)").error
-        if not settled:
-            for delivery in deliveries:
-                session.disposition(delivery, Rejected(error), settled=True)
+        feature = "deferral" if outcome.undeliverable_here else "changing properties on abandon"
+        error = self.emulation.unsupported(f"{feature} (requested with the outcome modified)").error
+        _respond(session, deliveries, error)
         super()._on_outcome(session, deliveries, RELEASED, True)
         if settled:
             for consumer in {delivery.link.context for delivery in deliveries}:
                 if isinstance(consumer, OutgoingLink) and not consumer.ended:
                     consumer.detach(error)
+
+
+def _respond(session: EngineSession, deliveries: list[Delivery], error: AmqpError | None) -> None:
+    """Settle as rejected the deliveries whose receiver is waiting for the result of its outcome."""
+    for delivery in deliveries:
+        if not (delivery.settled or delivery.remote_settled):
+            session.disposition(delivery, Rejected(error), settled=True)

@@ -1,11 +1,13 @@
 """Addresses and limits of the emulated brokers. tests/interop runs the shared cases on the real brokers too."""
 
 from contextlib import contextmanager
+from queue import SimpleQueue
 
 import pytest
 
 import jmsish
 from jmsish import EmbeddedBroker, Queue, Topic
+from jmsish.testing import VirtualClock
 from tests.support import emulation_cases as cases
 
 
@@ -62,6 +64,37 @@ def test_routing_survives_a_restart(tmp_path, profile, target, source):
         assert session.create_consumer(source).receive_no_wait().body == "kept"
 
 
+@pytest.mark.parametrize("profile", ["broker-j", "rabbitmq", "rabbitmq-3", "servicebus"])
+def test_groups_are_ignored(profile):
+    with EmbeddedBroker(profile=profile) as broker:
+        cases.check_groups_are_ignored(broker.url, Queue(broker.declare_queue("orders").name))
+
+
+@pytest.mark.parametrize("stored", [False, True])
+def test_classic_returns(tmp_path, stored):
+    with EmbeddedBroker(profile="activemq", store=tmp_path if stored else None) as broker:
+        cases.check_classic_returns(broker.url, Queue("orders"))
+
+
+@pytest.mark.parametrize("stored", [False, True])
+def test_service_bus_redelivers_after_a_late_acknowledgement(tmp_path, stored):
+    clock, errors = VirtualClock(), SimpleQueue()
+    with (
+        EmbeddedBroker(profile="servicebus", clock=clock, store=tmp_path if stored else None) as broker,
+        jmsish.connect(broker.url, clock=clock, idle_timeout=0) as connection,
+    ):
+        connection.exception_listener = errors.put
+        queue = Queue(broker.declare_queue("orders").name)
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        session.create_producer(queue).send("order")
+        consumer = session.create_consumer(queue)
+        message = consumer.receive(timeout=cases.TIMEOUT)
+        clock.advance(61)
+        message.acknowledge()
+        assert "lock expired" in str(errors.get(timeout=cases.TIMEOUT))
+        assert consumer.receive(timeout=cases.TIMEOUT).delivery_count == 2
+
+
 def test_quorum_queue():
     with EmbeddedBroker(profile="rabbitmq") as broker:
         cases.check_quorum_queue(broker.url, broker.declare_queue("orders").name)
@@ -74,10 +107,13 @@ def test_quorum_queue():
         ("artemis", Queue("orders::second"), "anycast"),
         ("artemis", Queue("activemq.management"), "management"),
         ("activemq", Queue("orders.>"), "wildcard queues"),
+        ("artemis", Queue("orders?consumer-priority=1"), "parameters"),
+        ("activemq", Topic("ActiveMQ.Scheduler.Management"), "management"),
         ("activemq", Queue("a,b"), "composite"),
         ("activemq", Queue("orders?consumer.exclusive=true"), "options"),
         ("activemq", Topic("ActiveMQ.Advisory.Queue"), "advisory"),
         ("activemq", Topic("prices.#"), "'#'"),
+        ("rabbitmq", Queue("/queue"), "subject"),
         ("rabbitmq", Queue("/management"), "management"),
         ("servicebus", Queue("orders/$Transfer/$DeadLetterQueue"), "transfer"),
     ],

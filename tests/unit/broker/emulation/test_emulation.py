@@ -48,7 +48,7 @@ def writer(peer: Peer, profile: str) -> Any:
 def filled(profile: str, *bodies: str) -> tuple[World, Peer]:
     world = world_of(profile)
     peer = world.connect()
-    writer(peer, profile).send(*(bodies or ("m1",)))
+    writer(peer, profile).send(*(bodies or ("m1",)), durable=True)
     return world, peer
 
 
@@ -347,7 +347,7 @@ def test_rabbitmq_decodes_the_names_in_addresses() -> None:
 
 def test_rabbitmq_refuses_only_the_link_to_a_missing_queue() -> None:
     peer = world_of("rabbitmq").connect()
-    for link in (peer.receiver("/queues/other"), peer.sender("/queues/other")):
+    for link in (peer.receiver("/queues/other"), peer.sender("/queues/other"), peer.sender("/amq/queue/other")):
         assert link.error.condition == "amqp:not-found"
     assert not peer.ended
 
@@ -365,6 +365,17 @@ def test_rabbitmq_routes_by_exchange_and_key() -> None:
     peer = world.connect()
     peer.sender("/exchanges/amq.topic/eu.orders").send("m1")
     assert world.bodies() == ["m1"]
+
+
+def test_rabbitmq_routes_by_subject_with_a_version_1_address() -> None:
+    world = world_of("rabbitmq")
+    world.broker.exchange("amq.topic").bind("q", "k")
+    payload = message("m1", properties=properties(NULL, NULL, NULL, encode_string("k")))
+    assert world.connect().sender("/exchange/amq.topic").send_payload(payload) == [ACCEPTED]
+
+
+def test_broker_j_discards_unroutable() -> None:
+    assert world_of("broker-j").connect().sender("amq.direct/unbound").send("m1") == [[ACCEPTED]]
 
 
 def test_rabbitmq_relays_by_the_address_of_each_message() -> None:
@@ -446,6 +457,12 @@ def test_a_bad_selector(name: str, refused: bool) -> None:
     _, peer = filled(name)
     receiver = reader(peer, name, credit=0, filter=BAD_SELECTOR)
     assert (receiver.error is not None and receiver.error.condition == "amqp:invalid-field") == refused
+
+
+@pytest.mark.parametrize("name", ["artemis", "activemq", "broker-j", "qpidd"])
+def test_only_qpidd_filters_a_queue_by_subject(name: str) -> None:
+    filters = {Symbol("subject"): Described(ULong(0x0000468C00000000), "other")}
+    assert reader(filled(name)[1], name, filter=filters).receive() == ([] if name == "qpidd" else ["m1"])
 
 
 def test_a_browser_at_rabbitmq_is_a_consumer() -> None:
@@ -536,6 +553,89 @@ def test_time_to_live(name: str) -> None:
     writer(peer, name).send("m1", ttl=500)
     world.advance(1.2)
     assert reader(peer, name).receive() == []
+
+
+@pytest.mark.parametrize(
+    ("name", "target", "kept"), [("artemis", "ExpiryQueue", ["m1", "m2"]), ("activemq", "ActiveMQ.DLQ", ["m1"])]
+)
+def test_expired_messages_are_moved(name: str, target: str, kept: list[str]) -> None:
+    world = world_of(name)
+    sender = writer(world.connect(), name)
+    sender.send("m1", ttl=500, durable=True)
+    sender.send("m2", ttl=500)
+    world.advance(2)
+    assert world.bodies(target) == kept
+
+
+# --- Locks of Azure Service Bus
+
+
+def test_each_lock_expires_after_a_minute() -> None:
+    world, peer = filled("servicebus", "m1", "m2", "m3")
+    slow = peer.receiver(credit=2)
+    slow.accept(slow.take()[:1])
+    world.advance(59)
+    assert slow.receive(credit=1) == ["m3"]
+    other = world.connect().receiver(credit=10)
+    for seconds, expected in ((0, []), (1, ["m2+1"]), (59, ["m3+1"])):
+        world.advance(seconds)
+        assert other.receive() == expected
+
+
+def test_late_outcome_fails_and_keeps_the_message() -> None:
+    world, peer = filled("servicebus", "m1", "m2")
+    controller, receiver = peer.controller(), peer.receiver(credit=2)
+    first, second = receiver.take()
+    world.advance(60)
+    receiver.dispose([first], ACCEPTED, settled=False)
+    assert first.remote_state.error.condition == "com.microsoft:message-lock-lost"
+    receiver.dispose([second], in_transaction(txn := controller.declare(), ACCEPTED))
+    assert controller.commit(txn) == "amqp:transaction:rollback"
+    assert world.depth() == (2, 0)
+
+
+# --- Extensions that are not emulated
+
+
+@pytest.mark.parametrize(
+    ("name", "section", "key"),
+    [
+        ("artemis", 0x74, "_AMQ_DUPL_ID"),
+        ("activemq", 0x74, "AMQ_SCHEDULED_DELAY"),
+        ("activemq", 0x72, Symbol("x-opt-delivery-repeat")),
+        ("rabbitmq", 0x72, Symbol("x-cc")),
+    ],
+)
+def test_message_extension_is_refused_by_name(name: str, section: int, key: str) -> None:
+    world, peer = filled(name, key)
+    sender = writer(peer, name)
+    sender.send_payload(encode_described(section, encode({key: 1})) + message("refused"))
+    assert key in sender.error.description and world.bodies() == [key]
+
+
+@pytest.mark.parametrize(
+    ("name", "descriptor", "value", "feature"),
+    [
+        ("rabbitmq", "rabbitmq:stream-offset-spec", "first", "streams"),
+        ("artemis", "apache.org:selector-filter:string", "AMQPriority = 4", "AMQPriority"),
+    ],
+)
+def test_filter_is_refused_by_name(name: str, descriptor: str, value: str, feature: str) -> None:
+    filters = {Symbol("any"): Described(Symbol(descriptor), value)}
+    assert feature in reader(world_of(name).connect(), name, credit=0, filter=filters).error.description
+
+
+def test_service_bus_refuses_send_via_and_modified_properties() -> None:
+    world, peer = filled("servicebus")
+    sender = peer.sender(properties={Symbol("com.microsoft:transfer-destination-address"): "other"})
+    assert "via another entity" in sender.error.description
+    receiver = peer.receiver(credit=1)
+    receiver.dispose(receiver.take(), Modified(True, False, {Symbol("a"): 1}))
+    assert "changing properties" in receiver.error.description and world.bodies() == ["m1"]
+
+
+def test_redeclared_queue_keeps_the_emulated_defaults() -> None:
+    assert world_of("rabbitmq").broker.declare_queue("q", max_messages=5).settings.max_delivery_attempts == 21
 
 
 # --- Tokens of Azure Service Bus
