@@ -57,6 +57,8 @@ class Operation:
     completions: list[Completion] = field(default_factory=list)
     needs_another_sync: bool = False
     """Applying it recorded further changes, which its confirmation must wait for too."""
+    amended: bool = False
+    """Its records changed after it was submitted, so the store may have written an older version."""
 
 
 @dataclass(slots=True)
@@ -201,6 +203,8 @@ class Journal:
             for body_id, data in batch.changes.bodies.items():
                 self._add_to_cache(self._unwritten.pop(body_id), data)
             for operation in batch.operations:
+                if operation.amended:
+                    self._applied.messages.update(operation.changes.messages)
                 _finish(operation, None)
             for completion, _ in batch.waiters:
                 _call(completion, None)

@@ -10,10 +10,8 @@ from jmsish.broker.links.transactions import Enlistment, Post, Sink, Transaction
 from jmsish.broker.persistence.catalog import Catalog
 from jmsish.broker.persistence.journal import INDEX_BYTES, Completion, Operation
 from jmsish.broker.persistence.queue import StoredHistory, StoredQueue, is_persistent
-from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
 from jmsish.broker.queues.entries import ACQUIRED, DEAD
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.store import REJECTED
 from jmsish.codec.states import Accepted, Modified, Rejected
 
 MAX_UNSYNCED_BYTES: Final = 8 << 20
@@ -108,7 +106,7 @@ class OperationWriter:
                 connection.end_waiting()
             for request in requests if error is None else ():
                 enqueue(*request)
-            if operation.needs_another_sync:
+            if operation.needs_another_sync and error is None:
                 connection.hold_output()
             done(error)
             connection.schedule_output()
@@ -124,9 +122,7 @@ def _record_outcome(work: Enlistment, operation: Operation) -> bool:
         return False
     if isinstance(outcome, Rejected):
         # The move to the dead-letter queue follows in a later batch, or at start-up after a crash.
-        error = None if outcome.error is None else str(outcome.error)[:MAX_ERROR_CHARS]
-        record = history.to_record(work.entry.block.level.priority, 0.0)
-        record = record._replace(state=REJECTED, delivery_count=history.count + 1, error=error)
+        record = history.to_rejected_record(work.entry.block.level.priority, outcome.error)
         operation.changes.messages[history.key] = record
         return False
     if outcome is None:

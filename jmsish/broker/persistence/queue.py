@@ -7,17 +7,20 @@ which the journal can drop from memory, and are copied into the entry only while
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.persistence.journal import Body, Journal, Operation
+from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
 from jmsish.broker.queues.entries import ACQUIRED, DEAD, Arrival, Block, Entry, History
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue, QueueHost
 from jmsish.broker.store import READY, REJECTED, SCHEDULED, MessageKey, MessageRecord
 from jmsish.codec.message import split_header
+from jmsish.codec.states import AmqpError
 
 # Kinds of definition. They are part of the file format.
 QUEUE: Final = "queue"
@@ -59,16 +62,30 @@ class StoredHistory(History):
             self.expires, due, SCHEDULED if self.scheduled else READY, self.group_id, self.closes_group, None,
         )  # fmt: skip
 
+    def to_rejected_record(self, priority: int, error: AmqpError | None) -> MessageRecord:
+        """Describe the message after one more delivery, which its receiver has rejected."""
+        text = None if error is None else str(error)[:MAX_ERROR_CHARS]
+        return self.to_record(priority, 0.0)._replace(state=REJECTED, delivery_count=self.count + 1, error=text)
+
     def to_arrival(self, priority: int, due: float = 0.0) -> Arrival:
         return Arrival(b"", priority, self, due, None if self.group_id is None else (self.group_id, self.closes_group))
+
+
+@dataclass(slots=True, eq=False)
+class _PendingSend:
+    """A message that has its record and its space in ``destination``, and is enqueued once its operation is synced."""
+
+    arrival: Arrival
+    operation: Operation
+    destination: StoredQueue
 
 
 class StoredQueue(Queue):
     """Any queue of a broker with a store. A non-durable one stores nothing, but can take part in an operation."""
 
     __slots__ = (
-        "_loading", "_mark_generation", "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id",
-        "journal", "last_position", "redirect_position",
+        "_loading", "_mark_generation", "_pending_sends", "_reserved_count", "_reserved_size", "_stored_count",
+        "_stored_size", "_synced_mark", "delivery_mark", "id", "journal", "last_position", "redirect_position",
     )  # fmt: skip
 
     def __init__(
@@ -85,6 +102,8 @@ class StoredQueue(Queue):
         """Messages up to this position may have been delivered, and are flagged as redelivered after a crash."""
         self._synced_mark = self._mark_generation = 0
         self._stored_count = self._stored_size = 0
+        self._reserved_count = self._reserved_size = 0
+        self._pending_sends: dict[_PendingSend, None] = {}
         self._loading = 0
 
     @property
@@ -123,11 +142,8 @@ class StoredQueue(Queue):
         history.position, history.scheduled = self.last_position, scheduled
         due = arrival.due if scheduled else 0.0
         self._write_record(history, arrival.priority, due)
-        if self.journal.operation is None and history.position <= self.delivery_mark:
-            # A moved message is available at once, but the mark covers it only when its new record is synced.
-            self._synced_mark = min(self._synced_mark, history.position - 1)
-            self._mark_generation += 1
-            self.journal.after_sync(partial(self._mark_synced, self.delivery_mark, self._mark_generation), retry=True)
+        if self.journal.operation is None:
+            self._record_moved(history)
         return history.to_arrival(arrival.priority, due)
 
     def _write_record(self, history: StoredHistory, priority: int, due: float) -> None:
@@ -135,6 +151,11 @@ class StoredQueue(Queue):
             history.queue_id = self.id
             history.body.records += 1
         self.journal.changes().messages[history.key] = history.to_record(priority, due)
+
+    def record_rejection(self, entry: Entry, error: AmqpError | None) -> None:
+        history = entry.history
+        if isinstance(history, StoredHistory) and history.queue_id:
+            self.journal.changes().messages[history.key] = history.to_rejected_record(entry.block.level.priority, error)
 
     def delete_record(self, history: StoredHistory) -> None:
         """Delete a message from the store. If it may still be requeued, its entry must keep the payload."""
@@ -158,7 +179,7 @@ class StoredQueue(Queue):
             self.journal.message_count += change
 
     def restore(self, record: MessageRecord, body: Body, *, maybe_delivered: bool) -> Entry | None:
-        """Append a message at start-up. If a committed transaction rejected it, return it acquired."""
+        """Append a message at start-up. If it was rejected, return it acquired."""
         group = None if record.group_id is None else (record.group_id, bool(record.closes_group))
         history = StoredHistory(body, record.delivery_count, record.attempts, record.expires or 0.0, group)
         history.queue_id, history.scheduled = self.id, record.state == SCHEDULED
@@ -197,24 +218,54 @@ class StoredQueue(Queue):
         if operation is None:
             super().add(arrival)
             return
-        scheduled = arrival.due > 0.0 and arrival.due > self.host.now()
-        destination = self if scheduled else self.destination
+        if arrival.due and arrival.due <= self.host.now():
+            arrival.due = 0.0
+        send = _PendingSend(arrival, operation, self)
+        self._place(send)
+        self._pending_sends[send] = None
+        operation.completions.append(partial(self._publish, send))
+
+    def _place(self, send: _PendingSend) -> None:
+        scheduled = bool(send.arrival.due)
+        destination = self if scheduled or self.peer is None else self.peer
         assert isinstance(destination, StoredQueue)
-        arrival = destination._store(arrival, scheduled=scheduled)
-        destination._reserve(arrival, 1)
-        operation.completions.append(partial(self._publish, operation, destination, arrival))
+        send.destination, send.arrival = destination, destination._store(send.arrival, scheduled=scheduled)
+        destination._reserve(send.arrival, 1)
+
+    def reroute_pending_sends(self) -> None:
+        # Moving their records only after the sync would put them behind those of later sends.
+        try:
+            for send in self._pending_sends:
+                self.journal.operation = send.operation
+                send.operation.amended = send.operation.needs_another_sync = True
+                send.destination._reserve(send.arrival, -1)
+                self._place(send)
+        finally:
+            self.journal.operation = None
 
     def _reserve(self, arrival: Arrival, change: int) -> None:
+        size = self.size
         self.depth += change
         self.size += change * len(arrival.payload)
         self._account(arrival.history, change)
+        self._reserved_count += change
+        self._reserved_size += self.size - size
 
-    def _publish(self, operation: Operation, destination: StoredQueue, arrival: Arrival, error: str | None) -> None:
+    def _overflows(self, depth: int, size: int) -> bool:
+        # A pending send can still fail, or be the one to drop.
+        return super()._overflows(depth - self._reserved_count, size - self._reserved_size)
+
+    def _publish(self, send: _PendingSend, error: str | None) -> None:
+        del self._pending_sends[send]
+        arrival, destination = send.arrival, send.destination
         destination._reserve(arrival, -1)
         if error is None and not self.deleted:
-            if destination is not self.destination:  # a redirect began or ended meanwhile, so the record moves
-                operation.needs_another_sync = True
-            self.add(arrival)
+            if send.operation.amended and isinstance(arrival.history, StoredHistory):
+                destination._record_moved(arrival.history)
+            if arrival.due:
+                self._delay(arrival)  # even if it is due by now, so that it cannot overtake earlier ones
+            else:
+                destination.enqueue(arrival)
             return
         if isinstance(arrival.history, StoredHistory):
             if error is None:
@@ -305,6 +356,13 @@ class StoredQueue(Queue):
             self.journal.after_sync(partial(self._mark_synced, mark, self._mark_generation), retry=True)
         return history.position <= self._synced_mark
 
+    def _record_moved(self, history: StoredHistory) -> None:
+        """Keep the mark from covering a moved message, which is available at once, until its new record is synced."""
+        if history.position <= self.delivery_mark:
+            self._synced_mark = min(self._synced_mark, history.position - 1)
+            self._mark_generation += 1
+            self.journal.after_sync(partial(self._mark_synced, self.delivery_mark, self._mark_generation), retry=True)
+
     def _mark_synced(self, mark: int, generation: int, error: str | None) -> None:
         if generation == self._mark_generation:
             self._synced_mark = mark
@@ -323,7 +381,7 @@ class StoredQueue(Queue):
         if isinstance(history, StoredHistory) and entry.state == ACQUIRED and not self.deleted:
             if not history.queue_id:  # deleted for a pre-settled delivery that did not happen
                 self.replace_payload(entry, entry.payload)
-            elif history.count:
+            elif history.count or history.attempts:
                 self._write_record(history, entry.block.level.priority, history.due)
             entry.payload = b""
         super().requeue(entry)

@@ -34,6 +34,7 @@ from jmsish.broker.queues.selection import SCAN_BUDGET, Search
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import Job
     from jmsish.broker.queues.dispatch import Consumer, Rotation
+    from jmsish.codec.states import AmqpError
 
 __all__ = ["Arrival", "FRONT", "Producer", "Queue", "QueueHost"]
 
@@ -154,6 +155,12 @@ class Queue:
     def definition_changed(self) -> None:
         """Note a change to the queue's settings, redirect or subscription."""
 
+    def reroute_pending_sends(self) -> None:
+        """Apply a changed redirect to the messages that are still being written."""
+
+    def record_rejection(self, entry: Entry, error: AmqpError | None) -> None:
+        """Note a rejection, which can be confirmed before the message has moved to the dead-letter queue."""
+
     def peek(self, block: Block, index: int) -> bytes | None:
         """Return the bytes of a stored message, or None if they must be loaded first. Loading wakes the queue."""
         return b""
@@ -231,11 +238,11 @@ class Queue:
 
     def _drop_overflow(self) -> None:
         """Drop messages until the queue is within its limits. Acquired messages are never dropped."""
-        settings = self.settings
-        while 0 < settings.max_messages < self.depth or 0 < settings.max_octets < self.size:
-            if not self._drop_one():
-                return
+        while self._overflows(self.depth, self.size) and self._drop_one():
             self.dropped += 1
+
+    def _overflows(self, depth: int, size: int) -> bool:
+        return 0 < self.settings.max_messages < depth or 0 < self.settings.max_octets < size
 
     def _drop_one(self) -> bool:
         """Drop the oldest message of the lowest priority.

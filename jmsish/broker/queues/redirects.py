@@ -52,6 +52,8 @@ class Redirects:
             raise ValueError(f"cannot redirect between {source!r} and {target!r}: only one of them is durable")
         self.divert(first, second)
         self.divert(second, first)
+        first.reroute_pending_sends()
+        second.reroute_pending_sends()
 
     def divert(self, queue: Queue, peer: Queue) -> None:
         """Set up one direction of a redirect."""
@@ -91,6 +93,7 @@ class Redirects:
         for destination, entries in diverted:
             for entry in entries:
                 destination.enqueue(destination.to_arrival(entry))
+            destination.reroute_pending_sends()
         return sum(len(entries) for _, entries in diverted)
 
 

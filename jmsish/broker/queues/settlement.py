@@ -51,6 +51,7 @@ class Settlement:
         elif isinstance(outcome, Modified):
             self._modify(consumer, entry, outcome, attempt=True)
         elif isinstance(outcome, Rejected):
+            queue.record_rejection(entry, outcome.error)
             # "cause the delivery-count to be incremented in the header of the rejected message" (3.4.3).
             history = entry.ensure_history()
             history.count += 1

@@ -34,12 +34,13 @@ class StoredWorld(World):
         while not self.sync_held and self.sync_once():
             pass
 
-    def sync_once(self):
-        """Execute one batch, and return whether another one can follow at once."""
+    def sync_once(self, meanwhile=lambda: None):
+        """Execute one batch, and return whether another one can follow at once. ``meanwhile`` runs during the write."""
         journal = self.broker.journal
         batch = journal.take_batch()
         if batch is None:
             return False
+        meanwhile()
         error = self.write_error(batch.changes) if batch.changes else None
         if error is None:
             self.store.write(batch.changes)

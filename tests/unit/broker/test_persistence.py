@@ -199,6 +199,100 @@ def test_management_response_waits_for_the_sync(world):
     assert world.queue("new").settings.durable
 
 
+def test_settled_rejection_survives_before_the_message_has_moved(world):
+    fill(world, "a")
+    receiver = world.connect().receiver(credit=1)
+    (delivery,) = receiver.take()
+    fill(world, "evicts the first body", address="other")
+    world.sync_held = True
+    receiver.dispose([delivery], Rejected(AmqpError("app:bad", "no such customer")), settled=False)
+    world.sync_once()
+    assert delivery.remote_settled
+    world.crash()
+    assert (world.bodies(), world.bodies("DLQ")) == ([], ["a"]) and b"no such customer" in world.payloads("DLQ")[0]
+
+
+# --- sends that are still being written
+
+
+@pytest.mark.parametrize("syncs", range(3))
+@pytest.mark.parametrize("written", [True, False], ids=["written", "failed"])
+@pytest.mark.parametrize("change", ["begin", "end"])
+def test_redirect_change_during_a_write_keeps_the_order(world, change, written, syncs):
+    world.broker.declare_queue("b")
+    sender = world.connect().sender("a")
+    if change == "end":
+        world.broker.redirect("a", "b")
+    sender.send("stored", durable=True)
+    world.sync_held = True
+    (answers,) = sender.send("writing", durable=True)
+
+    def meanwhile():
+        sender.send("waiting", durable=True)
+        world.broker.redirect("a", "b") if change == "begin" else world.broker.end_redirect("a")
+        sender.send("later", durable=True)
+
+    world.write_error = lambda changes: None if written else "disk full"
+    world.sync_once(meanwhile)
+    world.write_error = lambda changes: None
+    for _ in range(syncs):
+        world.sync_once()
+    assert answers or syncs < 2
+    world.crash()
+    if world.queue("a").redirected_to:
+        world.broker.end_redirect("a")
+    expected = ["stored"] + ["writing"] * written + ["waiting", "later"] * (syncs + written > 1)
+    assert world.bodies("a") == expected and world.rows("messages") == world.rows("bodies") == len(expected)
+
+
+@pytest.mark.parametrize("syncs", range(3))
+def test_message_redirected_during_its_write_is_flagged_if_it_was_delivered(world, syncs):
+    fill(world, "advances the delivery mark", address="b")
+    receiver, sender = world.connect().receiver("b", credit=10), world.connect().sender("a")
+    receiver.accept(receiver.take())
+    world.sync_held = True
+    sender.send("m", durable=True)
+    world.sync_once(lambda: world.broker.redirect("a", "b"))
+    for _ in range(syncs):
+        world.sync_once()
+    seen = receiver.receive()
+    world.crash()
+    assert (seen, drain(world, "a"), drain(world, "b")) == ((["m"], [], ["m+1"]) if syncs else ([], ["m"], []))
+
+
+@pytest.mark.parametrize("limit", [{"max_messages": 2}, {"max_bytes": 2 * len(message("a", durable=True))}])
+def test_drop_head_discards_nothing_for_a_send_that_then_fails(world, limit):
+    world.broker.declare_queue("q", overflow="drop-head", **limit)
+    fill(world, "a", "b")
+    sender = world.connect().sender()
+    world.sync_held = True
+    sender.send("c", durable=True)
+    world.sync_once(lambda: sender.send("d", "e", durable=True))
+    world.write_error = lambda changes: "disk full" if changes.has_sends else None
+    world.restart()
+    assert world.bodies() == ["b", "c"]
+
+
+def test_drop_head_keeps_the_higher_priority_of_one_batch(world):
+    world.broker.declare_queue("q", overflow="drop-head", max_messages=1)
+    sender = world.connect().sender()
+    sender.send("urgent", durable=True, priority=9, run=False)
+    sender.send("routine", durable=True)
+    assert world.bodies() == ["urgent"]
+
+
+def test_delay_that_ends_during_the_write_keeps_the_order(world):
+    delay = encode_described(0x72, encode({Symbol("x-opt-delivery-delay"): 1}))
+    sender = world.connect().sender()
+    sender.send("a", durable=True, annotations=delay)
+    world.sync_held = True
+    sender.send("b", durable=True, annotations=delay)
+    world.clock.now += 1
+    world.release_sync()
+    world.advance(0)
+    assert world.bodies() == ["a", "b"]
+
+
 # --- failing disks
 
 
