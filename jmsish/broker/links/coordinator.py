@@ -23,12 +23,15 @@ _CREDIT: Final = 1000
 _ID_LENGTH: Final = 16
 SECOND: Final = 1
 """The rcv-settle-mode in which the receiver settles only after the sender (AMQP 2.8.3)."""
-REJECTED: Final = "amqp:rejected:list"
+
+
+def allows_outcome(source: object, outcome: str) -> bool:
+    """Return whether a sender's source supports an outcome. One that lists none is assumed to support all."""
+    return not isinstance(source, Source) or source.outcomes is None or outcome in source.outcomes
 
 
 def allows_rejected(source: object) -> bool:
-    """Return whether a sender's source supports ``rejected``. One that lists no outcomes is assumed to."""
-    return not isinstance(source, Source) or source.outcomes is None or REJECTED in source.outcomes
+    return allows_outcome(source, "amqp:rejected:list")
 
 
 class ControlLink:

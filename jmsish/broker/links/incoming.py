@@ -21,7 +21,7 @@ from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.exchanges.exchange import DISCARD, RELEASE, Exchange
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
 from jmsish.broker.links.authorization import may_send
-from jmsish.broker.links.coordinator import allows_rejected
+from jmsish.broker.links.coordinator import allows_outcome, allows_rejected
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction, enqueue, queues_of
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.queues.message_parser import address_of, subject_of
@@ -35,7 +35,6 @@ from jmsish.codec.conditions import (
     UNAUTHORIZED_ACCESS,
 )
 from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, TransactionalState
-from jmsish.codec.termini import Source
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.freeze import FreezeManager
@@ -450,7 +449,7 @@ class IncomingLink:
             if transaction is None:
                 return
         source = self._link.remote_source
-        released = released and _allows_released(source)
+        released = released and allows_outcome(source, "amqp:released:list")
         if allowed and not delivery.remote_settled and (released or allows_rejected(source)):
             outcome = RELEASED if released else Rejected(error)
             if transaction is None:
@@ -623,11 +622,6 @@ class IncomingLink:
         for queue in blocked_on or ():
             if queue.blocked_producers and self in queue.blocked_producers:
                 queue.blocked_producers.remove(self)
-
-
-def _allows_released(source: object) -> bool:
-    """Return whether a sender's source supports ``released``. One that lists no outcomes is assumed to."""
-    return not isinstance(source, Source) or source.outcomes is None or "amqp:released:list" in source.outcomes
 
 
 def _check_delay_allowed(queues: Iterable[Queue]) -> None:

@@ -194,7 +194,7 @@ class StoredQueue(Queue):
         self.enqueue(history.to_arrival(record.priority))
         if record.state == READY and not record.due:
             return None
-        level = next(level for level in self.levels if level.priority == record.priority)
+        level = self._level(record.priority)
         block, index = level.tail, len(level.tail.slots) - 1
         if record.state == REJECTED:
             return self.take_at(level, block, index)

@@ -99,10 +99,7 @@ class Entry:
 class Block:
     """A run of consecutive slots in one level."""
 
-    __slots__ = (
-        "barred", "first", "flags", "free", "grouped", "in_barred", "in_free", "in_grouped", "level", "live", "number",
-        "slots",
-    )  # fmt: skip
+    __slots__ = ("flags", "level", "listed", "live", "number", "slots")
 
     def __init__(self, level: Level, number: int) -> None:
         self.level = level
@@ -110,14 +107,8 @@ class Block:
         self.slots: list[bytes | Entry | None] = []
         self.flags = bytearray()
         self.live = 0
-        self.free = 0
-        self.barred = 0
-        self.grouped = 0
-        self.first = 0
-        """No free slot precedes this index."""
-        self.in_free = False
-        self.in_barred = False
-        self.in_grouped = False
+        self.listed = [False] * 4
+        """For each flag, whether the level's list of blocks with that flag includes this one."""
 
 
 class BlockNumbers:
@@ -161,9 +152,7 @@ class BlockNumbers:
 class Level:
     """The slots of one priority, in arrival order."""
 
-    __slots__ = (
-        "barred", "barred_blocks", "blocks", "free", "free_blocks", "grouped", "grouped_blocks", "priority", "tail",
-    )  # fmt: skip
+    __slots__ = ("barred", "blocks", "blocks_with", "free", "grouped", "priority", "tail")
 
     def __init__(self, priority: int) -> None:
         self.priority = priority
@@ -172,10 +161,8 @@ class Level:
         self.grouped = 0
         self.tail = Block(self, 0)
         self.blocks: dict[int, Block] = {0: self.tail}
-        self.free_blocks = BlockNumbers()
-        self.barred_blocks: BlockNumbers | None = None
-        self.grouped_blocks: BlockNumbers | None = None
-        """Both are created on first use."""
+        self.blocks_with: list[BlockNumbers | None] = [None] * 4
+        """For each flag, the blocks that may have such a slot. Created on first use."""
 
     def clear(self) -> None:
         """Free the messages of a deleted queue. Acquired entries can still report their position."""
@@ -198,11 +185,14 @@ class Level:
         slots.append(item)
         block.flags.append(FREE)
         block.live += 1
-        block.free += 1
         self.free += 1
-        if not block.in_free:
-            block.in_free = True
-            self.free_blocks.add(block.number)
+        if not block.listed[FREE]:
+            self._list(block, FREE)
+
+    def _list(self, block: Block, flag: int) -> None:
+        numbers = self.blocks_with[flag] = self.blocks_with[flag] or BlockNumbers()
+        numbers.add(block.number)
+        block.listed[flag] = True
 
     def append_entry(self, payload: bytes, history: History) -> Entry:
         """Append a message with a history. It is unavailable until the caller calls :meth:`open`."""
@@ -217,18 +207,17 @@ class Level:
 
     def take(self) -> Entry:
         """Acquire the first message that any consumer may take. There must be one."""
-        numbers = self.free_blocks
+        numbers = self.blocks_with[FREE]
+        assert numbers is not None
         while True:
             block = self.blocks.get(numbers.numbers[numbers.start])
-            if block is not None and block.free:
-                break
             if block is not None:
-                block.in_free = False
+                index = block.flags.find(FREE)
+                if index >= 0:
+                    break
+                block.listed[FREE] = False
             numbers.drop(numbers.start)
-        index = block.flags.find(FREE, block.first)
-        block.first = index + 1
         block.flags[index] = CLOSED
-        block.free -= 1
         self.free -= 1
         item = block.slots[index]
         if type(item) is bytes:
@@ -254,57 +243,29 @@ class Level:
         """Make an available slot unavailable."""
         flag = block.flags[index]
         if flag == FREE:
-            block.free -= 1
             self.free -= 1
         elif flag == BARRED:
-            block.barred -= 1
             self.barred -= 1
         else:
-            block.grouped -= 1
             self.grouped -= 1
         block.flags[index] = CLOSED
 
     def open(self, entry: Entry) -> None:
         """Make an entry available in its slot."""
         block, index, history = entry.block, entry.index, entry.history
-        if history is not None:
-            if history.barred:
-                self._open_barred(block, index, entry)
-                return
-            if history.group is not None:
-                self._open_grouped(block, index, entry)
-                return
+        if history is not None and history.barred:
+            flag = BARRED
+            self.barred += 1
+        elif history is not None and history.group is not None:
+            flag = GROUPED
+            self.grouped += 1
+        else:
+            flag = FREE
+            self.free += 1
         block.slots[index] = entry.payload if history is None else entry
-        block.flags[index] = FREE
-        block.free += 1
-        self.free += 1
-        if index < block.first:
-            block.first = index
-        if not block.in_free:
-            block.in_free = True
-            self.free_blocks.add(block.number)
-
-    def _open_barred(self, block: Block, index: int, entry: Entry) -> None:
-        block.slots[index] = entry
-        block.flags[index] = BARRED
-        block.barred += 1
-        self.barred += 1
-        if not block.in_barred:
-            block.in_barred = True
-            if self.barred_blocks is None:
-                self.barred_blocks = BlockNumbers()
-            self.barred_blocks.add(block.number)
-
-    def _open_grouped(self, block: Block, index: int, entry: Entry) -> None:
-        block.slots[index] = entry
-        block.flags[index] = GROUPED
-        block.grouped += 1
-        self.grouped += 1
-        if not block.in_grouped:
-            block.in_grouped = True
-            if self.grouped_blocks is None:
-                self.grouped_blocks = BlockNumbers()
-            self.grouped_blocks.add(block.number)
+        block.flags[index] = flag
+        if not block.listed[flag]:
+            self._list(block, flag)
 
     def purge_plain(self) -> tuple[int, int]:
         """Remove all waiting plain messages, block by block. Return their number and total size."""
@@ -320,7 +281,6 @@ class Level:
                     block.slots[index] = None
                     block.flags[index] = CLOSED
             self.free -= len(waiting)
-            block.free -= len(waiting)
             block.live -= len(waiting)
             self._drop_if_empty(block)
         return messages, size
@@ -347,59 +307,23 @@ class Level:
         self.blocks[block.number] = block
         return block
 
-    def first_barred(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first slot at or after (number, index) whose message some consumer must not receive."""
-        numbers = self.barred_blocks
+    def first(self, flag: int, number: int, index: int) -> tuple[Block, int] | None:
+        """Return the first slot with a flag at or after (number, index)."""
+        numbers = self.blocks_with[flag]
         if numbers is None:
             return None
         position = numbers.seek(number)
         while position < len(numbers.numbers):
             block = self.blocks.get(numbers.numbers[position])
-            if block is None or not block.barred:
-                if block is not None:
-                    block.in_barred = False
-                position = numbers.drop(position)
-                continue
-            found = block.flags.find(BARRED, index if block.number == number else 0)
-            if found >= 0:
-                return block, found
-            position += 1
-        return None
-
-    def first_grouped(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first slot at or after (number, index) whose message belongs to a group."""
-        numbers = self.grouped_blocks
-        if numbers is None:
-            return None
-        position = numbers.seek(number)
-        while position < len(numbers.numbers):
-            block = self.blocks.get(numbers.numbers[position])
-            if block is None or not block.grouped:
-                if block is not None:
-                    block.in_grouped = False
-                position = numbers.drop(position)
-                continue
-            found = block.flags.find(GROUPED, index if block.number == number else 0)
-            if found >= 0:
-                return block, found
-            position += 1
-        return None
-
-    def first_free(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first slot at or after (number, index) whose message every consumer may take."""
-        numbers = self.free_blocks
-        position = numbers.seek(number)
-        while position < len(numbers.numbers):
-            block = self.blocks.get(numbers.numbers[position])
-            if block is None or not block.free:
-                if block is not None:
-                    block.in_free = False
-                position = numbers.drop(position)
-                continue
-            found = block.flags.find(FREE, max(index, block.first) if block.number == number else block.first)
-            if found >= 0:
-                return block, found
-            position += 1
+            if block is not None:
+                found = block.flags.find(flag, index if block.number == number else 0)
+                if found >= 0:
+                    return block, found
+                if flag in block.flags:
+                    position += 1
+                    continue
+                block.listed[flag] = False
+            position = numbers.drop(position)
         return None
 
     def first_available(self, number: int, index: int) -> tuple[Block, int] | None:
@@ -411,11 +335,11 @@ class Level:
             if rest:
                 return block, len(block.flags) - len(rest)
             number += 1
-        found = self.first_free(number, 0) if self.free else None
+        found = self.first(FREE, number, 0) if self.free else None
         if self.barred:
-            found = _earlier(found, self.first_barred(number, 0))
+            found = _earlier(found, self.first(BARRED, number, 0))
         if self.grouped:
-            found = _earlier(found, self.first_grouped(number, 0))
+            found = _earlier(found, self.first(GROUPED, number, 0))
         return found
 
 

@@ -191,7 +191,7 @@ class Queue:
             if level.priority == priority:
                 break
         else:
-            level = self._new_level(priority)
+            level = self._level(priority)
         level.append(payload)
         self.depth += 1
         self.size += len(payload)
@@ -299,19 +299,18 @@ class Queue:
             or (settings.max_octets and self.size >= settings.max_octets)
         )
 
-    def _new_level(self, priority: int) -> Level:
+    def _level(self, priority: int) -> Level:
+        """Return the level of a priority, creating it if necessary."""
+        for level in self.levels:
+            if level.priority == priority:
+                return level
         level = Level(priority)
         self.levels.append(level)
         self.levels.sort(key=lambda item: -item.priority)
         return level
 
     def _insert(self, payload: bytes, priority: int, history: History) -> None:
-        for level in self.levels:
-            if level.priority == priority:
-                break
-        else:
-            level = self._new_level(priority)
-        entry = level.append_entry(payload, history)
+        entry = self._level(priority).append_entry(payload, history)
         entry.state = RETURNED
         if history.expires:
             self._ensure_schedule().note_expiry(history.expires, entry.position)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING
 
-from jmsish.broker.queues.entries import Block, Entry, History, Level, Position
+from jmsish.broker.queues.entries import BARRED, FREE, Block, Entry, History, Level, Position
 from jmsish.broker.queues.groups import Group, Location, MessageFilter, compact
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def _content(block: Block, index: int) -> tuple[bytes, History | None]:
 
 def _first_free(queue: Queue) -> Location | None:
     for level in queue.levels:
-        found = level.first_free(0, 0) if level.free else None
+        found = level.first(FREE, 0, 0) if level.free else None
         if found is not None:
             block, index = found
             return (-level.priority, block.number, index), level, block, index
@@ -106,7 +106,7 @@ def _first_barred_for(queue: Queue, consumer: Consumer) -> Location | None:
         if not level.barred or -level.priority < cursor[0]:
             continue
         number, index = cursor[1:] if -level.priority == cursor[0] else (0, 0)
-        while (found := level.first_barred(number, index)) is not None:
+        while (found := level.first(BARRED, number, index)) is not None:
             block, slot = found
             history = _content(block, slot)[1]
             assert history is not None and history.barred

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from jmsish.broker.queues.entries import BLOCK_SIZE, RETURNED, BlockNumbers, Entry, History, Level
+from jmsish.broker.queues.entries import BARRED, BLOCK_SIZE, FREE, RETURNED, BlockNumbers, Entry, History, Level
 
 
 def _level(count: int) -> Level:
@@ -43,7 +43,7 @@ def test_empty_blocks_are_freed() -> None:
         entry = level.take()
         level.remove(entry.block, entry.index)
         assert len(level.blocks) <= 2
-    assert len(level.free_blocks.numbers) - level.free_blocks.start <= 2
+    assert len(level.blocks_with[FREE].numbers) - level.blocks_with[FREE].start <= 2
 
 
 def test_entry_without_history_is_stored_as_bytes() -> None:
@@ -135,6 +135,6 @@ def _check(level: Level, available: dict[tuple[int, int], bytes], barred: set[tu
         walked.append((found[0].number, found[1]))
         at = (found[0].number, found[1] + 1)
     assert walked == sorted(available)
-    first = level.first_barred(0, 0)
+    first = level.first(BARRED, 0, 0)
     assert (None if first is None else (first[0].number, first[1])) == min(barred, default=None)
     assert sum(block.live for block in level.blocks.values()) >= len(available)
