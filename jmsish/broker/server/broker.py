@@ -368,7 +368,7 @@ class Broker:
         if not fits:
             reason = (
                 f"the broker's memory is full: messages use {queued + memory.held + store_overhead} bytes "
-                f"and limits.max_memory is {memory.limit}; consume messages or raise the limit"
+                f"(counted per queue) and limits.max_memory is {memory.limit}; consume messages or raise the limit"
             )
             if not 0 <= self.now() - self._memory_logged_at < WINDOW_SECONDS:
                 self._memory_logged_at = self.now()

@@ -401,6 +401,7 @@ def test_fanout_stores_one_body_until_its_last_copy_is_gone(world):
     for name in "abc":
         exchange.bind(world.broker.declare_queue(name).name)
     fill(world, "m", address="x")
+    assert len(world.broker.journal._cache) <= 1 and not world.broker.nodes.queues["a"].memory_size
     world.crash()
     assert (world.rows("bodies"), world.rows("messages"), world.broker.exchange("x").exchange.sequence) == (1, 3, 1)
     world.queue("a").purge()
