@@ -72,6 +72,16 @@ CREATE TEMP TRIGGER delete_message INSTEAD OF INSERT ON deletions BEGIN
 END;
 """
 
+# Inserting into this one stores a record together with its body.
+_SEND_VIEW: Final = f"""
+CREATE TEMP VIEW sends AS SELECT *, 0 AS crc32, NULL AS data FROM messages;
+CREATE TEMP TRIGGER store_message INSTEAD OF INSERT ON sends BEGIN
+    REPLACE INTO bodies VALUES (new.body, new.crc32, new.data);
+    REPLACE INTO messages VALUES ({",".join(f"new.{column}" for column in MessageRecord._fields)});
+END;
+"""
+_MAX_SENDS: Final = _MAX_VARIABLES // (len(MessageRecord._fields) + 2)
+
 
 class DirectoryLock:
     """Excludes other brokers, in this process or another, until :meth:`release` or the death of the process."""
@@ -155,6 +165,7 @@ class SqliteStore:
                 PRAGMA secure_delete = OFF;  -- some builds would overwrite every consumed body
                 PRAGMA journal_size_limit = {_MAX_IDLE_LOG_BYTES};
                 {_DELETION_VIEW}
+                {_SEND_VIEW}
             """)
 
     def write(self, changes: Changes) -> None:
@@ -164,9 +175,12 @@ class SqliteStore:
             if changes.has_sends:
                 self._check_space(sum(map(len, changes.bodies.values())))
             try:
-                database.execute("BEGIN IMMEDIATE")
-                self._apply(changes)
-                database.execute("COMMIT")
+                if rows := _as_sends(changes):
+                    self._insert("INSERT INTO sends", rows)
+                else:
+                    database.execute("BEGIN IMMEDIATE")
+                    self._apply(changes)
+                    database.execute("COMMIT")
             except BaseException:
                 self._undo()
                 raise
@@ -231,6 +245,21 @@ class SqliteStore:
             self._database.close()
         finally:
             self.lock.release()
+
+
+def _as_sends(changes: Changes) -> list[tuple[Any, ...]] | None:
+    """Return rows for the ``sends`` view if one statement, which is atomic by itself, can make all the changes.
+
+    Each statement hands the GIL to the broker's thread several times, and an explicit transaction needs four.
+    """
+    bodies, records = changes.bodies, changes.messages.values()
+    if changes.definitions or not len(bodies) == len(records) <= _MAX_SENDS:
+        return None
+    if sum(map(len, bodies.values())) > _MAX_STATEMENT_BYTES:
+        return None
+    pairs = zip(records, bodies.items(), strict=True)
+    rows = [(*record, crc32(data), data) for record, (body_id, data) in pairs if record and record.body == body_id]
+    return rows if len(rows) == len(records) else None
 
 
 def check_log(directory: Path) -> bool:

@@ -33,7 +33,10 @@ class OperationWriter:
 
     def stores(self, target: Sink, payload: bytes) -> bool:
         """Return whether a message would be stored."""
-        return is_persistent(payload) and any(queue.is_stored for queue in queues_of(target))
+        for queue in queues_of(target):
+            if queue.is_stored:
+                return is_persistent(payload)
+        return False
 
     def is_affected_by(self, transaction: Transaction) -> bool:
         """Return whether a commit would change the store."""
@@ -81,18 +84,21 @@ class OperationWriter:
 
     def _submit(self, connection: LinkHost, operation: Operation, posts: Sequence[Post], done: Completion) -> None:
         requests: list[Post] = []
-        size = 0
+        size, routed = 0, False
         self._journal.operation = operation
         try:
             for post in posts:
                 size += len(post[2]) + INDEX_BYTES
-                if queues_of(post[0]):
+                if isinstance(post[0], Queue):
+                    enqueue(*post)
+                elif post[0].live_queues:
+                    routed = True
                     enqueue(*post)
                 else:
                     requests.append(post)  # a management request cannot be undone, so it runs after the sync
         finally:
             self._journal.operation = None
-        if not all(isinstance(post[0], Queue) for post in posts):
+        if routed or requests:
             self._catalog.save_sequences()
         connection.uses_store = True
         self._unsynced_bytes += size

@@ -29,6 +29,7 @@ DELIVERED: Final = "delivered"
 READ_AHEAD_BYTES: Final = 2 << 20
 """Bodies loaded at a time for one consumer or scan."""
 _MAX_MARK_LEAD: Final = 1000
+_NO_HISTORY: Final = History()
 
 
 def is_persistent(payload: bytes) -> bool:
@@ -132,7 +133,7 @@ class StoredQueue(Queue):
                 return arrival
             self.delete_record(history)
         elif self.id and is_persistent(arrival.payload):
-            previous = history or History()
+            previous = history or _NO_HISTORY
             group = arrival.group if self.group_of is None else self.group_of(arrival.payload)
             body = self.journal.add_body(arrival.payload)
             history = StoredHistory(body, previous.count, previous.attempts, previous.expires, group)

@@ -165,10 +165,16 @@ class BaseConnection:
     def after_batch(self) -> None:
         """Hook that runs after each batch of events."""
 
+    def _is_waiting(self) -> bool:
+        """Return whether the end of a batch may have work left over from earlier ones."""
+        return True
+
     def tick(self, now: float) -> float | None:
         """Run the timers that are due and return the next deadline, both in monotonic seconds."""
-        deadline = self.engine.tick(now) if self.engine.local_open else self._await_open(now)
-        self.process_events()
+        engine = self.engine
+        deadline = engine.tick(now) if engine.local_open else self._await_open(now)
+        if engine.out_size or engine.unflushed or engine.output_closed or engine.has_events or self._is_waiting():
+            self.process_events()
         if self._graces:
             deadline = _earlier(deadline, self._expire_graces(now))
         if self._oversize:

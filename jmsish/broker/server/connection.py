@@ -257,6 +257,9 @@ class ServerConnection(BaseConnection):
         if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
 
+    def _is_waiting(self) -> bool:
+        return bool(self.stalled or self.half_sent or self.held_control_links or self.ended or self._cleanup)
+
     def _resume(self) -> None:
         """Resume stalled consumers, settle fully sent pre-settled messages and release held control responses."""
         stalled, self.stalled = self.stalled, []

@@ -75,8 +75,8 @@ ROUND = 0.004
 CONTENTION_WINDOW = 0.1
 """Seconds to keep using short slices after input arrives beside another connection's backlog."""
 
-SMALL_INPUT = 512
-"""Input of up to this many bytes, which covers most requests, is processed at once and not timed."""
+SMALL_INPUT = 1500
+"""Input of up to this many bytes, one Ethernet packet, is processed at once. Timing it would take two system calls."""
 
 MAX_UNSENT = 1 << 18
 """Bytes of unsent output above which a connection's input is no longer processed."""
