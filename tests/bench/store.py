@@ -1,28 +1,45 @@
 """Benchmarks of the durable store. TMPDIR selects the disk.
 
-python -m tests.bench.store rates      beside Artemis (synced journal) and a bare write+fdatasync loop
+python -m tests.bench.store rates      beside Artemis (synced journal), followed by the bounds
+python -m tests.bench.store bounds     one sender beside a bare write+fdatasync loop, bare SQLite and no store
 python -m tests.bench.store backlog    memory with 5 GB of 10 kB messages and a 256 MB budget
 python -m tests.bench.store startup    time and memory to start with 100,000 and 1,000,000 messages
+
+To simulate a slower disk, see store_slow_sync.c.
 """
 
 import argparse
-import asyncio
 import os
 import re
+import selectors
+import socket
+import sqlite3
+import subprocess
 import time
 from collections import defaultdict
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
 import jmsish
-import jmsish.aio
+from jmsish.codec import encode, encode_described
+from jmsish.codec.message import Header, encode_header
+from jmsish.codec.states import ACCEPTED
+from jmsish.codec.termini import Source, Target
+from jmsish.engine import events
+from jmsish.engine.native.connection import Engine
+from jmsish.sasl.negotiation import SaslClient
+from tests.interop import fetch
 from tests.interop.brokers.artemis import Artemis
 from tests.interop.brokers.bundled import Bundled
 
-BODY = bytes(1000)
 SECONDS = 1.5
-ROUNDS = 3
+ROUNDS = 5
+WARM_UP_ROUNDS = 30
+BODY = bytes(1000)
+PAYLOAD = encode_header(Header(True, 4, None, False, 0)) + encode_described(0x75, encode(BODY))
 
 
 class DurableBroker(Bundled):
@@ -37,12 +54,34 @@ class DurableBroker(Bundled):
         return self.statistic("status", "VmHWM") * 1024 / 1e6
 
 
-def rate(action):
-    count, start = 0, time.perf_counter()
-    while (elapsed := time.perf_counter() - start) < SECONDS:
-        action()
-        count += 1
-    return count / elapsed
+class MemoryBroker(DurableBroker):
+    def command(self):
+        return [word for word in super().command() if word not in ("--store", "data")]
+
+
+class TunedArtemis(Artemis):
+    """Artemis with the journal buffer timeout that its installer measures for this disk, instead of a fixed 3.3 ms."""
+
+    def configure(self):
+        super().configure()
+        options = "--silent --no-web --nio --user admin --password admin --allow-anonymous".split()
+        command = [fetch.artemis() / "bin/artemis", "create", self.folder / "probe", *options]
+        subprocess.run(command, check=True, capture_output=True)
+        probe, config = (self.folder / name / "etc/broker.xml" for name in ("probe", "instance"))
+        setting = re.search(r"<journal-buffer-timeout>\d+</journal-buffer-timeout>", probe.read_text())[0]
+        synced = "<journal-datasync>true</journal-datasync>"
+        assert synced in config.read_text() and "<journal-buffer-timeout>" not in config.read_text()
+        config.write_text(config.read_text().replace(synced, synced + setting))
+        print("tuned Artemis:", setting)
+
+
+def rate(action, seconds, *, counts=False):
+    """Return operations per second and this process's share of a CPU. With `counts`, the action returns how many."""
+    total, start, cpu = 0, time.perf_counter(), time.process_time()
+    while (elapsed := time.perf_counter() - start) < seconds:
+        result = action()
+        total += result if counts else 1
+    return total / elapsed, (time.process_time() - cpu) / elapsed
 
 
 def fill(url, queue, count, body):
@@ -55,44 +94,94 @@ def fill(url, queue, count, body):
                 session.commit()
 
 
-def bare_loop(folder):
-    with open(folder / "bare", "wb", buffering=0) as file:
-        return rate(lambda: (file.write(BODY), os.fdatasync(file.fileno())))
-
-
-def one_sender(server):
-    with jmsish.connect(server.url) as connection:
-        producer = connection.create_session().create_producer(server.create_queue())
-        return rate(lambda: producer.send(BODY))
-
-
-def fifty_senders(server):
+@contextmanager
+def scratch_queue(server):
+    """Yield a queue and empty it afterwards. A growing backlog would make Artemis page."""
     queue = server.create_queue()
-
-    async def send(producer, deadline):
-        count = 0
-        while time.perf_counter() < deadline:
-            await producer.send(BODY)
-            count += 1
-        return count
-
-    async def measure():
-        connections = [await jmsish.aio.connect(server.url) for _ in range(50)]
-        producers = [await (await connection.create_session()).create_producer(queue) for connection in connections]
-        start = time.perf_counter()
-        counts = await asyncio.gather(*(send(producer, start + SECONDS) for producer in producers))
-        elapsed = time.perf_counter() - start
-        await asyncio.gather(*(connection.close() for connection in connections))
-        return sum(counts) / elapsed
-
-    return asyncio.run(measure())
+    yield queue
+    with jmsish.connect(server.url) as connection:
+        session = connection.create_session(transacted=True)
+        consumer = session.create_consumer(queue)
+        for number, _ in enumerate(iter(partial(consumer.receive, 0.05), None), 1):
+            if number % 1000 == 0:
+                session.commit()
+        session.commit()
 
 
-def transactions(server):
+def bare_loop(folder, seconds):
+    with open(folder / "bare", "ab", buffering=0) as file:
+        return rate(lambda: (file.write(BODY), os.fdatasync(file.fileno())), seconds)
+
+
+def bare_sqlite(folder, seconds):
+    """Insert one row per commit into one table, which is the least that any store on SQLite does."""
+    with closing(sqlite3.connect(folder / "bare.db", isolation_level=None)) as database:
+        database.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; CREATE TABLE IF NOT EXISTS t (b)")
+        insert = partial(database.execute, "INSERT INTO t VALUES (?)")
+        insert([bytes(5 << 20)])  # grows the log to its full size, as in a running broker
+        return rate(partial(insert, [BODY]), seconds)
+
+
+def one_sender(server, seconds):
+    with scratch_queue(server) as queue, jmsish.connect(server.url) as connection:
+        producer = connection.create_session().create_producer(queue)
+        return rate(lambda: producer.send(BODY), seconds)
+
+
+class RawSender:
+    """Sends one message at a time on a bare engine. Fifty full clients would need as much CPU as the broker."""
+
+    def __init__(self, connection, queue):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket, self.waiting = connection, False
+        self.engine = Engine(server=False, container_id=os.urandom(8).hex(), sasl=SaslClient())
+        self.engine.open()
+        target = Target(address=queue.name, capabilities=("queue",))
+        self.link = self.engine.begin().sender("sender", source=Source(address="bench"), target=target)
+        while not self.link.credit:
+            self.socket.sendall(self.engine.take_output())
+            self.read()
+
+    def read(self):
+        """Return whether a message was accepted."""
+        data = self.socket.recv(4096)
+        assert data, "the broker closed the connection"
+        self.engine.receive(data)
+        for event in self.engine.take_events():
+            if event[0] == events.DISPOSED:
+                assert event[3] == ACCEPTED, event[3]
+                self.waiting = False
+                return True
+        return False
+
+    def send(self):
+        if self.link.credit and not self.waiting:
+            self.waiting = True
+            self.link.send(PAYLOAD)
+            self.socket.sendall(self.engine.take_output())
+
+
+def fifty_senders(server, seconds):
+    with scratch_queue(server) as queue, ExitStack() as stack, selectors.DefaultSelector() as selector:
+        sockets = (stack.enter_context(socket.create_connection(("127.0.0.1", server.port))) for _ in range(50))
+        for sender in [RawSender(connection, queue) for connection in sockets]:
+            selector.register(sender.socket, selectors.EVENT_READ, sender)
+            sender.send()
+
+        def poll():
+            accepted = 0
+            for key, _ in selector.select(1):
+                accepted += key.data.read()
+                key.data.send()
+            return accepted
+
+        return rate(poll, seconds, counts=True)
+
+
+def transactions(server, seconds):
     """Receive 10 and send 10 per commit. They go back to the same queue, so that it never runs dry."""
-    queue = server.create_queue()
-    fill(server.url, queue, 3000, BODY)
-    with jmsish.connect(server.url) as connection:
+    with scratch_queue(server) as queue, jmsish.connect(server.url) as connection:
+        fill(server.url, queue, 3000, BODY)
         session = connection.create_session(transacted=True)
         consumer, producer = session.create_consumer(queue), session.create_producer(queue)
 
@@ -101,27 +190,54 @@ def transactions(server):
                 producer.send(consumer.receive(30).body)
             session.commit()
 
-        return rate(transact)
+        return rate(transact, seconds)
+
+
+def compare(title, subjects):
+    """Alternate between the subjects and print their median rates. The first round does not count."""
+    samples = defaultdict(list)
+    for _ in range(1 + ROUNDS):
+        for name, measure in subjects.items():
+            samples[name].append(measure(SECONDS))
+    print(f"\n{title:18}{'per second':>11}{'us each':>9}{'jmsish/this':>13}{'client CPU':>12}  rounds")
+    own = median(speed for speed, _ in samples["jmsish"][-ROUNDS:])
+    for name, results in samples.items():
+        speeds, loads = zip(*results[-ROUNDS:], strict=True)
+        speed, rounds = median(speeds), " ".join(f"{each:.0f}" for each in speeds)
+        print(f"{name:18}{speed:11.0f}{1e6 / speed:9.0f}{own / speed:13.2f}{median(loads):12.0%}  {rounds}", flush=True)
+
+
+def warm_up(workload, server):
+    """Let the JVM compile the workload. The printed rates should level off."""
+    speeds = [round(workload(server, SECONDS)[0]) for _ in range(WARM_UP_ROUNDS)]
+    print(f"\nwarm-up, {server.folder.name}:", *speeds, flush=True)
 
 
 def rates(folder):
-    """Alternate between the brokers, and report medians after one round of warm-up."""
-    workloads, samples = (one_sender, fifty_senders, transactions), defaultdict(list)
-    with DurableBroker(folder / "jmsish") as ours, Artemis(folder / "artemis", jvm_options=()) as artemis:
-        assert "<journal-datasync>true<" in (artemis.folder / "instance/etc/broker.xml").read_text()
-        for _ in range(1 + ROUNDS):
-            samples[bare_loop].append(bare_loop(folder))
-            for workload in workloads:
-                for server in (ours, artemis):
-                    samples[workload, server].append(workload(server))
-    result = {key: median(values[1:]) for key, values in samples.items()}
-    print(f"{'per second':14}{'jmsish':>9}{'Artemis':>9}{'ratio':>7}")
-    for workload in workloads:
-        own, theirs = result[workload, ours], result[workload, artemis]
-        print(f"{workload.__name__:14}{own:9.0f}{theirs:9.0f}{own / theirs:7.2f}")
-    print(
-        f"bare loop: {result[bare_loop]:.0f}/s; one sender reaches {result[one_sender, ours] / result[bare_loop]:.0%}"
-    )
+    with (
+        DurableBroker(folder / "jmsish") as ours,
+        TunedArtemis(folder / "tuned", jvm_options=()) as tuned,
+        Artemis(folder / "untuned", jvm_options=()) as untuned,
+    ):
+        servers = {"jmsish": ours, "Artemis, tuned": tuned, "Artemis, untuned": untuned}
+        for workload in (fifty_senders, one_sender, transactions):
+            if workload is not one_sender:  # it runs the same code as the fifty
+                warm_up(workload, tuned)
+                warm_up(workload, untuned)
+            compare(workload.__name__, {name: partial(workload, server) for name, server in servers.items()})
+    bounds(folder)
+
+
+def bounds(folder):
+    """A synchronous send takes at least one round trip without a store plus one SQLite commit."""
+    with DurableBroker(folder / "durable") as durable, MemoryBroker(folder / "memory") as memory:
+        subjects = {
+            "jmsish": partial(one_sender, durable),
+            "write+fdatasync": partial(bare_loop, folder),
+            "bare SQLite": partial(bare_sqlite, folder),
+            "jmsish, no store": partial(one_sender, memory),
+        }
+        compare("one_sender", subjects)
 
 
 def backlog(folder, count=500_000):
@@ -160,7 +276,7 @@ def report_start(server, count):
 
 
 if __name__ == "__main__":
-    benchmarks = {function.__name__: function for function in (rates, backlog, startup)}
+    benchmarks = {function.__name__: function for function in (rates, bounds, backlog, startup)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("benchmark", choices=benchmarks)
     with TemporaryDirectory() as directory:
