@@ -60,7 +60,7 @@ class MemoryBroker(DurableBroker):
 
 
 class TunedArtemis(Artemis):
-    """Artemis with the journal buffer timeout that its installer measures for this disk, instead of a fixed 3.3 ms."""
+    """Artemis with the journal buffer timeout that its installer measures for this disk, instead of the default."""
 
     def configure(self):
         super().configure()
