@@ -64,7 +64,7 @@ from jmsish.engine.events import ABORTED, BEGUN, CLOSED, DELIVERED, ENDED, FAILE
 from jmsish.engine.limits import DEFAULT_LIMITS, MIN_IDLE_TIMEOUT, Limits
 from jmsish.engine.native.backend import BackendFactory, NativeBackend
 from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.dispositions import PendingDisposition
+from jmsish.engine.native.dispositions import PendingDisposition, merge_frames
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.native.handshake import Handshake
 from jmsish.engine.native.heartbeat import Heartbeat
@@ -84,6 +84,7 @@ DISCARD_LIMIT = 64 << 20
 """Bytes that may still arrive on a link after it was detached locally."""
 
 _TRANSFER_DESCRIPTOR = b"\x00\x53\x14"
+_DISPOSITION_DESCRIPTOR = b"\x00\x53\x15"
 _unpack_fast = Struct(">I13sIH4sH").unpack_from
 _unpack_header = HEADER.unpack_from
 
@@ -604,7 +605,8 @@ class Engine(Endpoint):
                 return pos
             size, offset, frame_type, channel = _unpack_header(data, pos) if left >= 8 else (0, 0, 0, 0)
             regular = offset == 2 and frame_type == AMQP_FRAME and 8 <= size <= self.max_frame_in
-            if regular and 20 < size <= left and data[pos + 8 : pos + 11] == _TRANSFER_DESCRIPTOR:
+            descriptor = data[pos + 8 : pos + 11] if regular and 20 < size <= left else None
+            if descriptor == _TRANSFER_DESCRIPTOR:
                 try:
                     if self._on_simple_transfer(channel, data, pos + 11, pos + size):
                         pos += size
@@ -621,12 +623,15 @@ class Engine(Endpoint):
                 check_frame(size, offset, frame_type, self.max_frame_in, self.remote is not None)
             if size > left:
                 return pos
-            body = pos + offset * 4
-            pos += size
-            if body != pos:
-                self._on_frame(channel, data, body, pos)
-                if self.input_closed or self.pending_disposition is not None:
-                    return int(pos)
+            stop = pos + size
+            if stop < end and descriptor == _DISPOSITION_DESCRIPTOR and data.startswith(data[pos : pos + 11], stop):
+                merged, stop = merge_frames(data, pos, stop)
+                self._on_frame(channel, merged, 8, size)
+            elif offset * 4 != size:
+                self._on_frame(channel, data, pos + offset * 4, stop)
+            pos = stop
+            if self.input_closed or self.pending_disposition is not None:
+                return int(pos)
             if not inline:
                 run_start, first_event = pos, len(self._events)
 

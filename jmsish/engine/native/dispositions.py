@@ -1,7 +1,9 @@
-"""Disposition ranges: finding the deliveries in one, and reporting a large one in batches."""
+"""Disposition ranges: merging frames into one, finding its deliveries, and reporting a large one in batches."""
 
 from __future__ import annotations
 
+import re
+from struct import Struct
 from typing import TYPE_CHECKING
 
 from jmsish.codec.frames import serial_difference
@@ -12,6 +14,29 @@ if TYPE_CHECKING:
     from jmsish.engine.native.session import EngineSession
 
 _MASK = 0xFFFFFFFF
+_MAX_MERGED = 256
+
+# A list8 or list32 with the receiver role, equal full-width first and last ids, and the settled flag.
+_match_single = re.compile(rb"(?:\xc0.{2}|\xd0.{8})\x41\x70(.{4})\x70\1\x41", re.DOTALL).match
+_pack_ids = Struct(">IBI").pack
+
+
+def merge_frames(data: bytes, start: int, end: int) -> tuple[bytes, int]:
+    """Merge the disposition frame ``data[start:end]`` with those after it that differ only by the next delivery-id.
+
+    Artemis and Qpid JMS settle each delivery in its own frame, and one range is much cheaper to process. The frame must
+    have no extended header. Return the merged frame and the offset after the frames that it replaces.
+    """
+    match = _match_single(data, start + 11, end)
+    if match is None:
+        return data[start:end], end
+    head, tail, size = data[start : match.start(1)], data[match.end() - 1 : end], end - start
+    first = last = int.from_bytes(match[1], "big")
+    for following in range(first + 1, min(first + _MAX_MERGED, _MASK)):
+        if not data.startswith(head + _pack_ids(following, 0x70, following) + tail, end):
+            break
+        last, end = following, end + size
+    return head + _pack_ids(first, 0x70, last) + tail, end
 
 
 def find_range(unsettled: dict[int, Delivery], first: int, span: int, ordered: bool) -> tuple[list[Delivery], int]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.states import (
@@ -358,3 +360,36 @@ def test_small_ranges_work_with_many_unsettled() -> None:
         peer.raw(disposition(number, number + 1))
     assert not link.session.outgoing
     assert len(peer.events()) == 10_000
+
+
+def single_disposition(number, outcome="accepted", settled=True):
+    wide = Raw(b"\x70" + number.to_bytes(4, "big"))
+    return write("disposition", role=RECEIVER, first=wide, last=wide, settled=settled, state=composite(outcome))
+
+
+def reported_outcomes(reads):
+    peer, link = sending()
+    for _ in range(8):
+        link.send(b"m")
+    peer.read()
+    for data in reads:
+        assert peer.raw(data) == []
+    return [[(delivery.id, *event[3:]) for delivery in event[2]] for event in peer.events()]
+
+
+def test_consecutive_frames_are_merged_until_the_outcome_changes():
+    frames = [single_disposition(number, "released" if number == 3 else "accepted") for number in (0, 1, 2, 3, 4, 5, 7)]
+    reported = reported_outcomes([b"".join(frames)])
+    assert [[outcome[0] for outcome in event] for event in reported] == [[0, 1, 2], [3], [4, 5], [7]]
+
+
+RUNS = st.tuples(
+    st.integers(0, 8) | st.just(2**32 - 2), st.integers(1, 5), st.sampled_from(["accepted", "released"]), st.booleans()
+)
+
+
+@given(runs=st.lists(RUNS, max_size=5), cut=st.integers(0, 200))
+def test_merged_frames_report_the_same_outcomes_as_separate_ones(runs, cut):
+    frames = [single_disposition((first + n) % 2**32, *rest) for first, count, *rest in runs for n in range(count)]
+    data = b"".join(frames)
+    assert sum(reported_outcomes([data[:cut], data[cut:]]), []) == sum(reported_outcomes(frames), [])
