@@ -20,6 +20,8 @@ if TYPE_CHECKING:  # the threaded API must not import asyncio
     from jmsish.drivers.client.aio import LoopDriver
     from jmsish.drivers.client.threaded import ThreadedDriver
 
+_INDIVIDUAL = AcknowledgeMode.INDIVIDUAL  # before Python 3.12, this lookup is too slow to repeat for every message
+
 
 class BaseAcknowledger:
     """A received message's reference to its session."""
@@ -88,7 +90,7 @@ class BaseSession(FactoryMethods):
         message: Message = delivery.context
         delivery.context = None  # an unacknowledged delivery must not keep the decoded body alive
         core, acknowledger = self._core, self._acknowledger
-        individual = core.mode is AcknowledgeMode.INDIVIDUAL
+        individual = core.mode is _INDIVIDUAL
         if individual or acknowledger.deliveries is not core.deliveries:
             acknowledger = self._acknowledger = self._acknowledger_class(self, delivery if individual else None)
         if delivery.link.session is not core.engine_session:  # its connection has just been lost

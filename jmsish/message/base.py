@@ -89,8 +89,8 @@ class Properties(MutableMapping[str, Any]):
         # The receiver chooses the acknowledgement type, so that property is always writable.
         if message._locked_properties and name != _ACK_TYPE:
             raise MessageNotWriteableError(_READ_ONLY)
-        message._plain = False
         if name in _RESERVED_PROPERTIES:
+            message._plain = False
             setattr(message, _RESERVED_PROPERTIES[name][0], self._check_reserved(name, value))
         else:
             message._properties[name] = property_value(value, name)
@@ -213,7 +213,7 @@ class Message:
     _source: MessageSource | None
     _body: Any
     _plain: bool
-    """True while only the body has been set, which lets the encoder use a cached layout."""
+    """Whether the encoder can use a cached layout: no optional header is set but the content type and reply-to."""
 
     def __init__(self) -> None:
         self._source = None
@@ -282,7 +282,6 @@ class Message:
     def content_type(self, value: str | None) -> None:
         self._check_writable_body()
         self._content_type = check_content_header(value, "content_type")
-        self._plain = False
 
     @property
     def content_encoding(self) -> str | None:
@@ -614,7 +613,6 @@ class Message:
 
     @jms_reply_to.setter
     def jms_reply_to(self, value: Destination | str | None) -> None:
-        self._plain = False
         self._reply_to = headers.check_destination(value, "jms_reply_to")
 
     @property

@@ -78,7 +78,7 @@ class TextMessage(Message):
 
     def _outgoing_body(self) -> tuple[int, Any]:
         text = self.text
-        if self._plain or text is None or self._content_type is None:
+        if text is None or self._content_type is None:
             return AMQP_VALUE, text
         # A content type describes a data section (AMQP 3.2.4), but Qpid JMS reads such text only as UTF-8.
         if charset_of(self._content_type, self._content_encoding) == "utf-8":
@@ -150,7 +150,6 @@ class ObjectMessage(Message):
         self._check_writable_body()
         self._body = dump_pickle(value)
         self._content_type = PICKLED
-        self._plain = False
 
     def unpickle(self, *, allow: Iterable[type]) -> Any:
         """Load the pickle in the body, allowing only the given classes.

@@ -103,7 +103,8 @@ def message_from(
         code = jms_annotations(source).type_code
         cls = _infer_class(source) if code is None else _CLASSES[code]
         if source.text is None and cls is TextMessage and source.body_section() == DATA:
-            cls = BytesMessage if is_compressed(to_string(source.property(CONTENT_ENCODING))) else TextMessage
+            encoding = source.property(CONTENT_ENCODING)
+            cls = BytesMessage if encoding and is_compressed(to_string(encoding)) else TextMessage
     except ValueError as error:
         raise MessageFormatError(f"the message cannot be read: {error}") from error
     message = cls.__new__(cls)
@@ -182,7 +183,7 @@ def json_message(value: object) -> TextMessage:
         MessageFormatError: The value contains another type, NaN, infinity or a circular reference.
     """
     message = TextMessage(json_body.dumps(value))
-    message.content_type = "application/json"
+    message._content_type = "application/json"
     return message
 
 

@@ -26,7 +26,7 @@ from jmsish.codec.message.sections import (
     sort_sections,
     split_header,
 )
-from jmsish.message.fields import AMQP_VALUE, DATA, PROPERTY_COUNT
+from jmsish.message.fields import AMQP_VALUE, CREATION_TIME, DATA, MESSAGE_ID, PROPERTY_COUNT
 
 
 class Prefix:
@@ -42,6 +42,9 @@ class Prefix:
         self.jms_annotations: Any = None
         """Cache for the message layer's interpretation of the annotations."""
 
+
+_SharedParse = tuple[int, Prefix, dict[int, str | None]]
+"""What the messages of one pattern share: the bare message's offset, the prefix and the string fields read so far."""
 
 _PREFIX_CACHE: dict[bytes, Prefix] = {}
 _PREFIX_CACHE_SIZE = 512
@@ -66,13 +69,14 @@ def _decode_prefix(data: bytes) -> Prefix:
 class ReceivedMessage:
     """An encoded message with lazy access to its sections. Malformed data raises ``DecodeError``.
 
-    Each call decodes again, so the caller may modify the result.
+    Mutable values are decoded again on each call, so the caller may modify the result.
     """
 
     __slots__ = (
         "_body_offset",
         "_content_offset",
         "_map_offset",
+        "_strings",
         "bare",
         "has_application_properties",
         "payload",
@@ -83,15 +87,15 @@ class ReceivedMessage:
     prefix: Prefix
     text: str | None
 
-    def __init__(self, payload: bytes, parsed_prefix: tuple[int, Prefix] | None = None) -> None:
-        """``parsed_prefix`` is the offset of the bare message and its prefix, if the caller already has them."""
+    def __init__(self, payload: bytes, shared: _SharedParse | None = None) -> None:
         self.payload = payload
-        if parsed_prefix is None:
+        if shared is None:
             bare = self.bare = bare_offset(payload)
             data = payload[:bare]
             self.prefix = _PREFIX_CACHE.get(data) or _decode_prefix(data)
+            self._strings: dict[int, str | None] = {}
         else:
-            self.bare, self.prefix = parsed_prefix
+            self.bare, self.prefix, self._strings = shared
         self._body_offset = -1
         self._content_offset = 0  # Set, along with `_map_offset`, only for a simple body.
         self.has_application_properties = False
@@ -169,7 +173,12 @@ class ReceivedMessage:
 
     def property(self, index: int) -> Any:
         """Return one field of the properties section, or None if it is absent."""
-        return property_at(self.payload, self.bare, index)
+        if index in self._strings:
+            return self._strings[index]
+        value = property_at(self.payload, self.bare, index)
+        if (value is None or isinstance(value, str)) and index not in (MESSAGE_ID, CREATION_TIME):
+            self._strings[index] = value
+        return value
 
     def properties(self) -> list[Any]:
         """Return all 13 fields of the properties section, with None for absent ones."""
@@ -313,14 +322,14 @@ class Reader:
         """Return the validated message and its absolute expiry time, if any."""
         pattern = self._pattern
         if pattern is not None:
-            head, id_start, id_end, middle, time_end, tail, end, is_short_text, parsed_prefix = pattern
+            head, id_start, id_end, middle, time_end, tail, end, is_short_text, shared = pattern
             if (
                 payload.startswith(head)
                 and payload.startswith(middle, id_end)
                 and payload.startswith(tail, time_end)
                 and payload[id_start:id_end].isascii()
             ):
-                received = ReceivedMessage(payload, parsed_prefix)
+                received = ReceivedMessage(payload, shared)
                 try:
                     if is_short_text and len(payload) - end - 5 == payload[end + 4]:
                         received._body_offset = end
@@ -343,5 +352,5 @@ class Reader:
         self._credit += 1
         if self._credit > PATTERN_COST and expiry is None:
             self._credit -= PATTERN_COST
-            self._pattern = build_pattern(payload, received.bare, (received.bare, received.prefix)) or pattern
+            self._pattern = build_pattern(payload, received.bare, (received.bare, received.prefix, {})) or pattern
         return received, expiry

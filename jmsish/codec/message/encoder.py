@@ -82,10 +82,26 @@ def encode_for_send(
     """
     expiration = now + ttl if ttl else 0
     if message._plain and not delivery_time:
-        payload = _encode_plain_head(
-            message.type_code, message_id, timestamp, expiration, destination, prefixes, delivery_mode, priority, ttl,
-            jmsx_user_id,
-        ) + encode_body(*message._outgoing_body())  # fmt: skip
+        id_bytes = b"" if message_id is None else message_id.encode()
+        id_size = -1 if message_id is None else len(id_bytes)
+        content_type, reply_to = message._content_type, message._reply_to
+        # Names instead of destinations, because a temporary destination would keep its connection alive.
+        key = (
+            message.type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode,
+            priority, ttl, jmsx_user_id, content_type, reply_to and (reply_to.name, reply_to.kind_byte),
+        )  # fmt: skip
+        layout = _LAYOUTS.get(key)
+        if layout is None:
+            if len(_LAYOUTS) >= _LAYOUTS_LIMIT:
+                _LAYOUTS.clear()
+            settings = SendSettings(
+                destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, content_type, reply_to
+            )
+            layout = _LAYOUTS[key] = Layout(message.type_code, settings, id_size, bool(timestamp))
+        head = layout.fill(id_bytes, timestamp, expiration)
+        if message._properties:
+            head += _application_property_section(message._properties)
+        payload = head + encode_body(*message._outgoing_body())
     else:
         payload = b"".join(
             (
@@ -95,7 +111,7 @@ def encode_for_send(
                 _encode_application_properties(message), _encode_message_body(message),
             )
         )  # fmt: skip
-        message._user_id = jmsx_user_id
+    message._user_id = jmsx_user_id
     message._message_id = message_id
     message._timestamp = timestamp
     message._destination = destination
@@ -104,34 +120,6 @@ def encode_for_send(
     message._delivery_mode = _MODES[delivery_mode]
     message._delivery_time = delivery_time or now
     return payload
-
-
-def _encode_plain_head(
-    type_code: int,
-    message_id: str | None,
-    timestamp: int,
-    expiration: int,
-    destination: Destination,
-    prefixes: Prefixes,
-    delivery_mode: int,
-    priority: int,
-    ttl: int,
-    user_id: str | None,
-) -> bytes:
-    """Encode the sections before the body for a message with no properties or optional headers."""
-    id_bytes = b"" if message_id is None else message_id.encode()
-    id_size = -1 if message_id is None else len(id_bytes)
-    key = (
-        type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode, priority,
-        ttl, user_id,
-    )  # fmt: skip
-    layout = _LAYOUTS.get(key)
-    if layout is None:
-        if len(_LAYOUTS) >= _LAYOUTS_LIMIT:
-            _LAYOUTS.clear()
-        settings = SendSettings(destination, prefixes, delivery_mode, priority, ttl, user_id)
-        layout = _LAYOUTS[key] = Layout(type_code, settings, id_size, bool(timestamp))
-    return layout.fill(id_bytes, timestamp, expiration)
 
 
 def encode_body(section: int, value: Any) -> bytes:

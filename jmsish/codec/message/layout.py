@@ -63,7 +63,7 @@ def escape_format(data: bytes) -> bytes:
 
 
 class SendSettings(NamedTuple):
-    """The producer and connection settings that determine a layout."""
+    """The settings and headers that determine a layout."""
 
     destination: Destination
     prefixes: Prefixes
@@ -71,6 +71,8 @@ class SendSettings(NamedTuple):
     priority: int
     ttl: int
     user_id: str | None
+    content_type: str | None = None
+    reply_to: Destination | None = None
 
 
 class Layout:
@@ -88,9 +90,10 @@ class Layout:
         parts = _property_fields(type_code, settings, id_size, stamped, id_format)
         size = sum(part.size for part in parts)
         list_head = encode_list([bytes(part.size) for part in parts])[:-size]
+        reply_to_type = None if settings.reply_to is None else settings.reply_to.kind_byte
         head = (
             encode_send_header(settings.delivery_mode, settings.priority, settings.ttl)
-            + annotations_section(type_code, settings.destination.kind_byte)
+            + annotations_section(type_code, settings.destination.kind_byte, reply_to_type)
             + encode_described(PROPERTIES, list_head)
         )
         self.format = escape_format(head) + b"".join([part.format for part in parts])
@@ -133,14 +136,16 @@ def _property_fields(
     type_code: int, settings: SendSettings, id_size: int, stamped: bool, id_format: bytes
 ) -> list[_Field]:
     """Return the fields of the properties section, omitting trailing nulls."""
+    reply_to = settings.reply_to
+    content_type = settings.content_type or (OCTET_STREAM if type_code == BYTES_MESSAGE else None)
     parts = [
         _Field.message_id(id_size, id_format) if id_size >= 0 else _NULL_FIELD,
         _NULL_FIELD if settings.user_id is None else _Field.fixed(encode_binary(settings.user_id.encode())),
         _Field.fixed(encode_string(wire_name(settings.destination, settings.prefixes))),
         _NULL_FIELD,
+        _NULL_FIELD if reply_to is None else _Field.fixed(encode_string(wire_name(reply_to, settings.prefixes))),
         _NULL_FIELD,
-        _NULL_FIELD,
-        _Field.fixed(encode_symbol(OCTET_STREAM)) if type_code == BYTES_MESSAGE else _NULL_FIELD,
+        _NULL_FIELD if content_type is None else _Field.fixed(encode_symbol(content_type)),
         _NULL_FIELD,
         _Field.time() if settings.ttl else _NULL_FIELD,
         _Field.time() if stamped else _NULL_FIELD,

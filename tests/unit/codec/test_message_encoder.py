@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from typing import Any
 
 import pytest
@@ -95,6 +96,9 @@ def test_send_fills_properties(name: str, index: int, given: dict[str, Any], val
     ttl=st.sampled_from([0, 1, 2**32, 2**40]),
     timestamp=st.sampled_from([0, NOW]),
     user=st.none() | st.text(max_size=5),
+    content_type=st.sampled_from([None, "application/json", "x/%b"]),
+    reply_to=st.sampled_from([None, Topic("%d"), TemporaryQueue("%d"), Topic("x" * 300)]),
+    properties=st.sampled_from([{}, {"a": "%b", "b": 1}]),
 )
 def test_fast_path_matches_general_path(
     message: Message,
@@ -105,17 +109,21 @@ def test_fast_path_matches_general_path(
     ttl: int,
     timestamp: int,
     user: str | None,
+    content_type,
+    reply_to,
+    properties,
 ) -> None:
+    message = copy.copy(message)
+    message.content_type, message.jms_reply_to = content_type, reply_to
+    message.properties.update(properties)
+    assert message._plain
     options: dict[str, Any] = {
         "message_id": identity, "timestamp": timestamp, "destination": TemporaryQueue(name), "delivery_mode": mode,
         "priority": priority, "ttl": ttl, "jmsx_user_id": user,
     }  # fmt: skip
     fast = encoded(message, **options)
     message._plain = False
-    try:
-        assert encoded(message, **options) == fast
-    finally:
-        message._plain = True
+    assert encoded(message, **options) == fast
     check_sections(fast)
 
 

@@ -12,7 +12,7 @@ from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import MessageTemplate, Reader, ReceivedMessage, encode_for_send
 from jmsish.codec.message.prefix_cache import PATTERN_COST, SHORT_TEXT, build_pattern
 from jmsish.destination import Queue, Topic
-from jmsish.message import BytesMessage, Message, TextMessage
+from jmsish.message import BytesMessage, Message, TextMessage, json_message
 
 NOW = 1_700_000_000_000
 PREFIX = "ID:6f6a4c9e-5a0e-4b0e-9a57-0d9b2a3c1e5f:"
@@ -23,13 +23,13 @@ def text(number: int, body: str = "text", **options: object) -> bytes:
 
 
 def encoded(message: Message, number: int, **options: object) -> bytes:
-    wishes = {"destination": Queue("q"), "delivery_mode": 2, "priority": 4, "ttl": 0, "delivery_time": 0, **options}
+    headers = {"destination": Queue("q"), "delivery_mode": 2, "priority": 4, "ttl": 0, "delivery_time": 0, **options}
     return encode_for_send(  # type: ignore[call-arg]
         message,
         message_id=f"{PREFIX}{number}",
         timestamp=NOW + number,
         now=NOW,
-        **wishes,  # type: ignore[arg-type]
+        **headers,  # type: ignore[arg-type]
     )
 
 
@@ -37,7 +37,7 @@ def snapshot(received: ReceivedMessage) -> tuple[object, ...]:
     return (
         received.bare, received.prefix.header, received.prefix.annotations, received.text, received.body(),
         received.has_application_properties, received.application_properties(), received.properties(),
-        received.body_offset(),
+        received.body_offset(), [received.property(index) for index in range(13)],
     )  # fmt: skip
 
 
@@ -87,6 +87,7 @@ KINDS = {
     "nothing": lambda number: encoded(Message(), number),
     "property": with_property,
     "group": with_group,
+    "json": lambda number: encoded(json_message([number]), number),
     "user": lambda number: text(number, jmsx_user_id="me"),
     "no properties": lambda number: b"\x00Sw\xa1\x01x",
     "empty properties": lambda number: b"\x00SsE\x00Sw\xa1\x01x",
