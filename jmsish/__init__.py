@@ -25,7 +25,6 @@ from jmsish._logging import install_log_escaping as _install_log_escaping
 from jmsish._version import VERSION as __version__
 from jmsish.app import ListenerContext, WorkerHealth
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
-from jmsish.embedded import Binding, EmbeddedBroker
 from jmsish.errors import (
     ConcurrencyError,
     ConnectionLostError,
@@ -144,12 +143,19 @@ __all__ = [
 if TYPE_CHECKING:  # a visible __getattr__ would make type checkers accept misspelled names
     from jmsish import aio as aio
     from jmsish import testing as testing
+    from jmsish.embedded import Binding, EmbeddedBroker
 else:
 
     def __getattr__(name):
-        if name in ("aio", "testing"):  # loaded on first use, to keep ``import jmsish`` fast
+        """Load the broker and asyncio on first use, to keep ``import jmsish`` fast."""
+        if name in ("Binding", "EmbeddedBroker"):
+            return getattr(import_module("jmsish.embedded"), name)
+        if name in ("aio", "broker", "embedded", "freezing", "testing"):
             return import_module(f"jmsish.{name}")
         raise AttributeError(f"module 'jmsish' has no attribute {name!r}")
+
+    def __dir__():
+        return sorted({*globals(), *__all__})
 
 
 _install_log_escaping()

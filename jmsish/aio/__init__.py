@@ -12,6 +12,9 @@
             await session.commit()
 """
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish._version import VERSION as __version__
 from jmsish.aio.connection import Connection, ConnectionFactory, connect, create_context
@@ -23,7 +26,6 @@ from jmsish.aio.template import JMSTemplate, TemplateTransaction
 from jmsish.aio.worker import Worker
 from jmsish.app import ListenerContext, WorkerHealth
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
-from jmsish.embedded import Binding, EmbeddedBroker
 from jmsish.errors import (
     ConcurrencyError,
     ConnectionLostError,
@@ -122,3 +124,16 @@ __all__ = [
     "create_context",
     "error_for",
 ]
+
+if TYPE_CHECKING:  # a visible __getattr__ would make type checkers accept misspelled names
+    from jmsish.embedded import Binding, EmbeddedBroker
+else:
+
+    def __getattr__(name):
+        """Load the broker on first use, to keep the import fast."""
+        if name in ("Binding", "EmbeddedBroker"):
+            return getattr(import_module("jmsish.embedded"), name)
+        raise AttributeError(f"module 'jmsish.aio' has no attribute {name!r}")
+
+    def __dir__():
+        return sorted({*globals(), *__all__})

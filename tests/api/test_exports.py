@@ -23,6 +23,14 @@ def test_aio_and_testing_are_imported_lazily() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
+def test_broker_is_imported_lazily() -> None:
+    program = (
+        "import sys, jmsish.aio; assert 'EmbeddedBroker' in dir(jmsish) and 'jmsish.broker' not in sys.modules;"
+        "assert jmsish.embedded.EmbeddedBroker is jmsish.EmbeddedBroker is jmsish.aio.EmbeddedBroker"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="no attribute 'conect'"):
         jmsish.conect  # noqa: B018
