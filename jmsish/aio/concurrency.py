@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import os
 from asyncio import sleep as sleep
+from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -32,21 +33,31 @@ class Semaphore:
     """A first-come, first-served semaphore whose ``acquire`` has a timeout."""
 
     def __init__(self, value: int) -> None:
-        self._semaphore = asyncio.Semaphore(value)
-        self.release = self._semaphore.release
+        self._value = value
+        self._waiters: deque[asyncio.Future[None]] = deque()
 
     async def acquire(self, timeout: float) -> bool:
-        if not self._semaphore.locked():
-            return await self._semaphore.acquire()
-        # Before Python 3.12, wait_for can lose a permit that arrives together with a cancellation.
-        waiter = asyncio.ensure_future(self._semaphore.acquire())
+        if self._value:
+            self._value -= 1
+            return True
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
         try:
             await asyncio.wait([waiter], timeout=timeout)
         except asyncio.CancelledError:
-            if not waiter.cancel() and not waiter.cancelled():
+            if waiter.done():  # the permit arrived together with the cancellation
                 self.release()
             raise
-        return not waiter.cancel()
+        finally:
+            if not waiter.done():
+                self._waiters.remove(waiter)
+        return waiter.done()
+
+    def release(self) -> None:
+        if self._waiters:
+            self._waiters.popleft().set_result(None)
+        else:
+            self._value += 1
 
 
 class Task:

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.aio_callbacks import CallbackTask
+from jmsish.drivers.client.aio_timeouts import Timeouts
 from jmsish.drivers.client.aio_transports import AsyncPipe, AsyncSocket, AsyncTransport, await_connect
 from jmsish.drivers.client.base import COALESCE_BYTES, COALESCE_SECONDS, BaseDriver
 from jmsish.drivers.interfaces import ClientCore, Steps
@@ -59,6 +60,7 @@ class LoopDriver(BaseDriver):
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._writers: list[Future[None]] = []
+        self._timeouts = Timeouts(self.loop)
         self._timed_waiters: dict[Callable[[], None], float] = {}
         """Wake-up functions and their deadlines, for waits that a virtual clock can expire."""
         self._stopped = False
@@ -161,14 +163,15 @@ class LoopDriver(BaseDriver):
 
             future.add_done_callback(wake)
             until = self._to_driver_time(deadline)
-            timer = None if until is None else self.loop.call_later(max(until - self.time(), 0), wake)
-            if until is not None and until is deadline and self._stepped is not None:
-                self._timed_waiters[wake] = until
+            if until is not None:
+                self._timeouts.start(wake, until - self.time())
+                if until is deadline and self._stepped is not None:
+                    self._timed_waiters[wake] = until
             try:
                 await waiter
             finally:
-                if timer is not None:
-                    timer.cancel()
+                if until is not None:
+                    self._timeouts.cancel(wake)
                     self._timed_waiters.pop(wake, None)
             if not future.done():
                 raise OperationTimeoutError("timed out waiting for a response from the broker")

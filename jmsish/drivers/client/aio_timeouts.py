@@ -1,0 +1,42 @@
+"""Timeouts for an event loop that cost almost nothing if they are cancelled soon."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+GRACE_SECONDS = 0.5
+
+
+class Timeouts:
+    """Calls functions after a delay, unless they are cancelled first.
+
+    Nearly every wait for the broker ends long before its timeout, and scheduling and cancelling a loop timer is a large
+    part of a round trip's cost. A long timeout therefore gets its timer only if it is pending after a grace period.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._timers: dict[Callable[[], None], asyncio.TimerHandle] = {}
+        self._unscheduled: dict[Callable[[], None], float] = {}  # deadlines on the loop's clock
+        self._in_grace_period = False
+
+    def start(self, callback: Callable[[], None], seconds: float) -> None:
+        """Start a timeout. It must be cancelled eventually, even if it has expired."""
+        if seconds <= GRACE_SECONDS:
+            self._timers[callback] = self._loop.call_later(max(seconds, 0), callback)
+            return
+        self._unscheduled[callback] = self._loop.time() + seconds
+        if not self._in_grace_period:
+            self._in_grace_period = True
+            self._loop.call_later(GRACE_SECONDS, self._schedule_pending)
+
+    def cancel(self, callback: Callable[[], None]) -> None:
+        if self._unscheduled.pop(callback, None) is None:
+            self._timers.pop(callback).cancel()
+
+    def _schedule_pending(self) -> None:
+        self._in_grace_period = False
+        for callback, deadline in self._unscheduled.items():
+            self._timers[callback] = self._loop.call_at(deadline, callback)
+        self._unscheduled.clear()
