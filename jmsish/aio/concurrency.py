@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from jmsish.app.context import ListenerContext
 from jmsish.app.handlers import Handler
+from jmsish.drivers.client.aio_timeouts import wait_for
 
 
 class Event:
@@ -25,7 +26,7 @@ class Event:
 
     async def wait(self, timeout: float | None = None) -> bool:
         with suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(self._event.wait(), timeout)
+            await wait_for(self._event.wait(), timeout)
         return self.is_set()
 
 

@@ -27,6 +27,7 @@ from jmsish.aio.session import Session
 from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
 from jmsish.drivers.client.aio import Connect, LoopDriver
+from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.client.aio_transports import connect_layered
 from jmsish.drivers.server.registry import connect_vm
 from jmsish.engine.native.connection import Engine
@@ -323,7 +324,7 @@ async def _fetch_token_in_time(broker: ConnectionTarget) -> str | None:
     """Fetch a new token within ``connect_timeout``."""
     timeout = broker.options.connect_timeout
     try:
-        return await asyncio.wait_for(fetch_token_async(broker), timeout)
+        return await wait_for(fetch_token_async(broker), timeout)
     except asyncio.TimeoutError as error:
         raise token_error(broker, f"the token function did not return within {timeout:g} s") from error
 

@@ -17,6 +17,7 @@ from jmsish._api.listeners import (
 from jmsish.aio.exclusive import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled
+from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import log_exception
 from jmsish.engine.native.delivery import Delivery
@@ -58,7 +59,7 @@ class ListenerTask:
         """Wait for the listener that is running (JMS 3.1, 6.1.5: stop and close wait for it)."""
         if not self.is_current:
             try:
-                await asyncio.wait_for(self._busy.acquire(), timeout)
+                await wait_for(self._busy.acquire(), timeout)
             except asyncio.TimeoutError:
                 return
             self._busy.release()

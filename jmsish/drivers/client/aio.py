@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.aio_callbacks import CallbackTask
-from jmsish.drivers.client.aio_timeouts import Timeouts
+from jmsish.drivers.client.aio_timeouts import Timeouts, wait_for
 from jmsish.drivers.client.aio_transports import AsyncPipe, AsyncSocket, AsyncTransport, await_connect
 from jmsish.drivers.client.base import COALESCE_BYTES, COALESCE_SECONDS, BaseDriver
 from jmsish.drivers.interfaces import ClientCore, Steps
@@ -313,7 +313,7 @@ class LoopDriver(BaseDriver):
         assert self._connect is not None
         self._retire()
         create_engine = await self._connect(self, target)
-        if self._stopped:  # up to Python 3.11, asyncio.wait_for can swallow a late cancellation
+        if self._stopped:  # the application's token function may have swallowed the cancellation
             self._retire()
             raise asyncio.CancelledError
         self.core.now = self.time()
@@ -431,7 +431,7 @@ class LoopDriver(BaseDriver):
                     if self.core.offline or self.core.failure is not None:
                         shutdown.warn_unflushed(self.core.peer, self.core.failure or "it was reconnecting", unconfirmed)
                     with suppress(asyncio.TimeoutError):
-                        await asyncio.wait_for(self.finish_callbacks(), max(deadline - self.time(), 0.001))
+                        await wait_for(self.finish_callbacks(), max(deadline - self.time(), 0.001))
             except JMSError as error:
                 shutdown.warn_unflushed(self.core.peer, error, unconfirmed)
             finally:

@@ -1,11 +1,26 @@
-"""Timeouts for an event loop that cost almost nothing if they are cancelled soon."""
+"""Timeouts for the asyncio client."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import sys
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+if sys.version_info >= (3, 11):
+    from asyncio import timeout
+else:
+    from async_timeout import timeout
+
+T = TypeVar("T")
 
 GRACE_SECONDS = 0.5
+
+
+async def wait_for(awaitable: Awaitable[T], seconds: float | None) -> T:
+    """Replace ``asyncio.wait_for``, which before Python 3.12 ignores a cancellation that arrives with the result."""
+    async with timeout(seconds):
+        return await awaitable
 
 
 class Timeouts:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from ssl import SSLContext
 from typing import Protocol, TypeVar, cast
 
+from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, combine_layers, describe_failure, handshake_stage
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
@@ -319,7 +320,7 @@ async def await_connect(
 ) -> T:
     """Await a connect attempt. Raises ``ConnectionLostError`` naming the address, stage and cause."""
     try:
-        return await asyncio.wait_for(connecting, timeout)
+        return await wait_for(connecting, timeout)
     except (OSError, asyncio.TimeoutError, UnicodeError) as error:  # asyncio.TimeoutError is separate on Python 3.10
         cause = TimeoutError() if isinstance(error, asyncio.TimeoutError) else error
         stage = get_stage()

@@ -133,6 +133,7 @@ def test_cancellation_and_new_event_loop_leave_template_usable(broker):
                 for task in tasks:
                     task.cancel()
                 await asyncio.wait(tasks)
+                assert all(task.cancelled() for task in tasks)
             await jms.send("q", json=None)
 
     asyncio.run(cancel_then_send())

@@ -1,4 +1,4 @@
-"""Timeouts that get their loop timer late."""
+"""Timeouts of the asyncio client."""
 
 import asyncio
 from functools import partial
@@ -19,5 +19,18 @@ def test_only_pending_timeouts_expire(monkeypatch):
             assert await asyncio.wait_for(expired.get(), 30) == "kept"
             timeouts.cancel(kept)
         assert expired.empty() and not timeouts._timers and not timeouts._unscheduled
+
+    asyncio.run(main())
+
+
+def test_cancellation_wins_over_a_simultaneous_result():
+    async def main():
+        result = asyncio.get_running_loop().create_future()
+        task = asyncio.create_task(aio_timeouts.wait_for(result, 30))
+        await asyncio.sleep(0)
+        result.set_result(None)
+        task.cancel()
+        await asyncio.wait([task])
+        assert task.cancelled()
 
     asyncio.run(main())
