@@ -60,12 +60,14 @@ PYTHON_CLIENTS = {
     "proton": ("proton_python", "proton"),
     "proton-examples": ("proton_examples", "proton"),
     "stomp.py": ("stomp_python", "stomp"),
+    "raw": ("raw_frames", "jmsish"),
     "echo": ("socket_echo", "socket"),
 }
 LIMITED_TO = {
     "presettled": ["transacted_single", "transacted"],
     "proton-examples": ["transacted"],
     "stomp.py": ["sync_send"],
+    "raw": ["sync_send", "transacted_single", "transacted", "request_reply"],
     "echo": ["sync_send"],
 }
 TITLES = {
@@ -166,7 +168,7 @@ def start_contenders(stack, broker, options):
     url, pid = start_broker()
     helper = programs.python_client("helper", "jmsish_sync", url)
     for name in ["jmsish"] if broker == "vm" else options.clients:
-        if name in ("qpid-jms", "stomp.py", "presettled") and broker != "artemis":
+        if name in ("qpid-jms", "stomp.py", "presettled", "raw") and broker != "artemis":
             continue
         if name == "qpid-jms":
             yield contender(programs.java_client(url), helper, pid)
