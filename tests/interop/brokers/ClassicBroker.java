@@ -43,6 +43,8 @@ public class ClassicBroker {
         BrokerService broker = new BrokerService();
         broker.setBrokerName("classic");
         broker.setUseJmx(false);
+        // Advisories suspend a connection's flow control. It can stay off, and a full queue then accepts every send.
+        broker.setAdvisorySupport(false);
         broker.setUseShutdownHook(true);
         broker.setSchedulerSupport(true);
         broker.setDataDirectoryFile(folder);
