@@ -91,6 +91,11 @@ def delayed(stage: Stage) -> None:
 def groups(stage: Stage) -> None:
     consumers = [stage.connect(prefetch=1).create_session().create_consumer(stage.queue()) for _ in range(2)]
     stage.send(numbered(6), properties={"JMSXGroupID": "g"})
-    actual = [[m.body for m in iter(lambda c=c: c.receive(timeout=stage.quiet), None)] for c in consumers]  # type: ignore[misc]
+    # Both consumers ask before either is emptied: on some brokers, a consumer has no credit until it receives.
+    first = [consumer.receive(timeout=stage.quiet) for consumer in consumers]
+    actual = [[] if message is None else [message.body] for message in first]
+    for consumer, bodies in zip(consumers, actual, strict=True):
+        while (message := consumer.receive(timeout=stage.quiet)) is not None:
+            bodies.append(message.body)
     if sorted(actual) != [[], numbered(6).split()]:
         raise MismatchError(f"expected one consumer to receive the whole group, got {actual}")

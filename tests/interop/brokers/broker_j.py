@@ -31,7 +31,7 @@ class BrokerJ(Server):
             "storePath": "${qpid.work_dir}/derby",
             "nodeAutoCreationPolicies": [
                 _create_on_demand("full[.].*", overflowPolicy="REJECT", maximumQueueDepthMessages=CAPACITY),
-                _create_on_demand("(?!full[.]|missing[.]).*"),
+                _create_on_demand("(?!TempTopic|full[.]|missing[.]).*"),
             ],
         }
         forbid = {"objectType": "EXCHANGE", "operation": "PUBLISH", "attributes": {"ROUTING_KEY": "forbidden.*"}}
