@@ -60,12 +60,12 @@ def parse_header(text: str) -> tuple[str, str]:
 
 def parse_json_message(line: str) -> jmsish.Message:
     """Create the type of message that fits a JSON value."""
-    return _infer_message(_parse_json(line))
+    return _infer_message(_parse_line(line))
 
 
 def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
     """Return the message in an envelope, and those of its headers that a sender can set."""
-    envelope = _parse_json(line)
+    envelope = _parse_line(line)
     if not isinstance(envelope, dict) or "body" not in envelope:
         raise ValueError('expected an envelope: a JSON object with a "body", as written by `jmsish receive --json`')
     headers, properties = envelope.get("headers") or {}, envelope.get("properties") or {}
@@ -86,9 +86,23 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
     return message, {name: str(value) for name, value in headers.items() if name in HEADERS and value is not None}
 
 
-def _parse_json(line: str) -> Any:
+def parse_json(text: str) -> Any:
+    """Parse JSON. A repeated key raises ValueError, because all but its last value would be dropped."""
+    return json.loads(text, object_pairs_hook=_unique_keys)
+
+
+def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    result = {}
+    for key, value in pairs:
+        if key in result:
+            raise ValueError(f"the key {key!r:.60} appears twice in one JSON object; remove or rename one")
+        result[key] = value
+    return result
+
+
+def _parse_line(line: str) -> Any:
     try:
-        return json.loads(line)
+        return parse_json(line)
     except json.JSONDecodeError as error:
         raise ValueError(f"not JSON: {error.msg} (column {error.colno}); expected one value per line") from error
 

@@ -87,7 +87,11 @@ def add_subparser(subparsers: Any, name: str, summary: str) -> OneLineParser:
 def add_diagnostic_arguments(parser: argparse.ArgumentParser, **options: Any) -> None:
     parser.add_argument("--debug", action="store_true", help="print a traceback on error", **options)
     parser.add_argument(
-        "--log-level", type=str.lower, choices=LOG_LEVELS, help="log to standard error (default: warning)", **options
+        "--log-level",
+        type=str.lower,
+        choices=LOG_LEVELS,
+        help="log to standard error (default: warning; info for the worker command)",
+        **options,
     )
 
 

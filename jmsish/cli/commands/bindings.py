@@ -7,6 +7,7 @@ import json
 from typing import Any
 
 from jmsish._textio import decode_text, parse_toml
+from jmsish.cli.bodies import parse_json
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
@@ -127,7 +128,7 @@ def _parse_changes(data: bytes, path: str, source: str) -> dict[str, Any]:
         if path.endswith(".toml") or not path.endswith(".json") and not text.lstrip().startswith("{"):
             parsed: Any = parse_toml(text)
         else:
-            parsed = json.loads(text)
+            parsed = parse_json(text)
     except ValueError as error:
         raise CommandError(f"{source}: {error}") from error
     if not isinstance(parsed, dict):

@@ -11,7 +11,7 @@ from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
-from jmsish.cli.output import print_error
+from jmsish.cli.output import log_to_stderr, print_error
 from jmsish.cli.parsing import OneLineParser, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_descriptor_limit
@@ -92,7 +92,8 @@ def run(arguments: argparse.Namespace) -> int:
         profile=arguments.profile,
         engine=arguments.engine,
     )
-    with handle_signals(lambda: reload(broker)) as signals, broker:
+    timestamped_log = log_to_stderr(None if arguments.log_level else "warning")
+    with timestamped_log, handle_signals(lambda: reload(broker)) as signals, broker:
         if not has_listeners or arguments.host is not None or arguments.port is not None:
             tcp_port = DEFAULT_PORT if arguments.port is None else arguments.port
             broker.listen(arguments.host or "127.0.0.1", tcp_port, **tls)

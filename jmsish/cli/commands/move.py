@@ -237,7 +237,8 @@ class TransactedMove:
         origin = message.properties.get(ORIGINAL_DESTINATION)  # set by a Worker
         if name is None and isinstance(origin, str) and origin.startswith("queue://"):
             name = origin.removeprefix("queue://")
-        problem = "is unknown"
+        is_from_topic = isinstance(origin, str) and origin.startswith("topic://")
+        problem = f"is a subscription to {origin}, which cannot be sent to" if is_from_topic else "is unknown"
         if isinstance(name, str) and name:
             queue = jmsish.Queue(name)
             try:

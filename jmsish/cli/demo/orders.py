@@ -17,6 +17,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
+from jmsish.cli.bodies import parse_json
+
 Body = str | dict[str, Any]
 
 FORMATS = ("auto", "text", "csv", "jsonl")
@@ -90,6 +92,8 @@ def split_lines(text: str) -> list[str]:
 
 def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str, ...], int]:
     """Return the bodies, the column names (empty without a header) and the number of title rows."""
+    if text.lstrip().startswith("```"):
+        raise ValueError("the CSV data is inside a Markdown code fence; remove the ``` lines")
     csv.field_size_limit(max(csv.field_size_limit(), len(text) + 1))
     if hint := re.match(r'(?i)"?sep=(.)"?(?=[\r\n])', text):  # Excel's delimiter declaration
         delimiter, text = hint[1], text[hint.end() :]
@@ -193,8 +197,8 @@ def _json_bodies(text: str) -> list[Body]:
 
 def _json_or_none(line: str) -> Any:
     try:
-        return json.loads(line)
-    except ValueError:
+        return parse_json(line)
+    except json.JSONDecodeError:
         return None
 
 

@@ -34,6 +34,7 @@ def test_json_gives_typed_bodies(line: str, body: object) -> None:
     ("line", "expected"),
     [
         ("nope", "not JSON"),
+        ('{"a": 1, "a": 2}', "'a' appears twice"),
         ("17", "not a message body"),
         ("true", "not a message body"),
         ('{"base64": "?"}', "not base64"),

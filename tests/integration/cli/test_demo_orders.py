@@ -98,6 +98,15 @@ def test_only_flat_json_objects_become_maps() -> None:
     assert bodies("\n".join(lines).encode(), "a.jsonl") == [{"id": 1, "ok": True, "none": None}, *lines[1:]]
 
 
+@pytest.mark.parametrize(
+    ("data", "name", "cause"),
+    [(b'{"a": 1, "a": 2}\n', "a.jsonl", "appears twice"), (b"```csv\nid,item\n1,a\n```\n", "a.csv", "code fence")],
+)
+def test_ambiguous_input_is_refused(data, name, cause) -> None:
+    with pytest.raises(ValueError, match=cause):
+        read_orders(data, name)
+
+
 def test_json_error_names_line() -> None:
     with pytest.raises(ValueError, match="line 2 is not JSON"):
         read_orders(b'{"a": 1}\noops\n', "a.jsonl")

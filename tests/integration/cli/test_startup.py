@@ -5,13 +5,11 @@ import sys
 
 PROGRAM = """
 import contextlib, sys
-import jmsish
-before = set(sys.modules)
 from jmsish.cli.main import main
 for command in ("", "send", "receive", "browse", "move", "list", "bind", "freeze", "topology", "check", "doctor"):
     with contextlib.suppress(SystemExit):
         main([*command.split(), "--help"])
-    unwanted = {"asyncio", "jmsish.broker", "jmsish.cli.commands.broker"} & (sys.modules.keys() - before)
+    unwanted = {"asyncio", "jmsish.broker", "jmsish.cli.commands.broker"} & sys.modules.keys()
     assert not unwanted, (command, unwanted)
 """
 
