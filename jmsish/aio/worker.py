@@ -88,7 +88,8 @@ class Worker:
 
         Args:
             destination: A destination, a queue name or ``"topic://NAME"``.
-            concurrency: The number of messages handled at the same time. Only 1 preserves their order.
+            concurrency: The number of messages handled at the same time. Above 1, their order is kept only within a
+                message group.
             max_attempts: The number of failed attempts after which a message is dead-lettered.
             backoff: Seconds before the first retry. The delay doubles with each further retry.
             max_backoff: Seconds at which the delay stops growing.
