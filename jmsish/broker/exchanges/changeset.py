@@ -181,6 +181,7 @@ class ChangeSet:
         if exchange.table is not base:
             raise RuntimeError(f"the bindings of {exchange.name!r} were changed concurrently")
         if table is base:
+            exchange.registry.on_change(exchange, ())
             return
         exchange.table = table
         base.retire()

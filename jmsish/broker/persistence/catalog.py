@@ -99,6 +99,8 @@ class Catalog:
     def _exchange_changed(self, exchange: Exchange, targets: Iterable[str] | None) -> None:
         if not _can_be_durable(exchange.name):
             return
+        if targets == ():  # a repeated request changes nothing, but the first one may not be synced yet
+            self.journal.version += 1
         # Non-durable subscribers come and go without touching the disk.
         named = [target for target in targets or () if _can_be_durable(target.partition(":")[2])]
         for target in named:

@@ -212,6 +212,16 @@ def test_settled_rejection_survives_before_the_message_has_moved(world):
     assert (world.bodies(), world.bodies("DLQ")) == ([], ["a"]) and b"no such customer" in world.payloads("DLQ")[0]
 
 
+@pytest.mark.parametrize("change", ["bind", "unbind"])
+def test_repeated_change_waits_for_the_sync_of_the_first(world, change):
+    exchange = world.broker.declare_exchange("x", "direct")
+    exchange.bind(world.broker.declare_queue("q").name, "unbind")
+    for _ in range(2):
+        version = world.broker.store_version
+        getattr(exchange, change)("q", change)
+        assert world.broker.store_version != version
+
+
 # --- sends that are still being written
 
 
