@@ -115,6 +115,8 @@ def message_from(
     message._plain = False
     message._default_destination = default_destination
     message._prefixes = prefixes
+    if not source.prefix.header.delivery_count:  # A worker reads it for every message, and a lazy read costs more.
+        message._delivery_count = 1
     # Without an absolute expiry time, the time to live counts from arrival (AMQP 3.2.1).
     if arrival and source.prefix.header.ttl and not message._expiration:
         message._expiration = arrival + source.prefix.header.ttl

@@ -218,8 +218,9 @@ def rates(folder):
         DurableBroker(folder / "jmsish") as ours,
         TunedArtemis(folder / "tuned", jvm_options=()) as tuned,
         Artemis(folder / "untuned", jvm_options=()) as untuned,
+        MemoryBroker(folder / "no-store") as memory,
     ):
-        servers = {"jmsish": ours, "Artemis, tuned": tuned, "Artemis, untuned": untuned}
+        servers = {"jmsish": ours, "Artemis, tuned": tuned, "Artemis, untuned": untuned, "jmsish, no store": memory}
         for workload in (fifty_senders, one_sender, transactions):
             if workload is not one_sender:  # it runs the same code as the fifty
                 warm_up(workload, tuned)
