@@ -1,6 +1,9 @@
 """The bundled broker, as a state machine without sockets, threads or a clock.
 
 Applications run it through :class:`jmsish.EmbeddedBroker`. This module exports its configuration and view types.
+
+A *driver* (`jmsish.drivers.server`) does the I/O. It feeds input to the connections and then runs a *step*, in which
+the broker dispatches messages and does a bounded amount of deferred work.
 """
 
 from __future__ import annotations

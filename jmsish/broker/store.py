@@ -19,7 +19,7 @@ REJECTED: Final = 2
 MessageKey = tuple[int, int, int]
 """Body id, queue id and position."""
 DefinitionKey = tuple[str, str]
-"""Kind and name."""
+"""The kind and name of a definition: the stored description of a queue, an exchange or other durable state."""
 
 
 class StoreError(JMSError):

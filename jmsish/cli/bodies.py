@@ -222,5 +222,8 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
 
 
 def _sendable(header: str | None) -> str | None:
-    """Return a content header, or None if `send --envelope` would refuse it. Proton can write non-ASCII ones."""
+    """Return a content type or encoding, or None if `send --envelope` would refuse it.
+
+    Qpid Proton clients can send non-ASCII values in these fields.
+    """
     return header if header and header.isascii() and header.isprintable() else None

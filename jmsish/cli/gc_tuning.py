@@ -3,11 +3,11 @@
 A full collection stops all threads for 100 to 200 ms at 5,000 connections and rarely finds anything: the broker
 leaves no reference cycles, although an authenticator or a library might.
 
-Objects that exist at startup or survive a couple of collections are therefore frozen (``gc.freeze``). A collection
-then scans only recent objects, which takes a few milliseconds at most and frees short-lived cycles. To catch
-long-lived cycles, the tuner periodically compares allocated memory with an estimate based on the broker's
-connections, links and messages. If the excess is over the allowance, it runs a full collection once the process is
-idle, or immediately at four times the allowance. If that frees little, the allowance doubles.
+Objects that exist at startup or survive a couple of collections are therefore frozen (``gc.freeze``). A collection then
+scans only recent objects, which takes a few milliseconds at most and frees short-lived cycles. To catch long-lived
+cycles, the tuner periodically compares allocated memory with an estimate based on the broker's connections, links and
+messages. If the unexplained excess is over an allowance (initially `ALLOWANCE`), the tuner runs a full collection once
+the process is idle, or immediately at four times the allowance. If that frees little, the allowance doubles.
 
 These settings affect the whole process, so an embedded broker does not apply them.
 """
@@ -79,7 +79,7 @@ class GCTuner:
         gc.unfreeze()
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
-        """Freeze the survivors. Runs in whichever thread triggered the collection."""
+        """Freeze the objects that survived a collection. Runs in whichever thread triggered the collection."""
         if phase == "stop" and info["generation"] > 0 and not self._in_full_collection:
             gc.freeze()
 

@@ -80,7 +80,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run a command line and return its exit status."""
     tolerate_unencodable_output()
     words = sys.argv[1:] if argv is None else argv
-    # Importing every command would also import the broker and asyncio. No global option takes a command's name.
+    # Load only the selected command, because importing all of them would also import the broker and asyncio. The first
+    # word that names a command is the right one, since no global option takes such a word as its value.
     selected = [word for word in words if word in COMMANDS][:1]
     arguments = build_parser(selected).parse_args(words)
     try:

@@ -103,7 +103,7 @@ def log_to_stderr(level: str | None) -> Iterator[None]:
 
 @contextmanager
 def suppress_repeated_logs() -> Iterator[None]:
-    """Log each client message once, for commands that open many connections to the same failover list."""
+    """Log each distinct client log line once, for commands that open many connections to the same failover list."""
     seen: set[str] = set()
 
     def is_new(record: logging.LogRecord) -> bool:

@@ -43,7 +43,7 @@ class OneLineParser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         if not self.is_command:
-            # In `jmsish --password X send`, argparse takes X for the command.
+            # Hide the invalid choice: in `jmsish --password X send`, argparse takes the password for the command.
             message = re.sub(r"invalid choice: .* \(choose", "invalid choice (choose", message)
         print_error(f"{message} (see {self.prog} --help)")
         self.exit(2)

@@ -43,7 +43,7 @@ from jmsish.embedded.listeners import (
     create_tls,
     websocket_factory,
 )
-from jmsish.embedded.memory import available_memory
+from jmsish.embedded.memory_limit import available_memory
 from jmsish.embedded.policy import Policy
 from jmsish.embedded.router import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
@@ -433,7 +433,7 @@ class EmbeddedBroker:
 
     @property
     def _broker(self) -> Broker:
-        """The core, for operations that a router does not support."""
+        """The broker state machine, for operations that a router does not support."""
         if isinstance(self._core, Broker):
             return self._core
         raise UnsupportedFeatureError(

@@ -133,7 +133,7 @@ class StoreDriver(BrokerDriver):
                 closing = self._closing.is_set()
                 with self._lock:  # call() would add a dispatch round to the latency of every send
                     batch = self._journal.take_batch()
-                self.pump()  # for threads that found the lock taken
+                self.pump()  # process the input of threads that found the lock taken
                 if batch is None:
                     if closing:
                         return

@@ -22,13 +22,13 @@ FORMAT_VERSION: Final = 1
 APPLICATION_ID: Final = int.from_bytes(b"JMSH", "big")
 
 RESERVE_BYTES: Final = 32 << 20
-"""Disk space that sends may not use, at most a quarter of the disk. Recording acknowledgements needs some."""
+"""Disk space that sends may not use, so that acknowledgements can still be recorded. At most a quarter of the disk."""
 
 _MAX_IDLE_LOG_BYTES: Final = 16 << 20
 _MAX_VARIABLES: Final = 999
 """Parameters per statement that every SQLite version accepts."""
 _MAX_STATEMENT_BYTES: Final = 1 << 19
-"""Each cached statement keeps a copy of its last parameters, so these are kept small."""
+"""Limit on the data in one statement. It is small because each cached statement keeps a copy of its last parameters."""
 
 _SCHEMA: Final = f"""
 PRAGMA application_id = {APPLICATION_ID};
@@ -72,7 +72,7 @@ CREATE TEMP TRIGGER delete_message INSTEAD OF INSERT ON deletions BEGIN
 END;
 """
 
-# Inserting into this one stores a record together with its body.
+# Inserting into this view stores a record together with its body.
 _SEND_VIEW: Final = f"""
 CREATE TEMP VIEW sends AS SELECT *, 0 AS crc32, NULL AS data FROM messages;
 CREATE TEMP TRIGGER store_message INSTEAD OF INSERT ON sends BEGIN
@@ -250,7 +250,8 @@ class SqliteStore:
 def _as_sends(changes: Changes) -> list[tuple[Any, ...]] | None:
     """Return rows for the ``sends`` view if one statement, which is atomic by itself, can make all the changes.
 
-    Each statement hands the GIL to the broker's thread several times, and an explicit transaction needs four.
+    Each statement hands the GIL to the broker's thread several times, and an explicit transaction needs four
+    statements.
     """
     bodies, records = changes.bodies, changes.messages.values()
     if changes.definitions or not len(bodies) == len(records) <= _MAX_SENDS:
@@ -263,7 +264,10 @@ def _as_sends(changes: Changes) -> list[tuple[Any, ...]] | None:
 
 
 def check_log(directory: Path) -> bool:
-    """Return whether there is a write-ahead log. SQLite would silently drop everything behind damage in it."""
+    """Return whether there is a write-ahead log, and raise StoreError if the log is damaged.
+
+    SQLite itself would silently drop every transaction after the damage.
+    """
     path = directory / f"{FILE_NAME}-wal"
     try:
         offset = find_damage(path)
@@ -353,7 +357,10 @@ def damaged(directory: Path, detail: object) -> StoreError:
 
 
 def _is_corruption(error: Exception) -> bool:
-    """SQLITE_CORRUPT and SQLITE_NOTADB are the results that ``sqlite3`` maps to the base class itself."""
+    """Return whether an error means that the database file is damaged.
+
+    ``sqlite3`` raises ``DatabaseError`` itself, not a subclass, for SQLITE_CORRUPT and SQLITE_NOTADB.
+    """
     return type(error) is sqlite3.DatabaseError or isinstance(error, ValueError)
 
 

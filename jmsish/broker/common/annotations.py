@@ -17,9 +17,9 @@ from jmsish.codec.message import encode_header, split_header, with_annotations, 
 from jmsish.codec.states import AmqpError, DeliveryState, Modified, TransactionalState
 
 MAX_ADDED_BYTES: Final = 1 << 20
-"""Total that one disposition may add to messages."""
+"""Bytes of annotations that one disposition may add, summed over all its messages."""
 MIN_COST_BYTES: Final = 512
-"""Minimum charge per message, for the work of re-encoding it."""
+"""Each message counts as at least this many bytes, for the work of re-encoding it."""
 MAX_DEFAULT_ANNOTATION_BYTES: Final = 256
 """Limit on the annotations in a default outcome."""
 MAX_UNSETTLED_WITH_ANNOTATIONS: Final = 2000

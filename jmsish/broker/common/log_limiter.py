@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 MAX_RECORDS: Final = 100
-"""Records of one category per window."""
+"""How many records of one category are logged per `WINDOW_SECONDS`."""
 WINDOW_SECONDS: Final = 60.0
 MAX_LOGGED_CHARS: Final = 300
 

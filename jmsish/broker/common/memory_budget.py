@@ -14,7 +14,7 @@ MESSAGE_OVERHEAD: Final = 200
 DEFAULT_SHARE: Final = 3
 """By default messages get a third of the available memory. Receiving a message briefly needs twice its size."""
 _MEASUREMENTS: Final = 16
-"""Measure at least this often while the budget fills, so that the store's cache shrinks in time."""
+"""The least number of measurements while the budget fills up, so that the store's cache shrinks in time."""
 
 
 class MemoryBudget:
@@ -26,15 +26,18 @@ class MemoryBudget:
         default = available // DEFAULT_SHARE or maxsize
         self.limit = default if configured is None else configured or maxsize
         self.process_limit = max(self.limit, default)
-        """Bounds the index of stored messages, which may outgrow a small configured limit."""
+        """The limit that also covers the in-memory index of stored messages, which may outgrow a small ``limit``."""
         self.queued = 0
-        """Messages that exist only in memory, at the last measurement."""
+        """Bytes of messages that exist only in memory, at the last measurement."""
         self.held = 0
-        """Messages in open transactions or waiting at frozen exchanges."""
+        """Bytes of messages in open transactions or waiting at frozen exchanges."""
         self.headroom = 0
 
     def admit(self, size: int, queued: int, store_overhead: int, *, stored: bool) -> bool:
-        """Record a measurement and return whether a message fits. A ``stored`` one can be dropped from memory later."""
+        """Record a measurement and return whether a message of ``size`` bytes fits.
+
+        A ``stored`` message need only fit ``process_limit``, because its body can be dropped from memory later.
+        """
         self.queued = queued
         used = queued + self.held + size + MESSAGE_OVERHEAD
         free_in_process = self.process_limit - used - store_overhead

@@ -20,7 +20,7 @@ MIN_BATCH: Final = 50
 """Smallest share that a job gets when several are running."""
 
 DEAD_LETTER_COST: Final = 10
-"""Cost of dead-lettering one message, which involves re-encoding it."""
+"""Dead-lettering re-encodes a message, so it counts as this many messages against a job's budget."""
 
 
 class Job(Protocol):

@@ -22,7 +22,7 @@ class LimitsConfig:
     handshake_timeout: float = 15.0
     """Seconds allowed for the TLS and WebSocket handshakes."""
     opening_timeout: float = 10.0
-    """Seconds allowed after that to authenticate and send the open frame."""
+    """Seconds allowed to authenticate and send the open frame, after any TLS and WebSocket handshakes."""
     frame_timeout: float = 60.0
     """Seconds allowed to finish a frame. With the defaults, the largest frame needs 2.2 KiB/s."""
     idle_timeout: float = 60.0
@@ -30,8 +30,10 @@ class LimitsConfig:
     stall_timeout: float = 60.0
     """Seconds that a peer may leave pending output unread before it is disconnected."""
     max_opening: int = 4096
-    """Connections that have not yet opened. Beyond this, the host with the most loses its oldest one; legitimate
-    clients open within milliseconds.
+    """Limit on connections that have not yet opened.
+
+    Beyond it, the host with the most such connections loses its oldest one; legitimate clients open within
+    milliseconds.
     """
     max_opening_per_host: int = 2048
     """Unopened connections per host. Further ones are closed immediately."""

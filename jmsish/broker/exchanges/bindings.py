@@ -1,4 +1,8 @@
-"""Active bindings, and the results of matching a message against them."""
+"""Active bindings, and the results of matching a message against them.
+
+Each binding counts the messages that it matches. To keep routing fast, a message only adds one *hit* to the cached
+`Match`. The hits are *flushed*, that is, added to the counter of each binding, later.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ class ActiveBinding:
             self.exchange = target  # type: ignore[assignment]
         self.options = options
         self.accepts = _combine_filters(accepts, options.selects)
-        """None accepts every message that the table matches."""
+        """The binding's filter, or None to accept every message that the table matches."""
         self.counted = 0
         """Matched messages, excluding hits that a Match has not flushed yet."""
         self.sole_match: Match | None = None
@@ -83,7 +87,7 @@ class TargetQueues:
         return tuple(queue for queue in self.queues if not queue.deleted)
 
     def append(self, payload: bytes, priority: int) -> None:
-        """Enqueue a message that needs no delivery history in every queue."""
+        """Enqueue a message in every queue. It must have no expiry, delay, group or earlier delivery."""
         for queue in self.queues:
             if not queue.deleted:
                 queue.append(payload, priority)

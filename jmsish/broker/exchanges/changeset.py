@@ -176,7 +176,10 @@ class ChangeSet:
         return registry.require(name) if kind == EXCHANGE else registry.queue(name)
 
     def commit(self) -> None:
-        """Install the new table and send the exchange's initial value, if any, to new bindings."""
+        """Install the new table.
+
+        If the exchange keeps its last message (``initial_value``), offer it to new bindings.
+        """
         exchange, base, table = self.exchange, self._base, self.table
         if exchange.table is not base:
             raise RuntimeError(f"the bindings of {exchange.name!r} were changed concurrently")

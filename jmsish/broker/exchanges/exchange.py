@@ -142,7 +142,7 @@ class Exchange:
         self.rejected += 1
 
     def count_forwarded(self, reached: bool) -> None:
-        """Count a message from another exchange. A dead end here is not reported to the sender."""
+        """Count a message from another exchange. If it reaches no queue from here, the sender is not notified."""
         if reached:
             self.routed += 1
         else:

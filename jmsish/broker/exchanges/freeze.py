@@ -1,8 +1,9 @@
 """Freezes: exclusive holds on exchanges, with binding changes staged until the hold ends.
 
-A freeze acquires its exchanges' gates in name order to avoid deadlock. The owner's changes are committed atomically
-on release, or discarded. Messages and other callers' changes wait at the gate. Deleting a bound target does not
-wait; its bindings are removed when the hold ends, before routing resumes.
+Each exchange has a *gate* that holds back traffic while it is frozen (see `gates`). The *owner* of a freeze is the
+connection, thread or task that requested it. A freeze acquires its exchanges' gates in name order to avoid deadlock.
+The owner's changes are committed atomically on release, or discarded. Messages and other callers' changes wait at the
+gate. Deleting a bound target does not wait; its bindings are removed when the hold ends, before routing resumes.
 
 A freeze also ends after ``max_hold`` seconds on the broker's clock, or when its owner goes away. Connections report
 that they have closed; threads and tasks are polled while anything waits at the gate.
@@ -378,7 +379,7 @@ class FreezeManager:
                 hold.exchange.registry.delete_if_unused(hold.exchange)
 
     def _transfer_holds(self, freeze: Freeze, commit: bool) -> None:
-        """Pass shared holds to a nested freeze that outlives the outer one, as leases can."""
+        """Pass shared holds to a nested freeze that outlives the outer one, as one requested by management can."""
         for other in self._by_owner.get(freeze.owner, ()):
             shared = [(hold, savepoint) for hold, savepoint in other.inner if hold.freeze is freeze]
             for hold, savepoint in shared:

@@ -1,10 +1,12 @@
 """The gate that holds back traffic while an exchange is frozen (after QPID-4616).
 
-Messages pass as readers and binding changes as writers. The broker runs one operation at a time, so they never
-overlap, and passing an open gate costs one attribute check. Only a freeze spans several steps. While it holds the
-gate, readers, writers and other freezes wait in one FIFO queue, which prevents starvation.
+A gate works like a readers-writer lock. Messages pass as readers and binding changes as writers. The broker runs one
+operation at a time, so they never overlap, and passing an open gate costs one attribute check. Only a freeze spans
+several steps. While it holds the gate, readers, writers and other freezes wait in one FIFO queue, which prevents
+starvation.
 
-After the thaw, the queue drains up to the next freeze. New arrivals join its end, which preserves message order.
+When the freeze ends (the *thaw*), the gate *drains*: it resumes the waiters in order, up to the next freeze. New
+arrivals join the end of the queue, which preserves message order.
 """
 
 from __future__ import annotations
@@ -58,9 +60,9 @@ class Waiter:
 
     def __init__(self) -> None:
         self.gate: Gate | None = None
-        """The gate at which it is waiting."""
+        """The gate at which the operation is waiting."""
         self.passed: tuple[Gate, ...] = ()
-        """The gates that have already admitted it."""
+        """The gates that have already admitted the operation."""
 
     def resume(self) -> None:
         """Run the operation."""

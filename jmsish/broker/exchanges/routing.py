@@ -1,4 +1,8 @@
-"""Routing through exchange-to-exchange bindings and alternates, with sequence numbers and initial values."""
+"""Routing through exchange-to-exchange bindings and alternates, with sequence numbers and initial values.
+
+An *alternate* is the exchange that receives another exchange's unroutable messages. An *initial value* is an exchange's
+last message, kept for delivery to new bindings.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A change creates a new table from persistent data structures, so it copies only one path even with 100,000 bindings.
 Each table caches its own matches, so the cache never needs invalidating.
+
+A cached `Match` counts its messages as *hits*, which are later *flushed* to the counters of its bindings. A *target id*
+identifies a bound queue or exchange as ``kind:name``.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from jmsish.broker.exchanges.bindings import ActiveBinding, Match
 MAX_CACHED_MATCHES: Final = 4096
 MAX_CACHED_KEY_LENGTH: Final = 256
 FLUSH_BATCH: Final = 2000
-"""Binding counters updated immediately when a table is replaced (about 0.1 ms)."""
+"""How many binding counters are updated at once when a table is replaced (about 0.1 ms). The rest follow later."""
 
 _Bindings = tuple[ActiveBinding, ...]
 _T = TypeVar("_T", bound="BindingTable")
@@ -159,7 +162,7 @@ class DirectTable(BindingTable):
         table._keys = _remove_from_index(self._keys, ((binding.binding.key, binding) for binding in bindings))
 
     def match(self, key: str, payload: bytes) -> Match:
-        """Look up the key. This is cheap, so a sole binding is not worth evicting a full cache for."""
+        """Look up the key. The lookup is cheap, so a full cache is cleared only for a key with several bindings."""
         match = self.cache.get(key)
         if match is None:
             bindings = self._keys.get(key) or ()

@@ -1,6 +1,4 @@
-"""Answer an attach: resolve its node, decide which requested settings apply and create the link's handler (AMQP
-3.5).
-"""
+"""Answer an attach: resolve its node, decide which requested settings apply and create its handler (AMQP 3.5)."""
 
 from __future__ import annotations
 
@@ -72,8 +70,9 @@ class PendingAttach(Waiter):
         return self._link.is_sender
 
     def wait(self, gate: Gate) -> Any:
-        """Queue at the gate and return the link's handler, which is already the final one if the gate opened at
-        once.
+        """Wait at the frozen exchange's gate, and return the link's handler.
+
+        If the gate opens at once, the attach is answered during this call and the link's final handler is returned.
         """
         self._link.context = self
         self._connection.broker.freezes.wait(self, gate)
@@ -237,7 +236,7 @@ def _attach_to_queue(connection: LinkHost, link: Link, queue: Queue, copies: boo
 def _attach_responses(
     connection: LinkHost, link: Link, source: Source, request_node: RequestNode[LinkHost]
 ) -> OutgoingLink:
-    """Attach a link for the responses of a request node.
+    """Attach a link for the responses of a built-in request node, such as ``$management``.
 
     Its private queue does not count toward ``max_queues``, so a broker at that limit can still be managed.
     """
@@ -432,7 +431,10 @@ def _granted_node_properties(connection: LinkHost, link: Link) -> Mapping[Any, A
 def _granted_capabilities(
     connection: LinkHost, requested: tuple[str, ...], node: Queue | Topic | None, more: Container[str]
 ) -> tuple[str, ...]:
-    """Return the requested capabilities that hold for the node. Those in ``more`` hold unless it is a queue."""
+    """Return the requested capabilities that the node supports.
+
+    Capabilities in ``more`` count as supported unless the node is a queue.
+    """
     named = node.exchange if isinstance(node, Topic) else node
     kind = TOPIC if isinstance(node, Topic) else QUEUE
 

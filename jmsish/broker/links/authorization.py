@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 LINK_DISALLOWED: Final = "link disallowed by local policy"
 SESSION_DISALLOWED: Final = AmqpError(RESOURCE_LIMIT_EXCEEDED, "session disallowed by local policy")
 ALWAYS_LOGGED: Final = 10
-"""The first this many denials of a connection are all logged."""
+"""How many denials of a connection are logged before logging becomes less frequent."""
 _log = logging.getLogger("jmsish.broker")
 
 

@@ -1,4 +1,7 @@
-"""The transaction coordinator: control links on which clients declare and discharge (AMQP part 4)."""
+"""The transaction coordinator: control links on which clients declare and discharge (AMQP part 4).
+
+A *post* is a message sent in a transaction. A message is *parked* while it waits at a frozen exchange.
+"""
 
 from __future__ import annotations
 
@@ -161,8 +164,8 @@ class ControlLink:
 
     def _confirm_commit(self, delivery: Delivery, transaction: Transaction) -> None:
         self._answer(delivery, ACCEPTED)
-        # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because
-        # some clients take the next disposition for it regardless of its delivery id.
+        # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because some
+        # clients treat the next disposition as that response, regardless of its delivery id.
         for posted, outcome in transaction.deliveries:
             if not posted.remote_settled and not posted.link.writing_stopped:
                 posted.link.session.disposition(posted, outcome, settled=False)
@@ -180,7 +183,7 @@ class ControlLink:
         self._link.session.disposition(delivery, outcome, settled=mode != SECOND)
 
     def resume(self) -> None:
-        """Retry the held responses."""
+        """Retry the responses that waited for a transfer to be aborted."""
         held, self._held = self._held, deque()
         for delivery, outcome in held:
             if not self.ended:

@@ -3,6 +3,9 @@
 Deliveries for a frozen exchange are parked, unsettled, in arrival order across all links. They use up their link's
 credit, which bounds the memory that a freeze can hold. Messages from one link to one exchange never overtake each
 other: if the first waits further along its route, at a bound or alternate exchange, the others wait behind it.
+
+A *post* is a message sent in a transaction. A *blocking queue* (``overflow="block"``) withholds credit while it is
+full. A *request node* is a built-in address, such as ``$management``, that executes messages instead of queueing them.
 """
 
 from __future__ import annotations
@@ -66,7 +69,7 @@ class ParkedDelivery(Waiter):
         self.delivery = delivery
         self.arrival = arrival
         self.exchange = exchange
-        """The exchange that it was sent to."""
+        """The exchange that the message was sent to."""
         self.transaction = transaction
         self._backlog: deque[ParkedDelivery] = link.parked.setdefault(exchange, deque())
         self._backlog.append(self)
@@ -128,8 +131,10 @@ class ParkedDelivery(Waiter):
 CREDIT: Final = 1000
 """Credit granted to a sender, replenished when half is used."""
 SMALL_CREDIT: Final = 10
-"""Credit for blocking queues with a byte limit, where it bounds the overshoot, and for request nodes, where it keeps
-one peer from monopolising the broker.
+"""The reduced credit for two kinds of target.
+
+At a blocking queue with a byte limit, it bounds how far senders can exceed the limit. At a request node, it keeps one
+peer from monopolising the broker.
 """
 
 _INVALID_STATE: Final = AmqpError("amqp:invalid-field", "the state of a transfer must be transactional-state or absent")
@@ -152,7 +157,7 @@ class IncomingLink:
         self.memory = connection.broker.memory
         self._store = connection.broker.store
         self._storing = 0
-        """Messages that wait for the store. Later ones follow the same path, to keep the link's order."""
+        """How many messages wait for the store. While any do, later ones wait too, to keep the link's order."""
         self._recent: tuple[Queue, ...] = ()
         """The queues that recent messages went to. They determine credit when the link has no fixed destination."""
         self._blocked_on: list[Queue] | None = None

@@ -36,7 +36,7 @@ _Connection_contra = TypeVar("_Connection_contra", contravariant=True)
 
 
 class PolicyContext(Protocol):
-    """A broker or router, as far as it holds limits and counts violations."""
+    """The parts of a broker or router that hold limits and count violations."""
 
     config: BrokerConfig
     denials: Denials

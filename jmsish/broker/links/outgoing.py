@@ -122,7 +122,8 @@ class OutgoingLink(Consumer):
     def is_full(self) -> bool:
         """Whether the session has reached its limit of unsettled messages.
 
-        A drain does not wait for this to clear. A receiver that settles only after draining would deadlock.
+        A drain does not wait for the session to fall below the limit, because a receiver that settles only after
+        draining would deadlock.
         """
         return len(self.link.session.outgoing) >= self._max_unsettled
 
@@ -290,8 +291,12 @@ class OutgoingLink(Consumer):
         self.connection.schedule_output()
 
     def detached(self, closed: bool) -> None:
-        """Handle the receiver's detach. Deliveries stay with the session, only briefly if the link was closed."""
-        # A stolen link was ended by the engine, not closed by its receiver, so its subscription stays.
+        """Handle the receiver's detach.
+
+        The receiver can still settle its deliveries through the session, but only briefly if it closed the link.
+        """
+        # A link that was stolen (replaced by an attach with the same name) was ended by the engine, not closed by its
+        # receiver, so its subscription stays.
         unsubscribes = closed and self.link.error is None and not self.by_name
         error = self.subscription.close_error() if unsubscribes and self.subscription is not None else None
         self.leave_queue()
@@ -365,7 +370,7 @@ class OutgoingLink(Consumer):
 
 
 class ResponseLink(OutgoingLink):
-    """A link for the responses of a request node. Its private queue is deleted with it."""
+    """A link for the responses of a node such as ``$management``. Its private queue is deleted with the link."""
 
     __slots__ = ()
 

@@ -1,7 +1,8 @@
 """Local transactions: posts and retirements that take effect together or not at all (AMQP part 4).
 
-A commit first checks everything that can fail. It then applies the retirements and finally the posts, which only now
-get their positions in the queues.
+A *post* is a message sent in the transaction, and a *retirement* is an outcome given to a delivery in it. A commit
+first checks everything that can fail. It then applies the retirements and finally the posts, which only now get their
+positions in the queues.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class VirtualSink(Protocol):
-    """A destination other than a single queue: the result of routing, or a request node."""
+    """A destination other than a single queue: the result of routing, or a node such as ``$management``."""
 
     @property
     def live_queues(self) -> tuple[Queue, ...]:
-        """The queues behind it that still exist."""
+        """The queues behind this destination that still exist."""
 
     def append(self, payload: bytes, priority: int) -> None:
-        """Accept a message that has only a priority."""
+        """Accept a message that has no expiry, delay, group or earlier delivery."""
 
     def add(self, arrival: Arrival) -> None:
         """Accept a message with delivery options."""
@@ -74,7 +75,7 @@ class Enlistment:
         self.transaction = transaction
         self.consumer = consumer
         self.delivery: Delivery | None = delivery
-        """None once its link or session is gone."""
+        """The delivery, or None once its link or session is gone."""
         self.entry = entry
         self.outcome: DeliveryState | None = None
         self.settled = delivery.settled
@@ -147,11 +148,11 @@ class Transaction:
         self.deliveries: list[tuple[Delivery, DeliveryState]] = []
         """Unsettled posts and the outcome to report for each after the commit."""
         self.failure: AmqpError | None = None
-        """Set once it can only be rolled back."""
+        """The reason why the transaction can only be rolled back, or None."""
         self.parked: dict[ParkedDelivery, None] = {}
         """Posts waiting at a frozen exchange. A commit waits for them."""
         self.resume: Callable[[], None] | None = None
-        """Continues a commit once nothing is parked."""
+        """The callback that continues a commit once no post waits at a frozen exchange."""
 
     def fail(self, condition: str, description: str) -> None:
         """Mark the transaction rollback-only. The first cause is kept."""

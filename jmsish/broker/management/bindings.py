@@ -1,6 +1,7 @@
 """Management operations that change bindings, either atomically or staged in a lease.
 
-A change to an exchange frozen by another owner gets its response after the thaw, without blocking other requests.
+A *lease* is a freeze that a connection holds through the management node (see `leases`). A change to an exchange frozen
+by another owner gets its response after the thaw, without blocking other requests.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class RequestedBinding(NamedTuple):
     key: str = ""
     arguments: Mapping[str, Any] | None = None
     kind: str | None = None
-    """None looks for a queue first, then an exchange."""
+    """The type of the target. With None, the name is looked up as a queue first, then as an exchange."""
     replace: bool = False
 
 

@@ -96,7 +96,10 @@ EntityTypes = Sequence[EntityType[Any]]
 MAX_COLUMNS: Final = 256
 """Limit on the attributes in a QUERY; about twice the number that exist."""
 MAX_REQUEST_SIZE: Final = 1 << 20
-"""In bytes. A request blocks the broker, and a REBIND of this size (10,000 bindings) takes almost a second."""
+"""Largest request, in bytes.
+
+A request blocks the broker, and a REBIND of this size (10,000 bindings) takes almost a second.
+"""
 
 
 Reply = tuple[str | None, bytes | Future[bytes]]

@@ -38,7 +38,7 @@ _STRUCTURED: Final = frozenset({
 })  # fmt: skip
 """List and map attributes, which clients limited to flat bodies send as JSON strings."""
 _PATTERNS: Final = ("source_pattern", "target_pattern")
-"""These also accept a single pattern as a plain string."""
+"""List attributes that also accept a single pattern as a plain string."""
 _ATTRIBUTE_TYPES: Final[dict[str, type]] = {
     **dict.fromkeys((*VHOST_KEYS, *GROUP_KEYS), int),  # for limits whose default is None
     **{

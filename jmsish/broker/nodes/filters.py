@@ -78,7 +78,7 @@ class BindingFilter:
     """A filter that becomes a binding at an exchange, or selects by subject at a queue."""
 
     name: Any
-    """Its key in the map."""
+    """The filter's key in the source's filter map."""
     filter: Any
     """The value as received."""
     kind: str

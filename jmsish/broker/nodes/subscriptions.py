@@ -65,7 +65,7 @@ class SubscriptionSpec:
 
     exchange: Exchange
     bindings: tuple[SubscriptionBinding, ...]
-    """From the address, a filter, or the default for the exchange type."""
+    """The bindings, which come from the address, a filter, or the default for the exchange type."""
     selector: str | None = None
     no_local: bool = False
 
@@ -107,13 +107,13 @@ class Subscription:
         self.origin: object = None
         """The owning connection of an unshared, non-durable subscription."""
         self.holder: object = None
-        """The session or connection with which it expires."""
+        """The session or connection whose end makes the subscription expire."""
         self.source = Source()
         """The most recently granted source, returned to links that look the subscription up by name."""
         self.timeout = 0
-        """Seconds that it is retained after expiring, so that a consumer can return."""
+        """Seconds for which the subscription is retained after expiring, so that a consumer can return."""
         self.due = 0.0
-        """The end of that period, or 0 if it has not expired."""
+        """When ``timeout`` runs out and the subscription is deleted, or 0 if it has not expired."""
 
     def accepts(self, payload: bytes, count: int, origin: object) -> bool:
         """Return whether to enqueue a message. JMS applies a subscription's selector on arrival."""
@@ -122,23 +122,26 @@ class Subscription:
         return self.selects is None or self.selects(payload, count)
 
     def _is_local(self, origin: object) -> bool:
-        """Compare connections, and for a durable subscription client ids, as JMS defines no-local."""
+        """Return whether the subscriber sent the message itself, as JMS defines no-local.
+
+        This compares connections, and for a durable subscription client ids.
+        """
         if origin is self.origin:
             return True
         return self.durable and self.client_id is not None and getattr(origin, "container_id", None) == self.client_id
 
     @property
     def is_active(self) -> bool:
-        """Whether it has a consumer. Browsers do not count, so tools never block a subscriber."""
+        """Whether the subscription has a consumer. Browsers do not count, so tools never block a subscriber."""
         return self._has_consumers(1)
 
     def _has_consumers(self, count: int) -> bool:
-        """Return whether it has at least ``count`` consumers."""
+        """Return whether the subscription has at least ``count`` consumers."""
         consumers = (consumer for consumer in self.queue.consumers.values() if not consumer.is_browser)
         return sum(1 for _ in islice(consumers, count)) == count
 
     def detached(self, closed: bool) -> None:
-        """Handle the end of one of its links, which has already left the queue."""
+        """Handle the end of one of the subscription's links, which has already left the queue."""
         self.registry.link_ended(self, closed)
 
     def close_error(self) -> AmqpError | None:
@@ -194,7 +197,8 @@ class Subscriptions:
     ) -> Subscription:
         """Find or create a link's subscription.
 
-        An idle subscription with other content is replaced, unless ``check_replace`` raises.
+        A subscription that has no consumer and a different `SubscriptionSpec` is replaced, unless ``check_replace``
+        raises.
 
         Raises:
             GateClosed: A binding is needed and the exchange is frozen. Nothing has changed.
@@ -398,7 +402,8 @@ class LookupLink:
         """Handle the peer's detach."""
         self.ended = True
         error = None
-        # A stolen link was not closed by the peer, which may be about to consume from this subscription.
+        # A stolen link (replaced by an attach with the same name) was not closed by the peer, which may be about to
+        # consume from this subscription.
         if closed and self._link.error is None and not self._subscription.queue.deleted:
             try:
                 self._subscription.registry.unsubscribe(self._subscription)

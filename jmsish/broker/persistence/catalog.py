@@ -1,4 +1,7 @@
-"""Decides which queues, exchanges, bindings and subscriptions are durable, and describes them for the store."""
+"""Decides which queues, exchanges, bindings and subscriptions are durable, and describes them for the store.
+
+Each description is a *definition*: a JSON value that is stored under a kind and a name.
+"""
 
 from __future__ import annotations
 

@@ -6,8 +6,11 @@ There are two kinds of write:
 * Everything else, such as an acknowledgement or a move to the dead-letter queue, takes effect at once. Its write is
   retried until it succeeds.
 
-Batches are cut only between broker calls, so the changes of one call are atomic on disk. One batch is in flight at a
-time, and everything that arrives meanwhile shares the next sync.
+The driver takes the pending work in *batches*, and only between broker calls, so the changes of one call are atomic on
+disk. One batch is in flight at a time, and everything that arrives meanwhile shares the next sync.
+
+The store holds *bodies* (encoded messages), *records* (one per message and queue) and *definitions* (descriptions of
+queues, exchanges and other durable state). A write is *synced* once it has been flushed to disk.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from jmsish.broker.store import Changes, DefinitionKey
 INDEX_BYTES: Final = 450
 """Memory that a stored message occupies without its body."""
 MAX_READ_BYTES: Final = 8 << 20
-"""Bodies read per batch. A single larger body is read alone."""
+"""Bytes of bodies to read per batch. A single larger body is read alone."""
 _CACHE_OVERHEAD: Final = 150
 """Bytes per cached body besides its size."""
 
@@ -53,17 +56,17 @@ class Operation:
 
     changes: Changes = field(default_factory=Changes)
     bodies: dict[int, Body] = field(default_factory=dict)
-    """By the identity of the payload, so that a message routed to many queues is stored once."""
+    """The new bodies, keyed by ``id(payload)``, so that a message routed to many queues is stored once."""
     completions: list[Completion] = field(default_factory=list)
     needs_another_sync: bool = False
-    """Applying it recorded further changes, which its confirmation must wait for too."""
+    """Whether applying the operation recorded further changes, which must also be synced before it is confirmed."""
     amended: bool = False
-    """Its records changed after it was submitted, so the store may have written an older version."""
+    """Whether the operation's records changed after submission, so that the store may have written older versions."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """One round of work for the driver: write ``changes``, then read ``body_ids``. The rest is private."""
+    """One round of work for the driver: write ``changes``, then read ``body_ids``. Other fields are private."""
 
     changes: Changes
     body_ids: list[int]
@@ -82,7 +85,7 @@ class Journal:
         self.operation: Operation | None = None
         """The operation being assembled. While it is set, queues hold new messages back."""
         self.version = 0
-        """Counts administrative changes. A request that raises it must not be answered before the next sync."""
+        """Counts administrative changes. A request that adds to it must not be answered before the next sync."""
         self.message_count = 0
         self.last_body_id = 0
         self._memory = memory
@@ -92,7 +95,10 @@ class Journal:
         self._operations: list[Operation] = []
         self._waiters: list[tuple[Completion, bool]] = []
         self._retry: tuple[list[Operation], list[tuple[Completion, bool]]] | None = None
-        """The rest of a batch whose sends were rejected. It goes alone, or new sends could keep failing it."""
+        """The operations and waiters left from a failed batch after its sends were rejected.
+
+        They are retried without new sends, which could make the write fail again and again.
+        """
         self._loads: deque[tuple[Body, Callable[[bytes], None]]] = deque()
         self._unwritten: dict[int, Body] = {}
         self._cache: OrderedDict[Body, None] = OrderedDict()
@@ -125,7 +131,7 @@ class Journal:
             self._evict(body)
 
     def define(self, kind: str, name: str, *, administrative: bool = True) -> None:
-        """Note that a definition was created, changed or deleted. Its value is looked up when the batch is cut."""
+        """Note that a definition was created, changed or deleted. Its value is looked up by :meth:`take_batch`."""
         self._applied.definitions[kind, name] = None
         self.version += administrative
         self._wake()
@@ -223,7 +229,11 @@ class Journal:
             _call(callback, data)
 
     def _write_failed(self, batch: Batch, error: str) -> None:
-        """Reject the sends and retry the rest, which may fit on a nearly full disk. If there are none, fail all."""
+        """Handle a failed write.
+
+        If the batch has sends, reject them and retry the rest, which may still fit on a nearly full disk. If it has no
+        sends, fail all its operations.
+        """
         batch.applied.update(self._applied)
         self._applied = batch.applied
         if batch.changes.has_sends:
@@ -251,7 +261,7 @@ class Journal:
 def _finish(operation: Operation, error: str | None) -> None:
     for completion in operation.completions:
         _call(completion, error)
-    operation.completions.clear()  # they refer back to it
+    operation.completions.clear()  # the callbacks refer to the operation, which would form a cycle
 
 
 def _call(callback: Callable[[Any], None], result: object) -> None:

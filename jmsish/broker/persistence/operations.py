@@ -15,7 +15,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.codec.states import Accepted, Modified, Rejected
 
 MAX_UNSYNCED_BYTES: Final = 8 << 20
-"""Beyond this, the broker stops reading from a sender until the disk has caught up with it."""
+"""Unsynced bytes above which the broker stops reading from a sender until that sender's messages are on disk."""
 
 
 class OperationWriter:
@@ -122,7 +122,7 @@ class OperationWriter:
 
 
 def _record_outcome(work: Enlistment, operation: Operation) -> bool:
-    """Add a retirement to an operation, and return whether it deletes the message's record."""
+    """Add a delivery's transactional outcome to an operation. Return whether it deletes the message's record."""
     history, outcome, consumer = work.entry.history, work.outcome, work.consumer
     if not isinstance(history, StoredHistory) or not history.queue_id:
         return False

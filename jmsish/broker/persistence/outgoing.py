@@ -1,7 +1,8 @@
 """An outgoing link that waits for the store before it sends a stored message.
 
 The body must be in memory, and the store must know enough to recover from a crash right after the send. For a
-pre-settled delivery that means the record is deleted; for any other, the queue's delivery mark covers it.
+pre-settled delivery the message must already be deleted from the store. For any other, the stored *delivery mark* must
+cover the message. The mark is the queue position up to which messages are flagged as redelivered after a crash.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.codec.states import Accepted
 
 _MAX_PENDING: Final = 500
-"""Pending messages are sent together, regardless of output space, so their number bounds the length of a step."""
+"""Limit on a link's messages that wait for the store.
+
+They are sent together, regardless of output space, so the limit bounds how long the broker is busy with them.
+"""
 
 
 @dataclass(slots=True)
@@ -102,7 +106,7 @@ class StoredOutgoingLink(OutgoingLink):
         line = self._pending
         while line and not line[0].waits:
             if self.link.credit <= 0 or line[0].consumed_on_send != self._consumes_on_send:
-                self._requeue_pending()  # a flow or discharge has changed the terms meanwhile
+                self._requeue_pending()  # the credit or the link's transaction changed during the wait
             else:
                 pending = line.popleft()
                 self._pending_size -= pending.size
@@ -132,7 +136,7 @@ class StoredOutgoingLink(OutgoingLink):
         super().flowed(properties)
 
     def drained(self) -> None:
-        if not self._pending:  # otherwise _advance repeats the request
+        if not self._pending:  # otherwise _advance requests the drain again
             super().drained()
 
     def leave_queue(self) -> None:

@@ -2,6 +2,10 @@
 
 A stored message occupies a slot like any other, but its entry has an empty payload. The bytes are in a shared ``Body``,
 which the journal can drop from memory, and are copied into the entry only while they are needed.
+
+A *record* is the store's row for one message in one queue. An *operation* is a send or commit that takes effect only
+once it is synced (see `journal`). Deliveries are not written one by one: the queue stores a *delivery mark*, the
+position up to which messages may have been delivered.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ QUEUE: Final = "queue"
 DELIVERED: Final = "delivered"
 
 READ_AHEAD_BYTES: Final = 2 << 20
-"""Bodies loaded at a time for one consumer or scan."""
+"""Bytes of bodies loaded at a time for one consumer or scan."""
 _MAX_MARK_LEAD: Final = 1000
 _NO_HISTORY: Final = History()
 
@@ -49,7 +53,7 @@ class StoredHistory(History):
         self.group_id = None if group is None else group[0]
         self.closes_group = group is not None and group[1]
         self.queue_id = 0
-        """0 while the message has no record."""
+        """The id of the queue in the message's record, or 0 while the message has no record."""
         self.position = 0
         self.scheduled = False
 
@@ -171,7 +175,10 @@ class StoredQueue(Queue):
             self.journal.release_body(history.body)
 
     def _account(self, history: History | None, change: int) -> None:
-        """Count a stored message in (+1) or out (-1). The base class sees only its empty payload."""
+        """Add a stored message to the size counters (``change`` is 1) or subtract it (-1).
+
+        The base class cannot do this, because it sees only the empty payload.
+        """
         if isinstance(history, StoredHistory):
             size = change * history.body.size
             self.size += size
@@ -234,7 +241,7 @@ class StoredQueue(Queue):
         destination._reserve(send.arrival, 1)
 
     def reroute_pending_sends(self) -> None:
-        # Moving their records only after the sync would put them behind those of later sends.
+        # Move the records of pending sends now. After the sync, they would end up behind those of later sends.
         try:
             for send in self._pending_sends:
                 self.journal.operation = send.operation
@@ -253,7 +260,7 @@ class StoredQueue(Queue):
         self._reserved_size += self.size - size
 
     def _overflows(self, depth: int, size: int) -> bool:
-        # A pending send can still fail, or be the one to drop.
+        # Do not count pending sends: such a message can still fail, or may itself be the one to drop.
         return super()._overflows(depth - self._reserved_count, size - self._reserved_size)
 
     def _publish(self, send: _PendingSend, error: str | None) -> None:
@@ -358,7 +365,11 @@ class StoredQueue(Queue):
         return history.position <= self._synced_mark
 
     def _record_moved(self, history: StoredHistory) -> None:
-        """Keep the mark from covering a moved message, which is available at once, until its new record is synced."""
+        """Make the delivery of a moved message wait until its new record is synced.
+
+        A moved message is available at once, and the synced delivery mark may already cover its position. The synced
+        mark is therefore lowered until the next sync.
+        """
         if history.position <= self.delivery_mark:
             self._synced_mark = min(self._synced_mark, history.position - 1)
             self._mark_generation += 1

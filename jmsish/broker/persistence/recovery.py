@@ -56,7 +56,7 @@ class Recovery:
                 _log.warning("the queue %r stays durable, because it has stored messages or a redirect", name)
             else:
                 self._catalog.set_durable(queue, False)
-        for kind, name in self._definitions:  # clears the delivery marks and whatever was not restored
+        for kind, name in self._definitions:  # rewriting clears the delivery marks and whatever was not restored
             self._journal.define(kind, name)
 
     def _of_kind(self, wanted: str) -> dict[str, Any]:

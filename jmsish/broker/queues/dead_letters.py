@@ -34,11 +34,11 @@ TIME: Final = "x-opt-dead-letter-time"
 COUNT: Final = "x-opt-dead-letter-delivery-count"
 """The number of failed deliveries."""
 EXPIRY: Final = "x-opt-dead-letter-expiry"
-"""When it expired, or would have."""
+"""When the message expired, or would have expired."""
 TIMES: Final = "x-opt-dead-letter-times"
 """How often the message has been dead-lettered, including this time."""
 FIRST: Final = "x-opt-dead-letter-first-from"
-"""The queue from which it was first dead-lettered."""
+"""The queue from which the message was first dead-lettered."""
 
 
 def dead_letter(
@@ -50,8 +50,9 @@ def dead_letter(
     kind: str,
     topic: tuple[str, str] | None,
 ) -> Arrival:
-    """Return the message for a dead-letter queue or expiry address. ``topic`` is a subscription's topic and
-    exchange.
+    """Return the annotated message for a dead-letter queue or expiry address.
+
+    If the message comes from a subscription's queue, ``topic`` holds the names of the topic and its exchange.
     """
     history = entry.history or History()
     payload = entry.payload

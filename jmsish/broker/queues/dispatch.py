@@ -3,6 +3,9 @@
 Competing consumers are served round-robin, highest priority first. A consumer without credit or output space leaves
 the rotation until it calls :func:`request_messages`. One that found no eligible message is idle until a message
 arrives. Browsers get copies and acquire nothing.
+
+Evaluating selectors is limited by a *scan budget* per broker step (one round of input and dispatch). A scan that
+exceeds the budget continues in the next step.
 """
 
 from __future__ import annotations
@@ -37,20 +40,27 @@ class Consumer:
         self.queue = queue
         self.is_browser = copies
         self.selects = selects
-        """None accepts every message."""
+        """The consumer's message filter, or None to accept every message."""
         self.priority = priority
         self.session: object = self
-        """Consumers of one session need no ordering between them; the session provides it."""
+        """The consumer's session.
+
+        A session keeps its own deliveries in order, so a group or exclusive queue can pass between its consumers
+        without waiting for settlement.
+        """
         self.weight = 1
-        """The relative cost of evaluating its selector, at least 1."""
+        """The relative cost of evaluating the consumer's selector, at least 1."""
         self.search = None if selects is None or copies else Search(self, queue, selects)
         self.searching = False
-        """Its scan ran out of budget and continues in the next step."""
+        """Whether a scan of the queue is unfinished, because the budget ran out or a stored body is loading."""
         self.in_rotation = False
         self.drain_pending = False
-        """It has requested a drain that has not been answered."""
+        """Whether the consumer has requested a drain that has not been answered."""
         self.barred_from: Position = FRONT
-        """Every barred message before this position is known to exclude this consumer."""
+        """Where to resume looking among the messages that are barred (undeliverable) for some consumers.
+
+        All such messages before this position are barred for this consumer.
+        """
         self.next_position: Position = FRONT
         """A browser's cursor."""
 
@@ -59,8 +69,9 @@ class Consumer:
         raise NotImplementedError
 
     def is_output_blocked(self) -> bool:
-        """Return whether the consumer has credit but its output is full. It requests messages again when that
-        clears.
+        """Return whether the consumer has credit but its connection's output is full.
+
+        The consumer calls :func:`request_messages` again when there is room.
         """
         raise NotImplementedError
 
@@ -92,9 +103,12 @@ class Rotation:
     def __init__(self) -> None:
         self._lines: dict[int, deque[Consumer]] = {}
         self.ranks: list[tuple[int, deque[Consumer]]] = []
-        """A round-robin line per priority, highest first."""
+        """For each consumer priority, highest first, the consumers in round-robin order."""
         self._compact_at = _MIN_COMPACT_SIZE
-        """Empty ranks are dropped at this count, since consumers can use any number of priorities over time."""
+        """The length of ``ranks`` at which its empty items are dropped.
+
+        Consumers can use any number of priorities over time, so the list would otherwise keep growing.
+        """
         self.idle: list[Consumer] = []
         """Consumers that found no eligible message."""
         self.standby: list[Consumer] = []
@@ -209,7 +223,7 @@ def request_messages(consumer: Consumer, *, drain: bool = False) -> None:
 
 
 def reset_dispatch(queue: Queue) -> None:
-    """Rebuild the rotation from scratch after an interrupt may have left it inconsistent."""
+    """Rebuild the rotation from scratch after a KeyboardInterrupt may have left it inconsistent."""
     rotation = queue.rotation
     if rotation is not None:
         queue.rotation = Rotation()
@@ -301,7 +315,7 @@ def _serve_consumers(queue: Queue, rotation: Rotation, ready: deque[Consumer], n
         if len(ready) > 1:
             ready.rotate(-1)
     if unfinished:
-        # The first one used up this step's budget, so another goes first next time.
+        # The first of these consumers used up this step's scan budget, so another goes first next time.
         ready.extend(unfinished[1:])
         ready.append(unfinished[0])
         queue.host.resume(queue)
@@ -325,7 +339,10 @@ def _serve_browsers(queue: Queue, now: float) -> None:
 
 
 def _show_next(queue: Queue, browser: Consumer, now: float) -> bool:
-    """Advance a browser by one message. Return False at the end of the queue or of the budget."""
+    """Advance a browser by one message.
+
+    Return False at the end of the queue, if the scan budget is used up, or while a stored body is loading.
+    """
     found = first_after(queue, browser.next_position)
     if found is None:
         return False

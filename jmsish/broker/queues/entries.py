@@ -4,9 +4,9 @@ Each priority has a :class:`Level`, a sequence of fixed-size blocks of slots. A 
 removed, so requeueing restores its position in constant time at any depth. A block has one flag byte per slot,
 searched with ``bytearray.find``, and the level keeps sorted lists of the blocks that have available slots.
 
-A plain message waits as bare ``bytes``, so even a million of them give the garbage collector nothing to traverse.
-Every acquisition creates a new :class:`Entry`, so a late disposition for an earlier delivery cannot affect the
-current one.
+A *plain* message (no expiry, delay, group or earlier delivery) waits as bare ``bytes``, so even a million of them give
+the garbage collector nothing to traverse. Every acquisition creates a new :class:`Entry`, so a late disposition for an
+earlier delivery cannot affect the current one.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ FREE: Final = 1
 BARRED: Final = 2
 """Available except to certain consumers (undeliverable-here)."""
 GROUPED: Final = 3
-"""Available to the owner of the message's group, or to any consumer if it has none."""
+"""Available to the owner of the message's group, or to any consumer if the group has no owner."""
 
 # Entry states, after AMQP 3.3. An entry starts as ACQUIRED.
 ACQUIRED: Final = 1
 RETURNED: Final = 2
 ARCHIVED: Final = 3
 DEAD: Final = 4
-"""Waiting to be dead-lettered, or for the store. It still counts as acquired, but no consumer can settle it."""
+"""The entry waits for dead-lettering or for the store. It still counts as acquired, but no consumer can settle it."""
 
 Position = tuple[int, int, int]
 """(negated priority, block number, index). Sorts in delivery order."""
@@ -74,7 +74,7 @@ class Entry:
         self.index = index
         self.state = ACQUIRED
         self.enlistment: object = None
-        """Its enlistment in a transaction, if any."""
+        """The record of this delivery's part in a transaction (an ``Enlistment``), or None."""
 
     def ensure_history(self) -> History:
         """Return the history, creating it if necessary."""
@@ -108,7 +108,7 @@ class Block:
         self.flags = bytearray()
         self.live = 0
         self.listed = [False] * 4
-        """For each flag, whether the level's list of blocks with that flag includes this one."""
+        """For each slot flag, whether this block is listed in ``level.blocks_with[flag]``."""
 
 
 class BlockNumbers:

@@ -1,11 +1,15 @@
 """Message groups: the messages of a group go to one consumer, in order (JMSXGroupID, JMSXGroupSeq).
 
-The first consumer to take a message of a group owns the group until it leaves. The group then passes to another
-consumer, but only once all its acquired messages are settled or requeued. Within one session it passes at once,
-because the session preserves order itself.
+The first consumer to take a message of a group becomes the group's *owner*. When the owner leaves, the group passes to
+another consumer, but only once all its acquired messages are settled or requeued. A consumer in the former owner's
+session need not wait, because the session preserves order itself.
 
-A group tracks the positions of its waiting messages. Each consumer has a heap of its groups, keyed by their first
-position, and unowned groups share one heap. A consumer thus finds its next message without scanning those of others.
+A group's *holder* says which consumers may take its next message. The holder is the owner if there is one, else the
+former owner's session while messages are still acquired, else None, which means any consumer.
+
+Each holder has a heap of groups, ordered by the position of their first waiting message. To *offer* a group is to push
+it onto its holder's heap. A consumer looks only at its own heap, its session's heap and the heap for None, so it finds
+its next message without scanning those of other consumers.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 MAX_IDLE_GROUPS = 65_536
-"""Empty groups that keep their owner. Beyond this, the one idle longest is forgotten."""
+"""How many empty groups may keep their owner. Beyond this, the group that has been empty longest is forgotten."""
 _MIN_COMPACT_SIZE = 64
 
 Location = tuple[Position, Level, Block, int]
@@ -43,42 +47,49 @@ class Group:
         self.queue = queue
         self.owner: Consumer | None = None
         self.session: object = None
-        """The session that last took one of its messages."""
+        """The session that last took one of the group's messages."""
         self.held = 0
-        """The number of its messages that are acquired."""
+        """The number of the group's messages that are acquired."""
         self.delays = 0
-        """The number of its messages in a redelivery delay. The group waits for them, to keep its order."""
+        """The number of messages in a redelivery delay. The group waits for them, to keep its order."""
         self.pending: list[Position] = []
-        """A heap of the positions of its available messages. Some may be stale."""
+        """A heap of the positions of the group's available messages. Some may be stale."""
         self.offered: Position | None = None
         self.offered_to: object = None
-        """With ``offered``, identifies the group's current heap entry. All other entries for it are stale."""
+        """The holder whose heap the group was last pushed onto; ``offered`` is the position it was pushed with.
+
+        Old heap entries are removed lazily, so an entry is valid only if it matches both values.
+        """
         self.skipped_by: list[Consumer] | None = None
         """Consumers with selectors that skipped matching messages because the group was not available to them."""
 
     @property
     def is_open(self) -> bool:
-        """Whether its next message may be delivered at all."""
+        """Whether the group can deliver: no message is in a redelivery delay, and ``group_window`` is not reached."""
         if self.delays:
             return False
         window = self.queue.settings.group_window
         return not window or self.held < window
 
     def admits(self, consumer: Consumer) -> bool:
-        """Return whether its next message may go to this consumer."""
+        """Return whether the group's next message may go to this consumer."""
         if self.owner is not None:
             return self.owner is consumer and self.is_open
         return (not self.held or self.session is consumer.session) and self.is_open
 
     @property
     def holder(self) -> object:
-        """The owner, or else the session of a former owner that still has acquired messages."""
+        """The consumer or session for which the group's next message is reserved, or None if it is not reserved.
+
+        This is the owning consumer, if there is one. A group without an owner stays reserved for the former owner's
+        session while any of its messages is acquired, so that another session cannot overtake those messages.
+        """
         if self.owner is not None:
             return self.owner
         return self.session if self.held else None
 
     def first(self) -> Location | None:
-        """Return the location of its first available message."""
+        """Return the location of the group's first available message."""
         pending = self.pending
         while pending:
             found = grouped_at(self.queue, pending[0])

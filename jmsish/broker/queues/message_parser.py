@@ -29,7 +29,7 @@ MAX_PREFIX_BYTES: Final = 1 << 16
 """Limit for header plus annotations. They are decoded in one go, which takes up to 10 ms at this size."""
 
 _plain_prefixes: dict[bytes, int] = {}
-"""The priority for each known prefix (header and annotations) that specifies nothing else."""
+"""Maps the encoded header and annotations of a message to its priority, if they set no other delivery option."""
 
 
 def read(payload: bytes, now: float) -> int | Arrival:

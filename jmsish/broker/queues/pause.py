@@ -1,4 +1,4 @@
-"""Pause dispatch while a job changes a queue over several steps.
+"""Pause dispatch while a long job changes a queue in batches, over several broker steps.
 
 Without the pause, a consumer could receive the second of two requeued messages before the first one is back.
 """
@@ -28,7 +28,7 @@ class DispatchPause:
             queue.pauses += 1
 
     def lift(self) -> None:
-        """End the pause. Queues that were woken meanwhile are dispatched in this step."""
+        """End the pause. Queues that requested a dispatch meanwhile get it in this step."""
         queues, self._queues = self._queues, {}
         for queue in queues:
             queue.pauses -= 1

@@ -1,8 +1,12 @@
 """A queue of messages, ordered by descending priority and then by arrival.
 
-The queue knows nothing about AMQP. Changing it only wakes it; the broker dispatches from each woken queue after all
-input of the step is processed. A disposition range or rollback is therefore requeued as a whole, and no consumer is
-offered the second of two requeued messages before the first.
+The queue knows nothing about AMQP. A change delivers nothing by itself: it *wakes* the queue, which requests a
+dispatch. The broker works in *steps*, each of which processes all pending input and only then dispatches from the woken
+queues. A disposition range or rollback is therefore requeued as a whole, and no consumer is offered the second of two
+requeued messages before the first.
+
+`entries` describes the levels, blocks and slots that hold the messages. A message is *barred* for a consumer that must
+not receive it, for example after the outcome undeliverable-here.
 """
 
 from __future__ import annotations
@@ -98,14 +102,20 @@ class Queue:
         self.levels: list[Level] = []
         self.depth = self.acquired = self.size = self.barred = self.pauses = 0
         self.restrictions = 0
-        """Barred or grouped messages plus consumers with selectors. At 0, dispatch takes the fast path."""
+        """The number of barred or grouped messages plus the number of consumers with selectors.
+
+        At 0, any consumer may take any message, so dispatch takes the fast path.
+        """
         self.waiting_consumers = 0
         """How many consumers and browsers wait for messages."""
         self.dirty = self.deleted = False
         self.has_new_messages = False
         """A message has become available, so idle consumers should look again."""
         self.handover_from: object = None
-        """The previous session, while an exclusive queue waits for its messages to settle before changing consumer."""
+        """While an exclusive queue changes consumer, the previous consumer's session.
+
+        A consumer in another session must wait until no message is acquired.
+        """
         self.scan_budget = SCAN_BUDGET
         self.consumers: dict[int, Consumer] = EMPTY
         self.rotation: Rotation | None = None
@@ -126,10 +136,10 @@ class Queue:
         self.group_of = group_reader(settings.group_key) if settings.message_groups else None
         """Reads a message's group if the queue groups by a property instead of group-id."""
         self.plain = self.group_of is None and self.peer is None
-        """Plain messages can take the fast path in :meth:`append`."""
+        """Whether :meth:`append` can take its fast path: the queue has neither a redirect nor a ``group_key``."""
         limits = settings.max_messages or settings.max_octets or not settings.delayed_delivery
         self.limited = bool(limits or self.peer is not None)
-        """The queue can reject messages."""
+        """Whether a size limit, a redirect or a ban on delayed delivery can make the queue reject a message."""
 
     @property
     def destination(self) -> Queue:
@@ -156,17 +166,17 @@ class Queue:
         """Note a change to the queue's settings, redirect or subscription."""
 
     def reroute_pending_sends(self) -> None:
-        """Apply a changed redirect to the messages that are still being written."""
+        """Apply a changed redirect to the messages that are still being written to the store."""
 
     def record_rejection(self, entry: Entry, error: AmqpError | None) -> None:
-        """Note a rejection, which can be confirmed before the message has moved to the dead-letter queue."""
+        """Store a rejection, because the broker may confirm it before the message reaches the dead-letter queue."""
 
     def peek(self, block: Block, index: int) -> bytes | None:
         """Return the bytes of a stored message, or None if they must be loaded first. Loading wakes the queue."""
         return b""
 
     def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
-        """Run an action, now or later, with the entry's payload filled in. It stays empty for a damaged message."""
+        """Run an action once the entry's payload is loaded. The payload stays empty if the stored body is damaged."""
         action()
 
     def to_arrival(self, entry: Entry) -> Arrival:
@@ -183,7 +193,7 @@ class Queue:
     # --- enqueueing
 
     def append(self, payload: bytes, priority: int) -> None:
-        """Enqueue a message that has only a priority."""
+        """Enqueue a message that has no expiry, delay, group or earlier delivery."""
         if not self.plain:
             self.add(Arrival(payload, priority))
             return
@@ -541,7 +551,7 @@ class Queue:
         self.schedule = self.groups = None
 
     def messages(self, acquired: bool) -> Iterator[tuple[bytes, History | None]]:
-        """Yield the available messages in order, and with ``acquired`` also the others that occupy a slot."""
+        """Yield the available messages in order. ``acquired`` adds those acquired or in a redelivery delay."""
         for level in self.levels:
             for number in sorted(level.blocks):
                 block = level.blocks[number]

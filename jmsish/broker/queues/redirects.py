@@ -1,8 +1,9 @@
 """Queue redirect: two queues are paired, and messages sent to either go to the other (see QPID-4650).
 
-The queues do the redirecting, so it applies equally to links, bindings, commits and dead letters. Everything that
-enters a queue after the mark set at pairing belongs to its peer. When the redirect ends, those messages move behind
-the peer's older ones, which restores each queue's arrival order. Starting and ending are each atomic.
+The queues do the redirecting, so it applies equally to links, bindings, commits and dead letters. Pairing records the
+tail of each queue as its *mark*. Every message behind the mark was sent to the other queue, the *peer*. When the
+redirect ends, those messages move behind the peer's older ones, which restores each queue's arrival order. Starting and
+ending are each atomic.
 
 Messages that are acquired or waiting for redelivery when the redirect ends stay where they are.
 """

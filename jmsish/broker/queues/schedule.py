@@ -45,7 +45,7 @@ class DeliverySchedule:
         self._set_timer(due)
 
     def arrivals(self) -> list[Arrival]:
-        """Return the delayed messages that have no slot yet."""
+        """Return the messages whose first delivery is delayed. They get a queue position only when they are due."""
         return [item for _, _, item in self._delayed if not isinstance(item, Entry)]
 
     def note_expiry(self, due: float, position: Position) -> None:
@@ -67,7 +67,7 @@ class DeliverySchedule:
         self.queue.host.start_job(_DueJob(self, now))
 
     def process_next(self, now: float) -> int:
-        """Process one due event and return its cost in messages, or 0 if nothing is due."""
+        """Process one due event. Return its cost against the job's budget, or 0 if nothing is due."""
         queue, delayed, expiries = self.queue, self._delayed, self._expiries
         if delayed and delayed[0][0] <= now:
             item = heappop(delayed)[2]

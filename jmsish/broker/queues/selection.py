@@ -17,8 +17,9 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 SCAN_BUDGET = 1000
-"""Selector evaluations (a few milliseconds) before the broker turns to other work. Large messages and long selectors
-count more than once.
+"""How many selector evaluations (a few milliseconds' worth) run before the broker turns to other work.
+
+Large messages and long selectors count more than once.
 """
 _MIN_COMPACT_SIZE = 64
 
@@ -54,7 +55,10 @@ def has_message_for(queue: Queue, consumer: Consumer) -> bool:
 
 
 def first_after(queue: Queue, position: Position) -> tuple[Position, bytes | None, History | None] | None:
-    """Return the first available message at or after a position for a browser. Its bytes are None while loading."""
+    """Return the first available message at or after a position, for a browser.
+
+    The payload in the result is None while it is being loaded from the store.
+    """
     for level in queue.levels:
         if not level.available or -level.priority < position[0]:
             continue
@@ -100,7 +104,10 @@ def _first_free(queue: Queue) -> Location | None:
 
 
 def _first_barred_for(queue: Queue, consumer: Consumer) -> Location | None:
-    """Return the first message barred only for other consumers. The ``barred_from`` cursor avoids rescanning."""
+    """Return the first message that is barred (undeliverable) for some consumers but not for this one.
+
+    The consumer's ``barred_from`` cursor avoids rescanning.
+    """
     for level in queue.levels:
         cursor = consumer.barred_from
         if not level.barred or -level.priority < cursor[0]:
@@ -258,7 +265,7 @@ class Search:
             group.skipped_by.remove(self._consumer)
 
     def leave(self) -> None:
-        """Unregister from all groups."""
+        """Remove the departing consumer from the ``skipped_by`` list of every group."""
         for group in self._skipped:
             assert group.skipped_by is not None
             group.skipped_by.remove(self._consumer)

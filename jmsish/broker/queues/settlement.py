@@ -1,6 +1,6 @@
 """Apply outcomes to messages: remove, requeue, requeue with a higher delivery count, or dead-letter.
 
-A requeued message returns to its position at once, but dispatch waits until all input of the step is processed.
+A requeued message returns to its position at once, but dispatch waits until the broker has processed all pending input.
 Messages to dead-letter are likewise collected and moved in queue order, regardless of the order of their outcomes.
 """
 
@@ -22,8 +22,10 @@ if TYPE_CHECKING:
     from jmsish.broker.queues.queue import Queue
 
 MAX_ANNOTATION_BYTES = 1 << 16
-"""Size of header and annotations beyond which receivers can add no more. No other limit stops a message from growing
-with every ``modified`` outcome.
+"""The size, in bytes, up to which receivers can grow a message's header and annotations.
+
+A ``modified`` outcome can add annotations. They are ignored if they would grow the message past this size. No other
+limit stops a message from growing with every redelivery.
 """
 REJECTED = "rejected"
 TRUNCATED = "truncated"
@@ -37,7 +39,7 @@ class Settlement:
 
     def __init__(self) -> None:
         self._dead: dict[Queue, list[tuple[Position, int, Entry, str, AmqpError | str | None]]] = {}
-        """A heap per queue, in queue order."""
+        """For each queue, a heap of the messages to dead-letter, ordered by queue position."""
         self._numbers = count()
 
     def apply(self, consumer: Consumer, entry: Entry, outcome: DeliveryState) -> bool:
@@ -85,7 +87,10 @@ class Settlement:
         return bool(self._dead) and not all(queue.pauses for queue in self._dead)
 
     def take_dead(self, limit: int) -> list[tuple[Queue, Entry, str, AmqpError | str | None]]:
-        """Take up to ``limit`` messages to dead-letter, in queue order. Paused queues wait, as more may follow."""
+        """Take up to ``limit`` messages to dead-letter, in queue order.
+
+        A paused queue is skipped, because the job that paused it may mark more messages, which could belong first.
+        """
         taken: list[tuple[Queue, Entry, str, AmqpError | str | None]] = []
         if not self._dead:
             return taken
@@ -122,7 +127,8 @@ class Settlement:
             if bare_offset(payload) <= MAX_ANNOTATION_BYTES or len(payload) <= len(entry.payload):
                 queue.replace_payload(entry, payload)
         if outcome.undeliverable_here:
-            # No other consumer could read it either. Without a dead-letter queue to move to, it is kept.
+            # No other consumer could read a truncated message either, so dead-letter it. If there is no dead-letter
+            # queue to move it to, it stays in this queue.
             if queue.settings.dead_letter not in ("", queue.name) and is_truncated(entry.payload):
                 entry.ensure_history().count += 1
                 self.mark_dead(queue, entry, TRUNCATED, None)

@@ -1,4 +1,8 @@
-"""Dispatch for a mobile address: to the nearest receiver, or to all receivers if the address is multicast."""
+"""Dispatch for a mobile address: to the nearest receiver, or to all receivers if the address is multicast.
+
+A *mobile address* has no queue; it is located wherever a receiver is attached. Each sender is represented by a *branch*
+(`ingress.Branch`), which holds the messages that one incoming link sends to this address.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class Address:
         self.branches: dict[Branch, None] = {}
         self.deliveries_in = self.deliveries_out = 0
         self.owner: LinkHost | None = None
-        """The connection that created this dynamic address. It may use the address regardless of policy."""
+        """For a dynamic address, the connection that created it and may therefore use it regardless of policy."""
         self._round_robin = 0
         self._scheduled = False
         self._backlogged: dict[Branch, None] = {}

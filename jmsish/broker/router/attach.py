@@ -1,4 +1,9 @@
-"""Handling of incoming attach frames. A permitted link to a mobile address is accepted even if it has no route yet."""
+"""Accept or reject the links that peers attach to a router.
+
+A link whose address matches a *link route* is relayed to that route's broker. Other addresses are *mobile*: the router
+forwards their messages to wherever a receiver is attached. A permitted link to a mobile address is accepted even if
+there is no receiver yet.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +64,11 @@ def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
 
 
 def _relay_lookup(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
-    """Relay an attach without a source, which looks up a subscription by link name, to the session's broker."""
+    """Relay an attach without a source, with which a JMS client looks up a subscription by link name.
+
+    There is no address to select a link route. The attach goes to the broker to which the session's other links are
+    already relayed, with the fallbacks of `LinkRoutes.default_broker`. Return None if no single broker can be chosen.
+    """
     broker_id = connection.node.link_routes.default_broker(connection, link)
     return None if broker_id is None else connection.node.link_routes.relay(connection, link, "", broker_id)
 
@@ -74,7 +83,7 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
         return attach_response_link(connection, link)
     name = _resolve_address(connection, source, "receive from", connection.permissions.may_receive_from)
     if source.distribution_mode == "copy":
-        # Treating it as "move" would take messages away from the real consumers.
+        # Treating "copy" as "move" would take messages away from the real consumers.
         text = f"cannot browse or durably subscribe to {name!r}: a router keeps no messages; use a link route"
         raise Rejection(NOT_IMPLEMENTED, text)
     granted = replace(source, address=name, filter=None, outcomes=OUTCOMES, distribution_mode="move")

@@ -63,7 +63,8 @@ def check_length(address: str) -> None:
 def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
     """Validate and authorize the ``to`` address of a message sent on an anonymous link.
 
-    Link-routed addresses are rejected: the broker's outcome can only be relayed over a link to that address.
+    An address that a link route relays to a broker is rejected: the broker's outcome can only be relayed over a link to
+    that address.
     """
     check_length(to)
     if to.startswith("$"):

@@ -52,7 +52,9 @@ if TYPE_CHECKING:
 
 
 FOREIGN_WINDOW: Final = 40
-"""Session window, in frames, for peers without the shared-window extension. It bounds the buffered part of a message.
+"""Session window, in frames, for peers without jmsish's shared-window extension (`WindowShare` in the engine).
+
+The window is small because it bounds how much of a large message the router buffers.
 """
 
 
@@ -110,7 +112,7 @@ class RouterConnection(BaseConnection):
 
     @property
     def max_message_size(self) -> int:
-        """The enforced size limit in bytes. It is 0 (none) for interior routers, which have already checked it."""
+        """The size limit in bytes, or 0 (none) if the peer is an interior router, which has already checked sizes."""
         trusted = self.is_neighbour and (self.connector is not None or self.neighbour_role == INTER_ROUTER)
         return 0 if trusted else self.permissions.max_message_size
 
@@ -142,7 +144,7 @@ class RouterConnection(BaseConnection):
         return self.engine.out_size >= OUTPUT_LIMIT
 
     def after_output(self, resume: Callable[[], None]) -> None:
-        """Call ``resume`` when output has been taken."""
+        """Call ``resume`` after the driver has taken the pending output, which frees buffer space."""
         self._stalled[resume] = None
         self.schedule_output()
 
@@ -235,7 +237,7 @@ class RouterConnection(BaseConnection):
             return
         node, engine = self.node, self.engine
         self.neighbour = hello
-        engine.limits = replace(engine.limits, max_links=MAX_UINT)  # It carries the links of many clients.
+        engine.limits = replace(engine.limits, max_links=MAX_UINT)  # A neighbour carries many clients' links.
         node.routing_table.add_neighbour(self)
         node.neighbours[self] = None
         node.routes_changed(node.routing_table.learn(self, {ROUTER + hello.router: 0}, ()))
@@ -408,7 +410,8 @@ class RouterConnection(BaseConnection):
     def record_dropped(self, session: EngineSession, where: str, state: Any) -> None:
         """Handle a transfer or outcome that was dropped because its link or session had ended.
 
-        If it belonged to a transaction, force a rollback: the broker never sees it and would commit the rest.
+        If the dropped frame belonged to a transaction, force a rollback: the broker never sees the frame and would
+        commit the rest.
         """
         if isinstance(state, TransactionalState) and self._is_client_side(session):
             text = f"part of a transaction was dropped because the router ended {where}"
@@ -420,7 +423,11 @@ class RouterConnection(BaseConnection):
         return any(isinstance(end, RelayIn) and end.is_near for end in session.context or ())
 
     def force_rollback(self, session: EngineSession, error: AmqpError) -> None:
-        """Roll back a client's transactions by closing its connection, or its session on a neighbour's connection."""
+        """Make the broker roll back a client's transactions.
+
+        If the client is connected directly, close its connection. If it is behind a neighbouring router, end only its
+        session, because other clients share that connection.
+        """
         if not self.is_neighbour:
             self.close(error)
         elif session.allows(LOCAL_CLOSE):

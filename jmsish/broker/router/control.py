@@ -1,4 +1,8 @@
-"""Control links, on which neighbours exchange numbered route updates: first the whole table, then changes."""
+"""Control links, on which neighbours exchange numbered route updates: first the whole table, then changes.
+
+Neighbours are directly connected routers. An update adds and removes *keys*, each of which names something reachable,
+such as an address or a router (see `routing_table`).
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ def decode_update(payload: bytes) -> Update:
     for key in remove:
         if not _is_key(key):
             raise DecodeError(f"invalid key: {key!r}", 0)
-    # Key types of later versions are ignored.
+    # Ignore unknown key types, which a later version of jmsish may send.
     known = {str(key): int(hops) for key, hops in add.items() if key[0] in KEY_TYPES}
     return Update(int(number), known, [str(key) for key in remove if key[0] in KEY_TYPES])
 

@@ -1,4 +1,11 @@
-"""Outgoing links of a router, to a local receiver or to a neighbour."""
+"""Outgoing links of a router, to a local receiver or to a neighbouring router.
+
+A *branch* (`ingress.Branch`) is the traffic from one incoming link to one address. A link to a local receiver serves
+all branches of its address, whereas each branch opens its own link to a neighbour.
+
+A *copy* (`forwarding.Copy`) is the delivery of a message on one outgoing link. A large message is *streamed*: forwarded
+while it is still arriving.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +58,11 @@ class Egress:
         self.is_local = is_local
         self.queue: deque[Copy] = deque()
         self.branch: Branch | None = None
-        """On a link to a neighbour, the branch that the link was opened for."""
+        """On a link to a neighbour, the branch (one incoming link's traffic to one address) that opened the link and is
+        its only source of messages.
+
+        None on a link to a local receiver and on a link route.
+        """
         self.streaming: Copy | None = None
         """The copy that is being streamed."""
         self.stopped = False
@@ -197,7 +208,8 @@ class Egress:
         self.abandon_unsettled()
         self.connection.remove_egress(self.link)
         if self.link.delivery_count != self.link.initial_delivery_count:
-            branch.onward_detached(self)  # Retrying terminates, because each link carried at least one message.
+            # The branch opens a new link. This cannot loop forever, because each link carried at least one message.
+            branch.onward_detached(self)
         else:
             branch.onward_rejected(self, rejection)
 

@@ -89,7 +89,7 @@ class NeighbourType(EntityType["RouterNode"]):
 
 
 class AddressType(EntityType["RouterNode"]):
-    """Mobile addresses that have a receiver anywhere or a local sender."""
+    """The addresses, outside link routes, that have a receiver anywhere in the network or a sender on this router."""
 
     name = "address"
     attributes = (

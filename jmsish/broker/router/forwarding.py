@@ -3,9 +3,10 @@
 A router never takes responsibility for a message: it relays the receiver's outcome to the sender, and both deliveries
 stay unsettled until then.
 
-A large message is streamed while it arrives. The next chunk is read only when every copy has taken the previous one, so
-the sender's session window bounds memory use. If the incoming delivery is aborted or lost, so is every incomplete copy.
-If all copies are lost, the sender gets an outcome immediately.
+The delivery on each outgoing link is called a *copy*; only a multicast message has several. A large message is streamed
+while it arrives. The next chunk is read only when every copy has taken the previous one, so the sender's session window
+bounds memory use. If the incoming delivery is aborted or lost, so is every incomplete copy. If all copies are lost, the
+sender gets an outcome immediately.
 """
 
 from __future__ import annotations
@@ -233,7 +234,11 @@ class ForwardedMessage:
             self._finish()
 
     def lost(self, copy: Copy, unseen: DeliveryState = RELEASED) -> None:
-        """Finish a copy whose link was lost. It counts as a failed delivery if the receiver may have seen it."""
+        """Finish a copy whose link was lost.
+
+        Unless the receiver already gave an outcome, the copy counts as a failed delivery if the receiver may have seen
+        it, and otherwise gets the outcome ``unseen``.
+        """
         if copy.ended:
             return
         has_outcome = isinstance(copy.state, TERMINAL)
@@ -247,7 +252,7 @@ class ForwardedMessage:
             return
         if not all(each.ended for each in self.copies):
             if self.incoming is not None:
-                self.pump()  # the others may have waited for this one
+                self.pump()  # the other copies may have been waiting for this one
             return
         if not self.settled:
             self.sender.relay_state(self.delivery, self._combined_outcome(), True)
@@ -264,7 +269,7 @@ class ForwardedMessage:
     # --- sender events
 
     def settle(self) -> None:
-        """Relay the sender's settlement to receivers that settle second."""
+        """Relay the sender's settlement to receivers that wait for it (rcv-settle-mode second)."""
         for copy in self.copies:
             delivery = copy.delivery
             if not copy.ended and delivery is not None:
@@ -381,7 +386,7 @@ class DirectForward(Copy):
             self.ended = True
 
     def settle(self) -> None:
-        """Relay the sender's settlement to a receiver that settles second."""
+        """Relay the sender's settlement to a receiver that waits for it (rcv-settle-mode second)."""
         source, delivery = self.source, self.delivery
         if source is not None and delivery is not None:
             delivery.link.session.disposition(delivery, delivery.remote_state, True)

@@ -1,7 +1,10 @@
-"""Incoming links of a router, from a client or a neighbour.
+"""Incoming links of a router, from a client or a neighbouring router.
 
 Messages wait in memory, unsettled, until a receiver takes them. Link credit bounds their number, and is granted only
 while the address has a route.
+
+An incoming link has one `Branch` for each address that it sends to. A branch opens an *onward link* to each neighbour
+through which it forwards messages. A large message is *streamed*: forwarded while it is still arriving.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ LINGER = 0.2
 """Seconds for which a sender keeps its credit after a connection loss removed the route.
 
 Messages sent meanwhile are released instead of reaching the next connection. A run of oversized messages therefore
-closes an edge's uplink once, not once per message.
+closes an edge router's connection to its interior router once, not once per message.
 """
 RETRY_DELAY = 1.0
 """Seconds before retrying a neighbour that rejected a link, unless the route changes earlier."""
@@ -309,11 +312,14 @@ class Ingress(IncomingEndpoint):
         self.in_flight = 0
         self._credit = NO_CREDIT
         self._window = 2 * WINDOW if connection.is_neighbour else WINDOW
-        """A neighbour has at most `WINDOW` messages in flight, so with twice that it never waits for credit."""
+        """The credit window.
+
+        A neighbour has at most `WINDOW` messages in flight, so with twice that it never waits for credit.
+        """
         self._fixed_branch = None if address is None else Branch(self, address)
         """The only branch of a link that has an address."""
         self._unchecked_branch = None if self._checks_user_id else self._fixed_branch
-        """The same branch, if its messages need no checks."""
+        """The fast path: ``_fixed_branch`` if messages need no user-id check, otherwise None."""
         self._branches: dict[str, Branch] = (
             {} if self._fixed_branch is None else {self._fixed_branch.address.name: self._fixed_branch}
         )
@@ -455,7 +461,7 @@ class Ingress(IncomingEndpoint):
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject an oversized or malformed message, abort its copies and close the link."""
         self.aborted(delivery)
-        if not (delivery.remote_settled or delivery.settled):  # its copy may have been refused before
+        if not (delivery.remote_settled or delivery.settled):  # a receiver's rejection may already have settled it
             delivery.link.session.disposition(delivery, Rejected(error), True)
         self.link.detach(closed=True, error=error)
         self.lost()

@@ -1,11 +1,11 @@
 """Link routes: address prefixes whose links are relayed to a broker.
 
-A router always advertises its prefixes, and advertises a connector only while it is up. A link to a broker that is down
-is therefore rejected, instead of being treated as a link to a mobile address. The longest matching prefix wins, then
-the shortest route.
+A router always advertises its prefixes, and advertises a connector (its connection to a broker) only while it is up. A
+link to a broker that is down is therefore rejected, instead of being treated as a link to a mobile address (one whose
+messages the routers forward themselves). The longest matching prefix wins, then the shortest route.
 
-A broker is identified by a *broker id*, ``router/connector``. The last router opens one broker connection per client
-connection and relays coordinator links over it, so each client has its own transactions.
+A broker is identified by a *broker id*, ``router/connector``. The router that has the connector opens one broker
+connection per client connection and relays coordinator links over it, so each client has its own transactions.
 """
 
 from __future__ import annotations
@@ -72,8 +72,9 @@ class LinkRoutes:
     def __init__(self, node: RouterNode) -> None:
         self._node = node
         self._paths: dict[tuple[LinkHost, str, str], RelayPath] = {}
-        """Keyed by incoming connection, client and broker id. Including the connection prevents a neighbour from using
-        the path of another neighbour's client.
+        """The onward connections, keyed by incoming connection, client and broker id.
+
+        Including the incoming connection prevents a neighbour from using the path of another neighbour's client.
         """
         self._relays: dict[EngineSession, dict[str, RelaySession]] = {}
         self._coordinators: dict[EngineSession, str] = {}
@@ -178,9 +179,11 @@ class LinkRoutes:
         return relay.ends[link]
 
     def default_broker(self, connection: RouterConnection, link: Link, *, strict: bool = False) -> str | None:
-        """Choose the broker for a link without an address: the session's, the connection's, or the only one known.
+        """Return the broker id for a link that has no address, or None if no single broker can be chosen.
 
-        With ``strict``, which coordinator links use, an ambiguous choice rejects the link.
+        The candidates are the brokers to which the session's other links are relayed, then those of the whole
+        connection, then those of all link routes. The first of these sets with exactly one broker decides. With
+        ``strict``, which coordinator links use, reaching a set with several brokers rejects the link.
         """
         in_session = {broker_id for broker_id, each in self._relays.get(link.session, {}).items() if not each.ended}
         in_connection = {
@@ -239,7 +242,7 @@ class LinkRoutes:
             connection.close(None)
 
     def session_lost(self, session: EngineSession) -> None:
-        """End the onward sessions of a peer's session."""
+        """End the broker-side sessions to which an ended client-side session was relayed."""
         self._coordinators.pop(session, None)
         for relay in self._relays.pop(session, {}).values():
             relay.near_lost()

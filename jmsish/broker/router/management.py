@@ -1,8 +1,8 @@
 """The ``$management`` node of a router. Requests are never forwarded to other routers.
 
 A response goes to the link of the same connection that receives from ``$management`` and has ``reply-to`` as its
-target. Otherwise it is routed to the mobile address ``reply-to``, or dropped if that has no route. A request counts as
-in flight until its response is sent, so link credit bounds the buffered responses.
+target. Without such a link, the response is routed to ``reply-to`` like any message, or dropped if that address has no
+receiver. A request counts as in flight until its response is sent, so link credit bounds the buffered responses.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class RequestLink(Ingress):
             self.connection.handle_request(self, delivery)
 
     def finished(self) -> None:
-        """Restore the credit of a request and close idle response branches."""
+        """Restore the credit of a request, and drop the routing state (`Branch`) of idle reply addresses."""
         super().finished()
         idle = [branch for branch in self._branches.values() if not (branch.in_flight or branch.onward)]
         for branch in idle:
@@ -98,7 +98,7 @@ def _reply(connection: RouterConnection, ingress: Ingress, reply_to: str, respon
 
 
 class ResponseUpstream:
-    """The `Upstream` of a response. Responses are complete and pre-settled, so it only restores credit."""
+    """Stands in for the sender of a response. Responses are complete and pre-settled, so it only restores credit."""
 
     __slots__ = ("_ingress",)
 

@@ -1,7 +1,7 @@
 """The router's state machine: connections, addresses, routing table and timers, without I/O.
 
-A driver uses it like a broker. It feeds bytes to the connections, calls :meth:`RouterNode.step` and
-:meth:`RouterNode.tick`, and opens the connections requested in ``dials``.
+The driver, which does the I/O, runs a router as it runs a broker: it feeds bytes to the connections, calls
+:meth:`RouterNode.step` and :meth:`RouterNode.tick`, and opens the connections requested in ``dials``.
 """
 
 from __future__ import annotations
@@ -48,13 +48,15 @@ if TYPE_CHECKING:
     from jmsish.sasl.oauth import TokenAuthenticator
 
 MAX_FRAME_SIZE = 1 << 14
-"""Also limits the length of a link-routed selector, because an attach must fit into one frame."""
+"""Largest frame, in bytes. It also limits a selector on a link route, because an attach must fit into one frame."""
 INCOMING_WINDOW = 1024
-"""Session window, in frames, for peers with the shared-window extension (all jmsish peers). Large messages may use only
-384 KiB of it, which bounds the memory held for a stalled receiver.
+"""Session window, in frames, for peers with the shared-window extension (all jmsish peers; see `WindowShare` in the
+engine).
+
+Large messages may use only 384 KiB of it, which bounds the memory held for a stalled receiver.
 """
 UNREAD_LIMIT = 1 << 16
-"""Bytes of streamed data awaiting forwarding at which a session window is no longer reopened."""
+"""A session window is not reopened while this many bytes of partly received messages wait to be forwarded."""
 HIGH_WATER = 1 << 18
 """Bytes of unsent output above which the driver takes no more from a connection."""
 MAX_REJECTION_REASONS = 1000
@@ -325,11 +327,11 @@ class RouterNode:
 
     @property
     def uplink(self) -> RouterConnection | None:
-        """The connection of an edge to its interior router."""
+        """On an edge router, the connection to its interior router; otherwise None."""
         return next((each for each in self.neighbours if each.neighbour_role == EDGE and each.connector), None)
 
     def routes_changed(self, keys: Iterable[str], *, connection_lost: bool = False) -> None:
-        """Notify the addresses and link routes affected by changed routing keys."""
+        """Notify the addresses and link routes affected by changed routing table keys."""
         for key in keys:
             if key[:1] == ADDRESS:
                 address = self._addresses.get(key[1:])

@@ -160,7 +160,7 @@ class RelayIn(IncomingEndpoint):
             link.session.disposition(delivery, response, True)
             out = self.out
             if out is not None:
-                self.relay_credit(out)  # The broker's credit was not used.
+                self.relay_credit(out)  # The broker never saw the message, so the sender gets its credit back.
         self.connection.schedule_output()
 
     def wake(self) -> None:
@@ -202,7 +202,7 @@ class RelayIn(IncomingEndpoint):
         session, state, outcome = self.link.session, delivery.remote_state, Rejected(error)
         in_transaction = isinstance(state, TransactionalState) and not delivery.aborted
         cannot_reject = delivery.remote_settled or not allows_rejected(self.link.remote_source)
-        if not (cannot_reject or delivery.settled):  # its copy may have been refused before
+        if not (cannot_reject or delivery.settled):  # a relayed rejection may already have settled it
             response = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
             session.disposition(delivery, response, True)
         dropped = [each for each in self.unforwarded(ended_here=True) if each is not delivery]
@@ -220,7 +220,7 @@ class RelayIn(IncomingEndpoint):
             other.detach(closed=True)
         self.stop_relaying()
 
-    # --- Upstream
+    # --- the forwarding.Upstream protocol
 
     def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
@@ -254,7 +254,8 @@ class RelayIn(IncomingEndpoint):
     def unforwarded(self, *, ended_here: bool) -> list[Delivery]:
         """Return the deliveries that ending the link now would drop.
 
-        A partial delivery does not count if the sender detaches, because that withdraws it.
+        A partly received delivery counts only if the router ends the link (``ended_here``). A sender that detaches
+        withdraws that delivery itself.
         """
         if not self.is_near or self.ended:
             return []
@@ -297,8 +298,8 @@ class RelayOut(Egress):
     def has_pending_flow(self) -> bool:
         """Whether the receiver sent credit, drain or echo before the attach was answered.
 
-        Only then is an initial flow relayed, because brokers reject a subscription lookup that is followed by a
-        flow.
+        Only then is an initial flow relayed, because brokers reject a subscription lookup (an attach without a source)
+        that is followed by a flow.
         """
         link = self.link
         return link.credit > 0 or link.drain or link.echo_requested

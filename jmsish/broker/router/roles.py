@@ -2,6 +2,9 @@
 
 Routers use ordinary AMQP connections. The open frame carries the role as a capability, and the router's id and mode as
 properties.
+
+*Interior* routers connect to each other in the role ``inter-router``. An *edge* router has a single connection to an
+interior router, its *uplink*, in the role ``edge``. Clients and brokers use the role ``normal``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The routing table: which keys are reachable, through which neighbour, and in how many hops.
 
-The first letter of a key gives its type: an address with a receiver, a link-route prefix, a broker connector, a router
-id, or a pair of neighbouring routers.
+A *neighbour* is a directly connected router. A *key* is a string that names something reachable. Its first letter gives
+its type: an address with a receiver, a link-route prefix, a broker connector, a router id, or a pair of neighbouring
+routers.
 
 The network is a tree, and routes are advertised with split horizon: a neighbour is sent every route except those
 learned from it. A router id that arrives from two neighbours, or equals the local id, indicates a loop or a duplicate

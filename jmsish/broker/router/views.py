@@ -58,7 +58,7 @@ class NeighbourView:
 
 @dataclass(frozen=True, slots=True)
 class AddressView:
-    """The state of a mobile address at one router."""
+    """The state at one router of a mobile address: one that is located wherever a receiver is attached."""
 
     name: str
     multicast: bool
@@ -86,7 +86,9 @@ class LinkView:
     direction: Literal["in", "out"]
     """``"in"`` if the router receives messages on the link."""
     kind: str
-    """``"mobile"``, ``"route"`` (to a broker, and from one), or ``"control"`` between routers."""
+    """``"route"`` if the link is relayed to a broker, ``"control"`` if it carries route updates between routers, and
+    otherwise ``"mobile"``.
+    """
     address: str | None
     """None for anonymous links and coordinator links."""
     peer: str

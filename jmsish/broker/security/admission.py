@@ -251,7 +251,10 @@ class Admission:
         return None
 
     def admit_provisionally(self, connection: Peer) -> bool:
-        """Count a connection that has not named its virtual host yet toward the first one that would admit it."""
+        """Count a connection that has not named its virtual host yet.
+
+        The connection counts toward the first virtual host that would admit it.
+        """
         for hostname in (None, *self.vhosts):
             try:
                 permissions = self.evaluate(connection.identity or "anonymous", connection.host, hostname)

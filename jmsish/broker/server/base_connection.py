@@ -80,7 +80,7 @@ class BaseConnection:
         self._oversize = OversizeTracker()
         self._cleanup = DeferredCleanup()
         self._batch: list[tuple[Any, ...]] = []
-        """The batch being processed."""
+        """The batch of engine events being processed."""
         self._is_authenticated = False
         self._open_deadline: float | None = None
         self._close_deadline: float | None = None

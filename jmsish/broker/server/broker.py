@@ -59,10 +59,10 @@ HIGH_WATER = 1 << 20
 """Bytes of unwritten output above which the driver takes no more from a connection."""
 
 SCANS_PER_STEP = 4
-"""Queues whose unfinished selector scans resume in one step. The others follow round-robin."""
+"""How many queues resume an unfinished selector scan in one step. The others follow round-robin."""
 
 DEAD_LETTERS_PER_STEP = 200
-"""About two milliseconds of work. The rest of a rejected range follows in later steps."""
+"""How many messages are dead-lettered in one step (about two milliseconds). The rest follow in later steps."""
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -191,7 +191,7 @@ class Broker:
         }
 
     def step(self) -> list[ServerConnection]:
-        """Dispatch from every woken queue and return the connections that have output."""
+        """Dispatch from every queue that was woken (marked for dispatch). Return the connections with output."""
         now = self.now()
         self.jobs.run_batch()
         if self._unfinished:

@@ -1,7 +1,7 @@
 """A broker connection: applies the events of its engine to queues and transactions.
 
-Events are handled in frame order. Handlers only wake queues; the broker dispatches once it has the input of all
-connections.
+Events are handled in frame order. Handlers only mark queues for dispatch; the broker dispatches once it has the input
+of all connections.
 
 ``link.context`` is the link's handler, such as an ``OutgoingLink``, ``IncomingLink`` or ``ControlLink``.
 ``session.context`` is the list of the session's handlers.
@@ -64,7 +64,7 @@ class _DispositionJob:
         self._connection = connection
         self._pause = DispatchPause()
         self.eof_pending = False
-        """The input has ended. That takes effect after everything the peer sent."""
+        """Whether the input has ended. The end is handled only after everything that the peer sent before it."""
 
     def pause_queues(self, deliveries: list[Delivery]) -> None:
         """Pause the queues of these deliveries until the whole disposition has been applied."""
@@ -161,7 +161,7 @@ class ServerConnection(BaseConnection):
         """``REFUSE_NEW`` or ``CLOSE_EXISTING`` if the peer asked to be its container's only connection."""
         self.output_space = OUTPUT_LIMIT
         self.selector_size = 0
-        """Total size of the selectors on its links."""
+        """Total size of the selectors on the connection's links."""
         self.stalled: list[OutgoingLink] = []
         """Consumers that have credit but wait for output space or the session window."""
         self.half_sent: list[tuple[OutgoingLink, Delivery, Entry]] = []
@@ -180,7 +180,7 @@ class ServerConnection(BaseConnection):
         self._pending_jobs = 0
         self.outgoing_link_class = OutgoingLink if broker.store is None else StoredOutgoingLink
         self.uses_store = False
-        """It has sent or received stored messages."""
+        """Whether the connection has sent or received stored messages."""
         self._output_holds = 0
         self._store_failed = False
 
@@ -377,7 +377,7 @@ class ServerConnection(BaseConnection):
             link.session.context.remove(handler)
         version = self.broker.store_version
         handler.detached(closed)
-        if self.broker.store_version != version:  # it unsubscribed
+        if self.broker.store_version != version:  # the detach deleted a durable subscription
             self.hold_output()
 
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
@@ -410,10 +410,10 @@ class ServerConnection(BaseConnection):
         return self.broker.management if address == MANAGEMENT else None
 
     def record_dropped(self, session: EngineSession, where: str, state: Any) -> None:
-        """Fail the transaction, if any, of a transfer or outcome that was dropped with a locally ended link or
-        session.
+        """Handle a transfer or outcome that was dropped because the broker had ended its link or session.
 
-        The peer is not told about the drop, so the rest of the transaction must not commit.
+        If the frame belonged to a transaction, fail that transaction. The peer is not notified of the drop, so the rest
+        of the transaction must not commit.
         """
         if not isinstance(state, TransactionalState):
             return

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 CA_DAYS: Final = 3650
 ORGANIZATION: Final = "jmsish development"
 COMMON_NAME_LENGTH: Final = 64
-"""RFC 5280, A.1: ub-common-name."""
+"""The longest common name that a certificate may have (ub-common-name in RFC 5280, A.1)."""
 
 _LABEL: Final = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]*[A-Za-z0-9_])?"
 _HOST: Final = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")

@@ -115,13 +115,16 @@ def wait_for_end(line: str, max_hold: float) -> bool:
             ended.set()
             signals.stop()
 
-        print(line, flush=True)  # only now is it safe for the reader to send a signal
+        print(line, flush=True)  # printed after the handlers are set, because a script may respond with a signal
         threading.Thread(target=read, name="jmsish-standard-input", daemon=True).start()
         return signals.wait(max_hold) and not ended.is_set()
 
 
 def drain_stdin() -> None:
-    """Read standard input to its end, bypassing its buffer, which must not be locked at interpreter exit."""
+    """Read standard input to its end.
+
+    This bypasses the buffer of `sys.stdin`, whose lock a daemon thread must not hold when the interpreter exits.
+    """
     try:
         descriptor = sys.stdin.fileno()
     except (AttributeError, OSError, ValueError):

@@ -145,7 +145,7 @@ def forward(
             release(consumer, message)
             raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
         try:
-            # An asynchronous send locks its message, which could then not be released after a timeout.
+            # An asynchronous send locks its message. Send a copy, so that the original can be released on a timeout.
             outgoing = copy.copy(message)
             send_confirmed(producer, outgoing, timeout, **send_options(message))
         except (jmsish.JMSError, CommandError) as error:

@@ -52,7 +52,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 class _ProgressPrinter:
-    """Stays silent for quick jobs. After that it prints at intervals, and whenever the activity changes."""
+    """Prints the progress of a check or backup on standard error.
+
+    Nothing is printed for the first `PROGRESS_SECONDS`, so a quick job stays silent. A longer job gets a line every
+    `PROGRESS_SECONDS`, and whenever its activity changes.
+    """
 
     def __init__(self) -> None:
         self._due = monotonic() + PROGRESS_SECONDS

@@ -39,7 +39,7 @@ class AioRunner:
         self.is_open = False
 
     async def execute(self, workflow: Workflow) -> None:
-        """Execute a workflow, throwing each action's error back into it."""
+        """Perform each action that the workflow generator yields, and pass the result or error back to it."""
         try:
             action = next(workflow)
             while True:

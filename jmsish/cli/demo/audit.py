@@ -83,7 +83,7 @@ class OrderTracker:
             self._finish(number)
 
     def connection_cut(self, number: int) -> None:
-        """Record a connection failure during this order. Later, prefetched orders may gain a delivery count."""
+        """Record a connection failure during this order, which may raise the delivery count of prefetched orders."""
         self.cut_at.append(number)
         self.rolled_back(number)
 

@@ -130,7 +130,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def parse_trace(arguments: argparse.Namespace) -> None:
-    """Convert --trace to a range. In `--trace FILE`, argparse takes FILE for the option's value."""
+    """Convert the value of --trace to a range of order numbers.
+
+    In `--trace FILE`, argparse takes FILE for the option's value, so a non-numeric value is used as the input file.
+    """
     text = arguments.trace
     if text is None:
         arguments.trace = range(0)

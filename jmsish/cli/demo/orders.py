@@ -114,7 +114,7 @@ def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str
 
 
 def _drop_unnamed_columns(rows: list[list[str]]) -> list[list[str]]:
-    """Drop unnamed columns that are empty or hold row numbers, and name a leading one that holds other labels."""
+    """Drop unnamed columns that are empty or hold row numbers. Any other unnamed first column becomes ``column_1``."""
     if not rows:
         return rows
     header, dropped = list(rows[0]), set()
@@ -146,7 +146,7 @@ def _row_body(header: tuple[str, ...], row: list[str]) -> dict[str, Any]:
 
 
 def _delimiter_score(text: str, delimiter: str) -> tuple[int, int]:
-    """Return how many sampled rows the delimiter splits into the same number of cells, and that number."""
+    """Return (rows, cells) for the most common cell count above 1 when the sample is split at this delimiter."""
     widths = Counter(len(row) for row in _csv_rows(text, delimiter, _SAMPLE_ROWS) if len(row) > 1)
     return max(((count, width) for width, count in widths.items()), default=(0, 0))
 

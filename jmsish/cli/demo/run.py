@@ -82,7 +82,7 @@ def plain_body(body: object) -> Body:
 
 
 def plain_value(value: object) -> object:
-    """Strip the AMQP width from a number, so that it does not affect the digest."""
+    """Convert a sized AMQP number to a plain int or float, so that its type does not affect the body's digest."""
     if isinstance(value, bool) or value is None:
         return value
     if isinstance(value, int):

@@ -87,8 +87,8 @@ class TraceCollector(logging.Handler):
 def add_inferred_events(events: Sequence[TraceEvent], limit: int = 0) -> list[TraceEvent]:
     """Add the events that the client cannot observe.
 
-    If a message is prefetched again while still held, the connection was lost, along with every other held delivery.
-    If the broker has a delivery ``limit``, the attempt that reaches it dead-letters the message.
+    If a message is prefetched again while the client still holds it, the connection was lost, along with every other
+    held delivery. If the broker has a delivery ``limit``, the attempt that reaches it dead-letters the message.
     """
     held: dict[str, TraceEvent] = {}
     attempts: Counter[str] = Counter()

@@ -13,9 +13,9 @@ import jmsish
 from jmsish._api.credentials import tls_context
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
+from jmsish.cli.doctor.feature_checks import TRIALS
 from jmsish.cli.doctor.findings import FAILED, MISSING, OK, SKIPPED, Finding, Report, StageError
 from jmsish.cli.doctor.stages import ConnectionProbe
-from jmsish.cli.doctor.trials import TRIALS
 from jmsish.cli.output import print_line, printable, suppress_repeated_logs
 from jmsish.cli.parsing import OneLineParser, seconds
 from jmsish.conformance import Scenario, scorecard

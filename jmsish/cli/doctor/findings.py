@@ -13,7 +13,7 @@ SKIPPED = "skipped"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one stage or trial. The field names are the keys of the JSON output."""
+    """The result of one connection stage or feature check. The field names are the keys of the JSON output."""
 
     what: str
     result: str
@@ -24,7 +24,7 @@ class Finding:
 
 
 class StageError(Exception):
-    """A stage failed, so later stages cannot run."""
+    """A stage of connecting, such as DNS, TCP or TLS, failed, so later stages cannot run."""
 
     def __init__(self, detail: str, advice: str = "") -> None:
         super().__init__(detail)
@@ -46,7 +46,7 @@ class Report:
 
     @property
     def status(self) -> int:
-        """The exit status: 0 success, 1 a trial failed, 3 unreachable, 4 connection refused by the broker."""
+        """The exit status: 0 success, 1 a feature check failed, 3 unreachable, 4 connection refused by the broker."""
         failed = [finding.what for finding in self.with_result(FAILED)]
         if "open" in failed:
             return 4

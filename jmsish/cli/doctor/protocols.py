@@ -44,7 +44,7 @@ DEFAULT_ADVICE = "AMQP 1.0 usually uses port 5672, or 5671 with TLS"
 
 
 SocketFactory = Callable[[], socket.socket]
-"""Opens a new connection with the stage's timeout."""
+"""Opens a new connection to the port under test, with a timeout set."""
 
 
 def advice_for(protocol: str) -> str:

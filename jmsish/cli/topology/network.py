@@ -13,7 +13,7 @@ LINK_ROLES = ("receiver", "sender")
 
 @dataclass(frozen=True)
 class Address:
-    """A mobile address, as seen by the queried router."""
+    """An address whose messages the routers forward to its receivers, as seen by the queried router."""
 
     name: str
     multicast: bool

@@ -73,7 +73,10 @@ def _route_label(route: Route) -> str:
 
 
 def _addresses_by_router(network: Network) -> dict[str, list[tuple[str, str]]]:
-    """Return (address, delivery count) rows by router. An ambiguous address is listed at its next hops."""
+    """Return (address, delivery count) rows, keyed by the router that has the address's nearest receiver.
+
+    If that router cannot be determined, the address is listed at the neighbours that lead towards it.
+    """
     rows: dict[str, list[tuple[str, str]]] = {}
     for item in network.addresses:
         if item.hops is None:

@@ -1,7 +1,8 @@
 """Renders a broker topology as SVG, with exchanges on the left and queues on the right.
 
 Each binding is a row in its exchange's box with a curve to its target, so text never overlaps a line. Curves between
-exchanges loop back within the gutter, and those to alternate exchanges run along the left edge.
+exchanges loop back within the gap between the two columns (the gutter), and those to alternate exchanges run along the
+left edge.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ import pytest
 
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
-from jmsish.embedded.memory import cgroup_limits
+from jmsish.embedded.memory_limit import cgroup_limits
 from tests.support.broker.world import World, in_transaction
 
 BODY = "x" * 10_000

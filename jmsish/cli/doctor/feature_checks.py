@@ -1,4 +1,8 @@
-"""One short scenario per JMS feature."""
+"""The feature checks that `jmsish doctor` runs once it has connected. The command line calls them *trials*.
+
+Each is a short conformance scenario for one JMS feature. `Stage` is the scenario's test fixture. In an expectation such
+as ``"m1*2 none"``, ``m1`` is a message body, ``*2`` is its delivery count, and ``none`` means that no message arrives.
+"""
 
 from __future__ import annotations
 
