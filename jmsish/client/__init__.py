@@ -3,5 +3,17 @@
 A driver owns a `ClientConnection`. It feeds the connection bytes and the current time, writes its output, and runs its
 procedures (see `operations`). Nothing here uses sockets or threads, so the sync and asyncio APIs share all of it.
 
+Read `operations` first, then follow the ownership::
+
+    ClientConnection               passes engine events to the object in each endpoint's `context`
+        FailoverPolicy             chooses the next broker; `ConnectionRecovery` restores the objects below
+        ClientSession              runs recover, commit, rollback and close
+            ClientProducer         sends; the session's `SendTracker` reports each outcome
+            ClientConsumer         prefetches; the session's `DeliveryTracker` settles each delivered message
+            TransactionController  declares and discharges
+
+Methods named `on_...` handle an engine event or a connection loss, and never wait. `jmsish.profiles` lists the
+differences between brokers, and `vendors` holds the workarounds that need code.
+
 References such as "Part 2, 2.6.7" are to the AMQP 1.0 specification.
 """

@@ -94,6 +94,7 @@ class ClientConnection:
 
         self.started = self.was_started = self.closed = False
         self.open_requested = False
+        """The open frame carries the client ID, so it can be delayed until the connection is first used."""
         self.authenticated: Future[None] = StepFuture()
         """Completes after the protocol header exchange and SASL, if any."""
         self.opened: Future[None] = StepFuture()
@@ -133,6 +134,12 @@ class ClientConnection:
     def unconfirmed_sends(self) -> int:
         """The number of sent messages that have no outcome yet."""
         return sum(session.unconfirmed_sends for session in self.sessions)
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the peer is the broker itself. A router can forward to any broker, so its profile proves nothing."""
+        remote = self.engine.remote
+        return remote is not None and "router-id" not in (remote.properties or {})
 
     def check(self) -> None:
         """Raise if the connection is closed or has failed."""
@@ -224,7 +231,7 @@ class ClientConnection:
         self._current_events = self.engine.take_events()
         for event in self._current_events:
             event_type = event[0]
-            if event_type == events.DELIVERED:
+            if event_type == events.DELIVERED:  # (type, link, delivery)
                 event[1].context.on_delivery(event[2])
             elif event_type == events.DISPOSED:
                 self._on_disposition(event)
@@ -367,11 +374,7 @@ class ClientConnection:
         for session in list(self.sessions):
             session.fail(error)
         self.sessions.clear()
-        # If `process` was interrupted, some sends are known only to the events that it had not handled yet.
-        for event in self._current_events:
-            for delivery in event[2] if event[0] == events.DISPOSED else ():
-                if delivery.context is not None and delivery.link.is_sender:
-                    event[1].context.sends.resolve(delivery, unknown_outcome(error))
+        self._fail_sends_in_unhandled_events(error)
         self.connection_session.fail(error)
         for future in (self.authenticated, self.opened, self.online, self.connect_request):
             fail(future, error)
@@ -380,6 +383,15 @@ class ClientConnection:
         self._failure_handled = True
         if not self._failure_raised_by_call:
             self.report(error)
+
+    def _fail_sends_in_unhandled_events(self, error: JMSError) -> None:
+        """Fail the sends that the engine has already forgotten, but that an interrupted `process` did not resolve."""
+        for event in self._current_events:
+            if event[0] == events.DISPOSED:
+                _, session, deliveries, *_ = event
+                for delivery in deliveries:
+                    if delivery.context is not None and delivery.link.is_sender:
+                        session.context.sends.resolve(delivery, unknown_outcome(error))
 
     def handshake_timeout_error(self, stage: str, cause: OperationTimeoutError) -> ConnectionLostError:
         """Return the error for a broker that did not finish a handshake stage within `connect_timeout`."""

@@ -57,7 +57,7 @@ Every consumer that releases a message has then moved it at least five times clo
 is released only a few times, however short-lived the consumers are, and not repeatedly behind a poison message.
 """
 
-_AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
+_MODES_WITHOUT_ACKNOWLEDGE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
 _DEFAULT_PRIORITY = 4
 
 
@@ -117,6 +117,7 @@ class ClientConsumer:
         self.failure_streak: tuple[int, int] | None = None
         """The hash of the message that the listener last failed on, and the number of consecutive failures."""
         self._returned: rabbitmq.FailureCounter | None = None
+        """Failed messages that went back to RabbitMQ. They move to the front of the buffer when they arrive again."""
         self._browsed: set[int] | None = set() if browsing and connection.failover is not None else None
         """Hashes of browsed messages, which the browser skips when it starts again after a reconnect."""
 
@@ -424,7 +425,7 @@ class ClientConsumer:
                 read(delivery)
             except BaseException:
                 # JMSConsumer.receiveBody: in the automatic modes the message stays unread; otherwise it is delivered.
-                if self.session.mode in _AUTOMATIC_MODES:
+                if self.session.mode in _MODES_WITHOUT_ACKNOWLEDGE:
                     self._delivered_count -= 1
                     self.buffer.appendleft(delivery)
                 else:
@@ -441,6 +442,7 @@ class ClientConsumer:
         Return None if the deadline passes or the consumer closes, or if `wait` is false and the broker has no message.
         """
         session, connection = self.session, self.session.connection
+        # Testing `is_ready` first, here and in the loop, avoids creating a generator in the usual case.
         if not (wait and session.is_ready) and not (yield from self._wait_ready(deadline, wait)):
             return None
         self.check()
@@ -464,7 +466,7 @@ class ClientConsumer:
             if not (yield from self._wait_for_delivery(deadline)):
                 if connection.offline:
                     return None
-                wait = False
+                wait = False  # The timeout has passed, but poll once, because a message may be in flight.
             if self.failure is not None:
                 raise self.failure
 

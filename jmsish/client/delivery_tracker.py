@@ -105,7 +105,6 @@ class DeliveryTracker:
         unreadable messages without affecting them.
         """
         connection = self.session.connection
-        outcome: DeliveryState = MODIFIED_FAILED_UNDELIVERABLE
         try:
             if delivery.stream is None:
                 received, expiry = consumer.reader.read(delivery.payload)
@@ -117,29 +116,31 @@ class DeliveryTracker:
             header = received.prefix.header
             # Without an absolute expiry time, the time to live counts from arrival (Part 3, 3.2.1).
             now = connection.wall_milliseconds() if expiry or header.ttl else 0
-            if not expiry or expiry > now:
-                limit = connection.options.max_redeliveries
-                if limit is None or consumer.browsing or header.delivery_count <= limit:
-                    if (
-                        self._is_rabbitmq
-                        and not header.delivery_count
-                        and rabbitmq.was_acquired_before(delivery.payload)
-                    ):
-                        # Flag it as redelivered only after the limit check: it may merely have been prefetched.
-                        received, _ = self._decode(delivery, rabbitmq.with_delivery_count(delivery.payload, 1))
-                    delivery.context = decode_message(received, consumer.destination, connection.prefixes, now)
-                    if not connection.options.validate_property_names:
-                        delivery.context.validate_property_names = False
-                    return True
-                outcome = _REDELIVERY_OUTCOMES[connection.options.redelivery_outcome]
+            if expiry and expiry <= now:
+                self._discard(consumer, delivery, MODIFIED_FAILED_UNDELIVERABLE)
+                return False
+            limit = connection.options.max_redeliveries
+            if limit is not None and header.delivery_count > limit and not consumer.browsing:
+                self._discard(consumer, delivery, _REDELIVERY_OUTCOMES[connection.options.redelivery_outcome])
+                return False
+            if self._is_rabbitmq and not header.delivery_count and rabbitmq.was_acquired_before(delivery.payload):
+                # Flag it as redelivered only after the limit check: it may merely have been prefetched.
+                received, _ = self._decode(delivery, rabbitmq.with_delivery_count(delivery.payload, 1))
+            delivery.context = decode_message(received, consumer.destination, connection.prefixes, now)
         except (DecodeError, MessageFormatError) as error:
             if consumer.include_unreadable and delivery.stream is None:
                 delivery.context = BytesMessage(bytes(delivery.payload))
                 return True
             self._report_unreadable(consumer, delivery, error)
+            self._discard(consumer, delivery, MODIFIED_FAILED_UNDELIVERABLE)
+            return False
+        if not connection.options.validate_property_names:
+            delivery.context.validate_property_names = False
+        return True
+
+    def _discard(self, consumer: ClientConsumer, delivery: Delivery, outcome: DeliveryState) -> None:
         self.send_outcome(delivery, ACCEPTED if consumer.browsing else outcome)
         consumer.replenish()
-        return False
 
     def _decode(self, delivery: Delivery, payload: bytes) -> tuple[ReceivedMessage, int | None]:
         """Return the message and its expiry time, without using the consumer's cache."""
@@ -307,11 +308,10 @@ class DeliveryTracker:
             delivery.stream.drop()
 
     def _defer(self, delivery: Delivery, outcome: DeliveryState) -> None:
-        if (
-            not delivery.link.writing_stopped
-        ):  # Otherwise the last frame never arrives, and the broker requeues the message.
-            self.deferred[delivery] = outcome
-            delivery.link.context.unsettled += 1
+        if delivery.link.writing_stopped:
+            return  # The last frame never arrives, and the broker requeues the message.
+        self.deferred[delivery] = outcome
+        delivery.link.context.unsettled += 1
 
     def on_transfer_ended(self, delivery: Delivery) -> None:
         """Send the deferred outcome, if any, of a delivery that is now complete or aborted."""

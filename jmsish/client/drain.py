@@ -124,10 +124,8 @@ class LinkDrain:
 
 
 def allows_early_settlement(connection: ConnectionContext) -> bool:
-    """Return whether a delivery can be settled before its last frame. A router may be relaying it from any broker."""
-    remote = connection.engine.remote
-    is_direct = remote is not None and "router-id" not in (remote.properties or {})
-    return is_direct and connection.profile.allows_early_settlement
+    """Return whether a delivery can be settled before its last frame."""
+    return connection.profile.allows_early_settlement and connection.is_direct
 
 
 def _has_partial_delivery(link: Link) -> bool:

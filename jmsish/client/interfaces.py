@@ -29,6 +29,9 @@ class ConnectionContext(Protocol):
     failure: JMSError | None
     calls: CallbackQueue
 
+    @property
+    def is_direct(self) -> bool: ...
+
     def check(self) -> None: ...
 
     def report(self, error: JMSError) -> None: ...

@@ -288,7 +288,7 @@ class ClientProducer:
         self.link = self.link or self._resend_link
         is_unexpected = not self.closed
         if self.link is not None and self.link.attached:
-            is_unexpected = True  # A close may still be waiting for outcomes.
+            is_unexpected = True  # The broker detached first, perhaps while a close was waiting for outcomes.
             if session.controller is not None and (self.link.delivery_count or self.link.unsent):
                 session.controller.on_link_detached(self.label, error)
             self.link.detach(closed=True)

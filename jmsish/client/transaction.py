@@ -106,6 +106,7 @@ class TransactionController:
         self.last_sent = self.last_received = b""
 
         self.presettles = False
+        """Whether sends are pre-settled, because the broker itself fails the commit if it rejected one."""
         self.unconfirmed: set[Delivery] = set()
         """Sends whose outcome the commit must wait for."""
         self._confirmed: Future[None] | None = None
@@ -134,12 +135,8 @@ class TransactionController:
     def attach(self) -> Future[None]:
         """Attach the control link and declare a transaction. The returned future tracks the attach."""
         connection = self._connection
-        remote = connection.engine.remote
-        # A router can forward the transaction to any broker, so its own profile proves nothing.
-        is_direct = remote is not None and "router-id" not in (remote.properties or {})
-        self.presettles = (
-            is_direct and connection.profile.fails_commit_after_rejected_send and not connection.options.force_sync_send
-        )
+        commit_checks_sends = connection.is_direct and connection.profile.fails_commit_after_rejected_send
+        self.presettles = commit_checks_sends and not connection.options.force_sync_send
         if self.attached.done():
             self.attached = StepFuture()
         name = connection.unique_name("coordinator")
