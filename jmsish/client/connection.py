@@ -416,6 +416,8 @@ class ClientConnection:
         self.subscriptions.clear()
         for future in (self.authenticated, self.opened, self.connect_request):
             fail(future, interruption)
+        if unconfirmed:
+            _log.warning("%d non-persistent message(s) in flight to %s may have been lost", unconfirmed, self.peer)
         if was_online:
             self.emit(ConnectionInterrupted(self.peer, cause, unconfirmed))
         for event in losses:

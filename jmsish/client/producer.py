@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from concurrent.futures import Future
 from contextlib import suppress
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 MAX_CACHED_LINKS = 16
 """The number of per-destination links that an anonymous producer keeps if the broker has no anonymous relay."""
+
+_log = logging.getLogger("jmsish.client")
 
 
 class ClientProducer:
@@ -365,7 +368,10 @@ class ClientProducer:
             self.link, self._resend_link = link, None
 
     def fail_resends(self, error: JMSError) -> None:
+        """Fail the sends that were waiting for a reconnect, and log those that have no caller or callback."""
         queue, self.resend_queue = self.resend_queue, deque()
+        if unreported := sum(context is None for _, context in queue):
+            _log.warning("%d non-persistent message(s) were not resent by the %s: %s", unreported, self.label, error)
         for _, context in queue:
             self.session.sends.notify(context, unknown_outcome(error))
 

@@ -39,12 +39,15 @@ before_close: list[Callable[[], None]] = []
 
 def warn_unflushed(peer: str, reason: object, unconfirmed_sends: int | None) -> None:
     """Log that an abandoned connection could not be closed cleanly."""
+    risk = "received messages may be redelivered"
+    if unconfirmed_sends != 0:
+        count = "any" if unconfirmed_sends is None else f"up to {unconfirmed_sends}"
+        risk = f"{count} unconfirmed sends may be lost and {risk}"
     _log.warning(
-        "the connection to %s was left open and could not be flushed (%s): %s unconfirmed sends may be lost and "
-        "received messages may be redelivered; call close() before the program ends",
+        "the connection to %s was left open and could not be flushed (%s): %s; call close() before the program ends",
         peer,
         str(reason),
-        "any" if unconfirmed_sends is None else f"up to {unconfirmed_sends}",
+        risk,
     )
 
 

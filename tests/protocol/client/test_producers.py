@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from jmsish.client.errors import error_for_outcome
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.producer import MAX_CACHED_LINKS, ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.streamed_send import StreamedSend
@@ -25,6 +26,7 @@ from jmsish.errors import (
 )
 from jmsish.message import TextMessage
 from jmsish.modes import AcknowledgeMode
+from jmsish.options import parse_url
 from tests.support.protocol.peer import Peer, message
 
 
@@ -417,6 +419,20 @@ def test_connection_loss_leaves_unsettled_sends_in_doubt() -> None:
     with pytest.raises(ConnectionLostError) as caught:
         peer.run(blocked)
     assert not caught.value.outcome_unknown and len(peer.posted) == 2
+
+
+def test_failover_logs_the_non_persistent_sends_that_it_drops(caplog: Any) -> None:
+    """The first is in flight. The second waits to be resent, but the session closes before the reconnect."""
+    peer = ProducerPeer()
+    peer.core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
+    producer = window_limited_producer(peer)
+    peer.send_outcome = None
+    assert producer.post(message(1), None) and producer.post(HUGE, None)
+    peer.pump()
+    peer.core.receive_eof()
+    assert caplog.messages[-1] == "1 non-persistent message(s) in flight to peer may have been lost"
+    peer.run(producer.session.close())
+    assert caplog.messages[-1].startswith("1 non-persistent message(s) were not resent by the producer of queue://q")
 
 
 def test_only_fully_written_sends_are_in_doubt() -> None:
