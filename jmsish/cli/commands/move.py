@@ -41,8 +41,9 @@ With --to-url, each message is acknowledged only after the target has accepted i
 but may leave the most recent ones on both brokers. The same applies within a broker that has no transactions,
 such as RabbitMQ. The source's credentials and options are never used for --to-url.
 
-The move ends when the queue is empty or a moved message comes back. If the target refuses a message, it stops with
-status 1. Headers, properties and body are kept; the message ID, timestamp and delivery count are reset.
+The move ends when the queue is empty or a moved message comes back. If a message is malformed or the target refuses
+it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message ID,
+timestamp and delivery count are reset.
 """
 
 
@@ -117,6 +118,22 @@ def send_options(message: jmsish.Message) -> dict[str, Any]:
     return {"delivery_mode": message.jms_delivery_mode, "priority": message.jms_priority, "time_to_live": time_to_live}
 
 
+def open_source(
+    session: jmsish.Session, source: jmsish.Queue, selector: str | None, prefetch: int | None = None
+) -> jmsish.MessageConsumer:
+    consumer = session.create_consumer(source, selector, prefetch=prefetch)
+    consumer.include_unreadable = True  # A consumer returns these as undeliverable, and RabbitMQ then deletes them.
+    return consumer
+
+
+def check_readable(message: jmsish.Message, source: jmsish.Queue) -> None:
+    if not message.delivery_count:  # see MessageConsumer.include_unreadable
+        raise CommandError(
+            f"the next message on {source} is malformed: remove it with "
+            "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
+        )
+
+
 def move_between_brokers(
     arguments: argparse.Namespace, source: jmsish.Queue, target: jmsish.Destination, moved: Counter[str]
 ) -> None:
@@ -138,13 +155,14 @@ def forward(
     """Send, wait and acknowledge one message at a time, so that no message can overtake a rejected one."""
     producer = outbound.create_session().create_producer(target)
     session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
-    consumer = session.create_consumer(source, arguments.selector)
+    consumer = open_source(session, source, arguments.selector)
     sent_ids: set[str] = set()
     while moved.total() != arguments.count and (message := consumer.receive_no_wait()) is not None:
         if message.jms_message_id in sent_ids:
             release(consumer, message)
             raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
         try:
+            check_readable(message, source)
             # An asynchronous send locks its message. Send a copy, so that the original can be released on a timeout.
             outgoing = copy.copy(message)
             send_confirmed(producer, outgoing, timeout, **send_options(message))
@@ -198,9 +216,9 @@ class TransactedMove:
         self._batch_size = min(arguments.batch, self._limit or arguments.batch)
         # Attach to the target first: if it is missing or forbidden, no message has used up a delivery attempt.
         self._producers = {} if target is None else {target: session.create_producer(target)}
-        self._consumer = session.create_consumer(source, arguments.selector, prefetch=self._batch_size)
+        self._consumer = open_source(session, source, arguments.selector, self._batch_size)
         self._sent_ids: set[str] = set()  # detects a message that was dead-lettered again, to avoid an endless loop
-        self._unroutable: CommandError | None = None
+        self._error: CommandError | None = None  # raised after the messages ahead of its cause are committed
 
     def run(self, moved: Counter[str]) -> None:
         """Move the messages, counting those that were committed in ``moved``."""
@@ -210,8 +228,8 @@ class TransactedMove:
             batch, more = self._move_batch(size)
             self._session.commit()
             moved.update(batch)
-        if self._unroutable is not None:
-            raise self._unroutable
+        if self._error is not None:
+            raise self._error
 
     def _move_batch(self, size: int) -> tuple[Counter[str], bool]:
         """Receive and send up to ``size`` messages. Return the count per target, and whether to continue."""
@@ -220,7 +238,10 @@ class TransactedMove:
             message = self._consumer.receive_no_wait()
             if message is None:
                 return batch, False
-            target = None if message.jms_message_id in self._sent_ids else self._target or self._original_queue(message)
+            try:
+                target = self._target_of(message)
+            except CommandError as error:
+                target, self._error = None, error
             if target is None:
                 # This message must stay on the queue, so repeat the batch without it.
                 self._session.rollback()
@@ -231,8 +252,15 @@ class TransactedMove:
             batch[str(target)] += 1
         return batch, True
 
-    def _original_queue(self, message: jmsish.Message) -> jmsish.Queue | None:
-        """Return a dead letter's original queue, or record why it cannot be used and return None."""
+    def _target_of(self, message: jmsish.Message) -> jmsish.Destination | None:
+        """Return the message's target, or None if it has come back. Raise `CommandError` if it cannot be moved."""
+        check_readable(message, self._source)
+        if message.jms_message_id in self._sent_ids:
+            return None
+        return self._target or self._original_queue(message)
+
+    def _original_queue(self, message: jmsish.Message) -> jmsish.Queue:
+        """Return a dead letter's original queue, and attach a producer to it."""
         name = message.annotations.get(ORIGINAL_QUEUE)
         origin = message.properties.get(ORIGINAL_DESTINATION)  # set by a Worker
         if name is None and isinstance(origin, str) and origin.startswith("queue://"):
@@ -247,8 +275,7 @@ class TransactedMove:
                 return queue
             except jmsish.InvalidDestinationError as error:
                 problem = f"no longer exists ({error})"
-        self._unroutable = CommandError(
+        raise CommandError(
             f"the original queue of {message.jms_message_id} on {self._source} {problem}; give TO, and "
             f"--selector \"JMSMessageID = '{message.jms_message_id}'\" to move only this message"
         )
-        return None

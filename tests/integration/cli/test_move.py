@@ -1,9 +1,12 @@
 """`jmsish move`, within one broker and between two."""
 
+from types import SimpleNamespace
+
 import pytest
 
 import jmsish
 from tests.support.cli.commands import Run, RunFailing, bodies, dead_letter
+from tests.support.jms.foreign import ForeignClient
 
 
 def test_dead_letters_return_to_original_queue(broker: jmsish.EmbeddedBroker, run: Run) -> None:
@@ -139,6 +142,23 @@ def test_missing_target_uses_no_delivery_attempt(run, run_failing, remote):
         run("send", broker.url, "q", "-m", "a")
         status, error = run_failing("move", broker.url, "q", "typo", *(("--to-url", broker.url) if remote else ()))
         assert status == 1 and "typo" in error and bodies(broker, "q") == ["a"]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_malformed_message_stops_the_move_and_stays_queued(broker, run, run_failing, tmp_path, remote):
+    malformed, saved = b"\x00\x53\x77\xa1\x01\xff", tmp_path / "saved"
+    run("send", broker.url, "q", "-m", "a")
+    with ForeignClient(SimpleNamespace(listener=broker.listen())) as client:
+        client.put("q", malformed)
+    run("send", broker.url, "q", "-m", "b")
+    move = ("move", broker.url, "q", "r", *(("--to-url", broker.url) if remote else ()))
+    status, error = run_failing(*move)
+    assert status == 1 and "--include-unreadable" in error
+    assert (bodies(broker, "r"), broker.queue("q").depth) == (["a"], 2)
+    run("receive", broker.url, "q", "-n", "1", "--include-unreadable", "--file", str(saved))
+    assert saved.read_bytes().endswith(malformed)
+    run(*move)
+    assert bodies(broker, "r") == ["a", "b"]
 
 
 def test_broker_without_transactions(run, run_failing):
