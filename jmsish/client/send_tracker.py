@@ -95,6 +95,9 @@ class SendTracker:
             self._close_waiters[waiter] = link
             try:
                 yield waiter, self._connection.close_deadline()
+            except OperationTimeoutError as timeout:
+                text = "the broker did not confirm every send within close_timeout, so messages may be lost"
+                raise unknown_outcome(OperationTimeoutError(text, scope="link")) from timeout
             finally:
                 del self._close_waiters[waiter]
 

@@ -355,6 +355,16 @@ def test_close_waits_for_the_session_window(mode: AcknowledgeMode, closed: str) 
     assert [delivery.payload for delivery in peer.posted] == [message(1)]
 
 
+def test_close_that_times_out_says_that_sends_may_be_lost() -> None:
+    peer = ProducerPeer()
+    producer = peer.producer(peer.auto_session())
+    peer.send_outcome = None
+    assert producer.post(message(1), None)
+    with pytest.raises(OperationTimeoutError, match="close_timeout, so messages may be lost") as caught:
+        peer.run(producer.session.close())
+    assert caught.value.outcome_unknown
+
+
 def test_commit_fails_if_a_close_dropped_a_send() -> None:
     peer = ProducerPeer(properties={"product": "jmsish"}, close_timeout=0)
     producer = peer.producer(peer.session())
