@@ -22,7 +22,7 @@ X_MATCH: Final = "x-match"
 _MIN_INTEGER, _MAX_INTEGER = -(1 << 63), (1 << 64) - 1
 
 
-class Special(Enum):
+class Marker(Enum):
     """Markers that equal only themselves, unlike Python's ``True == 1``."""
 
     TRUE = "true"
@@ -60,16 +60,16 @@ class Criteria:
             raise ValueError(f"{X_MATCH} must be 'all' or 'any', not {modes[0]!r}")
         names = sorted(name for name in arguments if not name.lower().startswith("x-"))
         entries = tuple((name, _entry(name, arguments[name])) for name in names)
-        shape = tuple((name, value is Special.PRESENT) for name, value in entries)
-        values = tuple(value for _, value in entries if value is not Special.PRESENT)
+        shape = tuple((name, value is Marker.PRESENT) for name, value in entries)
+        values = tuple(value for _, value in entries if value is not Marker.PRESENT)
         return cls(mode == "all", entries, shape, values)
 
 
 def _entry(name: str, value: Any) -> Any:
     if value is None:
-        return Special.PRESENT
+        return Marker.PRESENT
     compared = comparable(value)
-    if compared is Special.COMPOUND:
+    if compared is Marker.COMPOUND:
         raise ValueError(
             f"the argument {name!r} has the unsupported type {type(value).__name__}: "
             "expected a number, boolean, string, bytes or None"
@@ -85,9 +85,9 @@ def comparable(value: Any) -> Any:  # hot path: runs for every inspected propert
     if value_type is str or value_type is int or value_type is float:
         return value
     if value is None:
-        return Special.NULL
+        return Marker.NULL
     if value_type is bool:
-        return Special.TRUE if value else Special.FALSE
+        return Marker.TRUE if value else Marker.FALSE
     if isinstance(value, Timestamp):
         return ("timestamp", int(value))
     if isinstance(value, int):
@@ -102,14 +102,14 @@ def comparable(value: Any) -> Any:  # hot path: runs for every inspected propert
         return (value_type.__name__, bytes(value))
     if isinstance(value, (bytes, UUID)):
         return bytes(value) if isinstance(value, bytes) else value
-    return Special.COMPOUND
+    return Marker.COMPOUND
 
 
-Reader = Callable[[bytes], "dict[str, Any]"]
+PropertyReader = Callable[[bytes], "dict[str, Any]"]
 """Extracts selected application properties from a message, as comparable values."""
 
 
-def reader(names: frozenset[str]) -> Reader:
+def property_reader(names: frozenset[str]) -> PropertyReader:
     """Return a reader for the named properties. It treats a malformed message as having none."""
     if not names:
         return lambda payload: {}

@@ -10,17 +10,17 @@ length per word of the key, however many ``#`` it contains.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
-from typing import Any, Final, Generic, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Final, Generic, TypeVar
+
+from jmsish.broker.common.persistent_map import PersistentMap
 
 T = TypeVar("T")
-V = TypeVar("V")
 
 ONE: Final = "*"
 ANY: Final = "#"
 MAX_WORDS: Final = 256
 """Limit for patterns and keys. It bounds the cost of matching hostile input."""
-_LOAD_FACTOR: Final = 4
 
 
 def words_of(key: str) -> list[str]:
@@ -29,7 +29,9 @@ def words_of(key: str) -> list[str]:
 
 
 def normalised(pattern: str) -> str:
-    """Return the canonical form of a pattern: each run of wildcards becomes its stars followed by at most one hash.
+    """Return the canonical form of a pattern, in which a run of wildcards ends with its only ``#``, if it has one.
+
+    For example, ``a.#.*.#`` becomes ``a.*.#``.
 
     Raises:
         ValueError: The pattern has more than 256 words.
@@ -52,76 +54,6 @@ def normalised(pattern: str) -> str:
     return ".".join(result)
 
 
-class PersistentMap(Generic[V]):
-    """An immutable mapping whose update methods return a modified copy.
-
-    It has about sqrt(n) buckets of sqrt(n) entries, so one update copies about 2 * sqrt(n) references.
-    """
-
-    __slots__ = ("buckets", "mask", "size")
-
-    def __init__(self, buckets: tuple[dict[Any, V], ...] = ({},), size: int = 0) -> None:
-        self.buckets = buckets
-        self.mask = len(buckets) - 1
-        self.size = size
-
-    def get(self, name: Hashable) -> V | None:
-        return self.buckets[hash(name) & self.mask].get(name)
-
-    def put(self, name: Hashable, value: V) -> PersistentMap[V]:
-        index = hash(name) & self.mask
-        bucket = self.buckets[index]
-        size = self.size + (name not in bucket)
-        return self._with(index, {**bucket, name: value}, size)
-
-    def without(self, name: Hashable) -> PersistentMap[V]:
-        index = hash(name) & self.mask
-        bucket = self.buckets[index]
-        if name not in bucket:
-            return self
-        return self._with(index, {key: value for key, value in bucket.items() if key != name}, self.size - 1)
-
-    def _with(self, index: int, bucket: dict[Any, V], size: int) -> PersistentMap[V]:
-        return PersistentMap(_resized((*self.buckets[:index], bucket, *self.buckets[index + 1 :]), size), size)
-
-    def changed(self, values: Mapping[Any, V | None]) -> PersistentMap[V]:
-        """Apply many updates, copying each bucket once. A value of None removes its key."""
-        buckets = list(self.buckets)
-        copied: set[int] = set()
-        for name, value in values.items():
-            index = hash(name) & self.mask
-            if index not in copied:
-                copied.add(index)
-                buckets[index] = dict(buckets[index])
-            if value is None:
-                buckets[index].pop(name, None)
-            else:
-                buckets[index][name] = value
-        size = sum(map(len, buckets))
-        return PersistentMap(_resized(tuple(buckets), size), size)
-
-    def items(self) -> Iterator[tuple[Any, V]]:
-        for bucket in self.buckets:
-            yield from bucket.items()
-
-
-def _resized(buckets: tuple[dict[Any, V], ...], size: int) -> tuple[dict[Any, V], ...]:
-    """Grow or shrink the bucket count to suit ``size`` entries."""
-    while size > _LOAD_FACTOR * len(buckets) ** 2:
-        buckets = _rehashed(buckets, len(buckets) * 2)
-    while len(buckets) > 1 and size < len(buckets) ** 2 // _LOAD_FACTOR:
-        buckets = _rehashed(buckets, len(buckets) // 2)
-    return buckets
-
-
-def _rehashed(buckets: tuple[dict[Any, V], ...], count: int) -> tuple[dict[Any, V], ...]:
-    result: tuple[dict[Any, V], ...] = tuple({} for _ in range(count))
-    for bucket in buckets:
-        for name, value in bucket.items():
-            result[hash(name) & (count - 1)][name] = value
-    return result
-
-
 class Node(Generic[T]):
     """An immutable trie node: the items whose pattern ends here, and the children for words, ``*`` and ``#``."""
 
@@ -129,12 +61,12 @@ class Node(Generic[T]):
 
     def __init__(
         self,
-        items_here: tuple[T, ...] = (),
+        own_items: tuple[T, ...] = (),
         words: PersistentMap[Node[T]] | None = None,
         one: Node[T] | None = None,
         any: Node[T] | None = None,
     ) -> None:
-        self.items = items_here
+        self.items = own_items
         self.words = words
         self.one = one
         self.any = any
@@ -163,8 +95,8 @@ class Node(Generic[T]):
             words = words.without(word)
         return Node(self.items, words if words is not None and words.size else None, self.one, self.any)
 
-    def with_items(self, items_here: tuple[T, ...]) -> Node[T]:
-        return Node(items_here, self.words, self.one, self.any)
+    def with_items(self, own_items: tuple[T, ...]) -> Node[T]:
+        return Node(own_items, self.words, self.one, self.any)
 
 
 def with_item(root: Node[T], pattern: str, item: T) -> Node[T]:
@@ -180,9 +112,9 @@ def without_item(root: Node[T], pattern: str, item: T) -> Node[T]:
 
 def _removed(root: Node[T], words: list[str], item: T) -> Node[T]:
     path, node = _path(root, words)
-    items_here = node.items
-    position = items_here.index(item)
-    return _rebuild_path(path, node.with_items(items_here[:position] + items_here[position + 1 :]))
+    own_items = node.items
+    position = own_items.index(item)
+    return _rebuild_path(path, node.with_items(own_items[:position] + own_items[position + 1 :]))
 
 
 def without_items(root: Node[T], items: Iterable[tuple[str, T]]) -> Node[T]:
@@ -201,7 +133,7 @@ def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Nod
             removed_ids.add(id(item))
         else:
             by_word.setdefault(words[depth], []).append((words, item))
-    items_here = tuple(item for item in node.items if id(item) not in removed_ids) if removed_ids else node.items
+    own_items = tuple(item for item in node.items if id(item) not in removed_ids) if removed_ids else node.items
     children: dict[str, Node[T] | None] = {}
     for word, group in by_word.items():
         child = node.child(word)
@@ -210,7 +142,7 @@ def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Nod
         children[word] = None if child.is_empty else child
     one, any = children.pop(ONE, node.one), children.pop(ANY, node.any)
     remaining = node.words if node.words is None or not children else node.words.changed(children)
-    return Node(items_here, remaining if remaining is not None and remaining.size else None, one, any)
+    return Node(own_items, remaining if remaining is not None and remaining.size else None, one, any)
 
 
 def _path(root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], Node[T]]:
@@ -278,7 +210,7 @@ def matcher(pattern: str) -> Callable[[str], bool]:
 def covers(pattern: str, other: str) -> bool:
     """Return whether ``pattern`` matches every key that ``other`` matches.
 
-    True is always right. False can be wrong when both patterns mix wildcards. ``other`` is matched like a key,
+    The test is conservative: it may return False if both patterns mix wildcards. ``other`` is matched like a key,
     except that only ``#`` matches its ``#`` and only a wildcard matches its ``*``.
     """
     steps = words_of(pattern)

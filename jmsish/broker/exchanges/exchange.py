@@ -11,8 +11,8 @@ from jmsish.broker.config.settings import ExchangeSettings
 from jmsish.broker.exchanges.bindings import NO_TARGETS, ActiveBinding, MessageFilter, TargetQueues
 from jmsish.broker.exchanges.changeset import BindingSpec, ChangeSet
 from jmsish.broker.exchanges.gates import Gate, GateClosed, Waiter
-from jmsish.broker.exchanges.routing import Traversal
 from jmsish.broker.exchanges.tables import TABLES, BindingTable
+from jmsish.broker.exchanges.traversal import Traversal
 from jmsish.broker.queues.entries import Arrival
 from jmsish.broker.queues.queue import Queue
 from jmsish.errors import InvalidDestinationError

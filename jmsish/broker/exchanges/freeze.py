@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from jmsish.broker.common.scheduler import CallbackTimer, TimerService
 from jmsish.broker.exchanges.gates import DRAINING, FREEZER, WRITER, Gate, GateClosed, Waiter
-from jmsish.broker.exchanges.routing import Traversal
+from jmsish.broker.exchanges.traversal import Traversal
 from jmsish.broker.queues.message_parser import subject_of
 from jmsish.errors import (
     FreezeExpiredError,

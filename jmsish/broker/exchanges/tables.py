@@ -13,8 +13,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeVar
 
-from jmsish.broker.common.header_match import Criteria, Reader, Special, reader
-from jmsish.broker.common.topic_trie import Node, PersistentMap, find_matches, with_item, without_item, without_items
+from jmsish.broker.common.header_match import Criteria, Marker, PropertyReader, property_reader
+from jmsish.broker.common.persistent_map import PersistentMap
+from jmsish.broker.common.topic_trie import Node, find_matches, with_item, without_item, without_items
 from jmsish.broker.config.bindings import DIRECT, FANOUT, HEADERS, TOPIC
 from jmsish.broker.exchanges.bindings import ActiveBinding, Match
 
@@ -220,30 +221,29 @@ class HeadersTable(BindingTable):
     any`` binding is indexed under each name and value. Matching cost grows with the number of shapes.
     """
 
-    __slots__ = ("_any", "_every", "_names", "_read")
+    __slots__ = ("_any_index", "_all_index", "_names", "_read")
 
     def __init__(self, unflushed: list[Match] | None = None) -> None:
         super().__init__(unflushed)
-        self._every: PersistentMap[PersistentMap[_Bindings]] = PersistentMap()
-        self._any: PersistentMap[_Bindings] = PersistentMap()
+        self._all_index: PersistentMap[PersistentMap[_Bindings]] = PersistentMap()
+        self._any_index: PersistentMap[_Bindings] = PersistentMap()
         self._names: PersistentMap[int] = PersistentMap()
         """The number of bindings that test each property."""
-        self._read: Reader | None = None
+        self._read: PropertyReader | None = None
         """Built for the first message, so that adding many bindings does not rebuild it each time."""
 
     def _index_into(self, table: HeadersTable, binding: ActiveBinding, add: bool) -> None:
         criteria = binding.options.criteria
         assert criteria is not None
-        table._every, table._any = self._every, self._any
+        table._all_index, table._any_index = self._all_index, self._any_index
         if criteria.match_all:
-            by_values: PersistentMap[_Bindings] = self._every.get(criteria.shape) or PersistentMap()
+            by_values: PersistentMap[_Bindings] = self._all_index.get(criteria.shape) or PersistentMap()
             by_values = _update_index(by_values, criteria.values, binding, add)
-            match_all = self._every
-            shape = criteria.shape
-            table._every = match_all.put(shape, by_values) if by_values.size else match_all.without(shape)
+            index, shape = self._all_index, criteria.shape
+            table._all_index = index.put(shape, by_values) if by_values.size else index.without(shape)
         else:
             for entry in criteria.entries:
-                table._any = _update_index(table._any, entry, binding, add)
+                table._any_index = _update_index(table._any_index, entry, binding, add)
         table._names = _update_counts(self._names, [criteria], 1 if add else -1)
         self._share_reader(table)
 
@@ -261,15 +261,19 @@ class HeadersTable(BindingTable):
                 match_any.extend((entry, binding) for entry in criteria.entries)
         shapes: dict[Any, PersistentMap[_Bindings] | None] = {}
         for shape, removals in match_all.items():
-            by_values = self._every.get(shape)
+            by_values = self._all_index.get(shape)
             assert by_values is not None
             by_values = _remove_from_index(by_values, removals)
             shapes[shape] = by_values if by_values.size else None
-        table._every, table._any = self._every.changed(shapes), _remove_from_index(self._any, match_any)
+        table._all_index, table._any_index = (
+            self._all_index.changed(shapes),
+            _remove_from_index(self._any_index, match_any),
+        )
         table._names = _update_counts(self._names, all_criteria, -1)
         self._share_reader(table)
 
     def _share_reader(self, table: HeadersTable) -> None:
+        """Pass the property reader on to ``table`` if the change left the set of tested properties as it was."""
         same = table._names.size == self._names.size
         table._read = self._read if same else None
 
@@ -277,7 +281,7 @@ class HeadersTable(BindingTable):
         """Read the properties that any binding tests."""
         read = self._read
         if read is None:
-            read = self._read = reader(frozenset(name for name, _ in self._names.items()))
+            read = self._read = property_reader(frozenset(name for name, _ in self._names.items()))
         return read(payload)
 
     def match(self, key: str, payload: bytes) -> Match:
@@ -292,20 +296,20 @@ class HeadersTable(BindingTable):
 
     def _matching_values(self, values: dict[str, Any]) -> list[ActiveBinding]:
         matches: dict[ActiveBinding, None] = {}
-        for shape, by_values in self._every.items():
+        for shape, by_values in self._all_index.items():
             if all(name in values for name, _ in shape):
                 key = tuple(values[name] for name, presence in shape if not presence)
                 matches.update(dict.fromkeys(by_values.get(key) or ()))
-        if self._any.size:
+        if self._any_index.size:
             for name, value in values.items():
-                matches.update(dict.fromkeys(self._any.get((name, value)) or ()))
-                matches.update(dict.fromkeys(self._any.get((name, Special.PRESENT)) or ()))
+                matches.update(dict.fromkeys(self._any_index.get((name, value)) or ()))
+                matches.update(dict.fromkeys(self._any_index.get((name, Marker.PRESENT)) or ()))
         return list(matches)
 
     @property
     def is_empty(self) -> bool:
         """Whether the index is empty."""
-        return not (self._every.size or self._any.size or self._names.size)
+        return not (self._all_index.size or self._any_index.size or self._names.size)
 
 
 def _update_index(

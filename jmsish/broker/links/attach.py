@@ -30,10 +30,17 @@ from jmsish.broker.links.outgoing import OutgoingLink, ResponseLink
 from jmsish.broker.nodes.dynamic import NodeOptions
 from jmsish.broker.nodes.filters import Filters, SubscriptionBinding
 from jmsish.broker.nodes.registry import KINDS, QUEUE, Topic, kind_of
-from jmsish.broker.nodes.subscriptions import LookupLink, Subscription, SubscriptionSpec
+from jmsish.broker.nodes.subscriptions import Subscription, SubscriptionSpec
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue
-from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
+from jmsish.codec.conditions import (
+    INVALID_FIELD,
+    NOT_ALLOWED,
+    NOT_FOUND,
+    NOT_IMPLEMENTED,
+    RESOURCE_LOCKED,
+    UNAUTHORIZED_ACCESS,
+)
 from jmsish.codec.states import Accepted, AmqpError, Declared, DeliveryState, Modified, Rejected, Released, UnknownState
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine.native.endpoint import LOCAL_OPEN
@@ -117,6 +124,41 @@ class PendingAttach(Waiter):
     def lost(self) -> None:
         """Stop waiting."""
         self.leave_queue()
+        self.ended = True
+
+
+class LookupLink:
+    """A link that only looks up a subscription by name. Closing it unsubscribes."""
+
+    __slots__ = ("_link", "_subscription", "created_node", "ended")
+
+    def __init__(self, link: Link, subscription: Subscription) -> None:
+        self._link = link
+        self._subscription = subscription
+        self.created_node = None
+        self.ended = False
+
+    def flowed(self) -> None:
+        """Close the link if it grants credit, since it cannot receive."""
+        if self._link.credit > 0:
+            self.ended = True
+            self._link.detach(closed=True, error=AmqpError(NOT_ALLOWED, "to receive, attach with a source"))
+
+    def detached(self, closed: bool) -> None:
+        """Handle the peer's detach."""
+        self.ended = True
+        error = None
+        # A stolen link (replaced by an attach with the same name) was not closed by the peer, which may be about to
+        # consume from this subscription.
+        if closed and self._link.error is None and not self._subscription.queue.deleted:
+            try:
+                self._subscription.registry.unsubscribe(self._subscription)
+            except Rejection as rejection:
+                error = rejection.error
+        self._link.detach(closed=closed, error=error)
+
+    def lost(self) -> None:
+        """Handle the end of the session or connection."""
         self.ended = True
 
 

@@ -27,7 +27,7 @@ from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, SubscriptionBinding
 from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue, QueueHost
-from jmsish.codec.conditions import NOT_ALLOWED, PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
+from jmsish.codec.conditions import PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message.selectors import predicate
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Source
@@ -379,41 +379,6 @@ class Subscriptions:
             held.pop(subscription, None)
             if not held:
                 del self._held[holder]
-
-
-class LookupLink:
-    """A link that only looks up a subscription by name. Closing it unsubscribes."""
-
-    __slots__ = ("_link", "_subscription", "created_node", "ended")
-
-    def __init__(self, link: Link, subscription: Subscription) -> None:
-        self._link = link
-        self._subscription = subscription
-        self.created_node = None
-        self.ended = False
-
-    def flowed(self) -> None:
-        """Close the link if it grants credit, since it cannot receive."""
-        if self._link.credit > 0:
-            self.ended = True
-            self._link.detach(closed=True, error=AmqpError(NOT_ALLOWED, "to receive, attach with a source"))
-
-    def detached(self, closed: bool) -> None:
-        """Handle the peer's detach."""
-        self.ended = True
-        error = None
-        # A stolen link (replaced by an attach with the same name) was not closed by the peer, which may be about to
-        # consume from this subscription.
-        if closed and self._link.error is None and not self._subscription.queue.deleted:
-            try:
-                self._subscription.registry.unsubscribe(self._subscription)
-            except Rejection as rejection:
-                error = rejection.error
-        self._link.detach(closed=closed, error=error)
-
-    def lost(self) -> None:
-        """Handle the end of the session or connection."""
-        self.ended = True
 
 
 def _queue_name(name: str, client_id: str | None, *, durable: bool, shared: bool) -> str:

@@ -32,7 +32,6 @@ from jmsish.broker.router.relay import RelayIn
 from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, read_hello, validate_neighbour
 from jmsish.broker.router.routing_table import ROUTER, RoutingLoopError, join_key
 from jmsish.broker.server.base_connection import BaseConnection
-from jmsish.broker.server.connection import open_with_limits
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, EngineStateError
 from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.codec.termini import Coordinator, Source, Target
@@ -200,7 +199,7 @@ class RouterConnection(BaseConnection):
                 self.permissions = replace(
                     self.permissions, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
                 )
-            open_with_limits(engine, self.permissions)
+            self.open_with_limits()
             self._add_neighbour(hello)
 
     def _rejection_reason(self, hello: Hello | None) -> str | None:
@@ -475,7 +474,7 @@ class RouterConnection(BaseConnection):
     def _failed(self, error: AmqpError) -> None:
         self.end(str(error))
 
-    def _too_large(self, link: Link, delivery: Delivery) -> None:
+    def _oversize_begun(self, link: Link, delivery: Delivery) -> None:
         endpoint = link.context
         if endpoint is None or endpoint.ended:
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
@@ -508,9 +507,11 @@ class RouterConnection(BaseConnection):
         for endpoint in list(endpoints):
             endpoint.lost()
         endpoints.clear()
-        graces = [egress for _, egress in self._graces if egress.link.session is session]
-        self._graces = [(due, egress) for due, egress in self._graces if egress.link.session is not session]
-        for egress in graces:
+        closed_links = [egress for _, egress in self._grace_periods if egress.link.session is session]
+        self._grace_periods = [
+            (due, egress) for due, egress in self._grace_periods if egress.link.session is not session
+        ]
+        for egress in closed_links:
             egress.abandon_unsettled()
         forget_copies(session)
         self._cleanup.ended(session)
@@ -548,8 +549,8 @@ RouterConnection.handlers = {
     events.MISSED: RouterConnection.record_dropped,
     events.FAILED: RouterConnection._failed,
     events.AUTHENTICATED: RouterConnection._authenticated,
-    events.OVERSIZE: RouterConnection._too_large,
-    events.OVERSIZE_ENDED: RouterConnection._too_large_ended,
+    events.OVERSIZE: RouterConnection._oversize_begun,
+    events.OVERSIZE_ENDED: RouterConnection._oversize_ended,
     events.PARTIAL: RouterConnection._partial,
     events.ARRIVED: RouterConnection._arrived,
     events.SENT: RouterConnection._sent,

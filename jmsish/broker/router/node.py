@@ -33,8 +33,7 @@ from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
-from jmsish.broker.server.connection import REFUSED_PROPERTY, product_properties
-from jmsish.broker.server.memory import estimate_blocks
+from jmsish.broker.server.base_connection import product_properties
 from jmsish.codec.states import AmqpError
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.selection import load_backend
@@ -272,7 +271,7 @@ class RouterNode:
 
     def estimated_blocks(self) -> int:
         """Estimate the number of memory blocks that the router's state occupies."""
-        return estimate_blocks(self._connections)
+        return sum(connection.estimated_blocks() for connection in self._connections)
 
     def connections(self) -> list[ConnectionView]:
         """Return views of the open connections."""
@@ -350,9 +349,7 @@ class RouterNode:
         remote = connection.engine.remote
         error = self.admission.admit(connection, None if remote is None else remote.hostname)
         if error is not None:
-            connection.engine.properties = {**(connection.engine.properties or {}), REFUSED_PROPERTY: True}
-            connection.engine.open()
-            connection.close(error)
+            connection.refuse_open(error)
         return error is None
 
     def log_rejected_peer(self, connection: RouterConnection, text: str) -> None:

@@ -7,6 +7,7 @@ locally drops the remaining events of the batch and waits briefly for the peer's
 from __future__ import annotations
 
 import logging
+import platform
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
@@ -19,11 +20,13 @@ from jmsish.broker.security.admission import Admission
 from jmsish.broker.security.login import Login, SecurityContext
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import CONNECTION_FORCED
+from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.states import AmqpError
 from jmsish.engine.native.cleanup import DeferredCleanup
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.native.link import Link
 from jmsish.engine.native.session import EngineSession
+from jmsish.types import Symbol
 
 if TYPE_CHECKING:
     from jmsish.engine.native.delivery import Delivery
@@ -32,10 +35,26 @@ CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for the peer's ``close``. Input is read and dropped meanwhile, because closing a socket with
 unread input can discard the last output.
 """
-GRACE: Final = 1.0
+GRACE_SECONDS: Final = 1.0
 """Seconds after a link closes during which dispositions still take precedence over the default outcome."""
 
+# Measured allocator blocks, including the driver's share, plus 50 %. Too high an estimate hides garbage for a while;
+# too low an estimate triggers needless collections.
+_BLOCKS_PER_CONNECTION: Final = 250
+_BLOCKS_PER_LINK: Final = 60
+
+_REFUSED_PROPERTY: Final = Symbol("amqp:connection-establishment-failed")
+
 _log = logging.getLogger("jmsish.broker")
+
+
+def product_properties(version: str) -> dict[Symbol, str]:
+    """Return the product information for the ``open`` frame."""
+    return {
+        Symbol("product"): "jmsish",
+        Symbol("version"): version,
+        Symbol("platform"): f"Python {platform.python_version()}",
+    }
 
 
 class ConnectionOwner(PolicyContext, SecurityContext, Protocol):
@@ -75,7 +94,7 @@ class BaseConnection:
         """The admission policy has accepted and counted the connection."""
         self.links_denied = self.sessions_denied = 0
         self.ended = False
-        self._graces: list[tuple[float | None, ClosedLink]] = []
+        self._grace_periods: list[tuple[float | None, ClosedLink]] = []
         """Links closed by their receivers, each with the deadline for late dispositions."""
         self._oversize = OversizeTracker()
         self._cleanup = DeferredCleanup()
@@ -98,7 +117,7 @@ class BaseConnection:
 
     @property
     def closed(self) -> bool:
-        """Nothing more will be read or written."""
+        """Whether the connection has finished both reading and writing."""
         return self.engine.closed
 
     @property
@@ -118,6 +137,33 @@ class BaseConnection:
     def count_links(self, *, receivers: bool) -> int:
         """Count the links on which the peer receives, or else sends. Coordinator links do not count."""
         raise NotImplementedError
+
+    def estimated_blocks(self) -> int:
+        """Estimate how many allocator blocks the connection and its links need."""
+        return _BLOCKS_PER_CONNECTION + _BLOCKS_PER_LINK * self.engine.remote_link_count
+
+    # --- open handshake
+
+    def open_with_limits(self) -> None:
+        """Send ``open`` with the limits in the connection's permissions."""
+        engine, permissions = self.engine, self.permissions
+        size = permissions.max_frame_size or engine.max_frame_size
+        if permissions.max_session_window:
+            # The window is counted in frames, so a single frame must not exceed it.
+            size = min(size, max(permissions.max_session_window, MIN_MAX_FRAME_SIZE))
+        engine.max_frame_size = engine.max_frame_in = size
+        broker_limit = engine.channel_max
+        if permissions.max_sessions:
+            engine.channel_max = permissions.max_sessions - 1
+        engine.open()
+        # A peer that exceeds the announced session limit loses that session, not the whole connection.
+        engine.channel_max = max(broker_limit, engine.channel_max)
+
+    def refuse_open(self, error: AmqpError) -> None:
+        """Send an ``open`` that announces a refusal, followed by a ``close`` with the reason."""
+        self.engine.properties = {**(self.engine.properties or {}), _REFUSED_PROPERTY: True}
+        self.engine.open()
+        self.close(error)
 
     # --- input and timers
 
@@ -165,18 +211,18 @@ class BaseConnection:
     def after_batch(self) -> None:
         """Hook that runs after each batch of events."""
 
-    def _is_waiting(self) -> bool:
-        """Return whether the end of a batch may have work left over from earlier ones."""
+    def _has_pending_work(self) -> bool:
+        """Return whether a tick must run `after_batch` and the cleanup even though no event has arrived."""
         return True
 
     def tick(self, now: float) -> float | None:
         """Run the timers that are due and return the next deadline, both in monotonic seconds."""
         engine = self.engine
         deadline = engine.tick(now) if engine.local_open else self._await_open(now)
-        if engine.out_size or engine.unflushed or engine.output_closed or engine.has_events or self._is_waiting():
+        if engine.out_size or engine.unflushed or engine.output_closed or engine.has_events or self._has_pending_work():
             self.process_events()
-        if self._graces:
-            deadline = _earlier(deadline, self._expire_graces(now))
+        if self._grace_periods:
+            deadline = _earlier(deadline, self._expire_grace_periods(now))
         if self._oversize:
             deadline = _earlier(deadline, self._oversize.tick(self, now))
         if self._close_deadline is not None:
@@ -202,22 +248,22 @@ class BaseConnection:
         reason = f"the peer did not open the connection within {timeout:g} s (limits.opening_timeout)"
         suffix = broker.log_limiter.admit("handshake", broker.now())
         if suffix is not None:
-            detail = "the connection policy does not admit it" if self._is_authenticated else "has not authenticated"
+            detail = "the connection policy does not admit it" if self._is_authenticated else "it has not authenticated"
             _log.warning("closing the connection from %s: %s and %s%s", self.peer, reason, detail, suffix)
         self.engine.fail(CONNECTION_FORCED, reason)
         return None
 
     def start_grace_period(self, link: ClosedLink) -> None:
         """Give the receiver of a closed link a short time to settle its remaining deliveries."""
-        self._graces.append((None, link))
+        self._grace_periods.append((None, link))
 
-    def _expire_graces(self, now: float) -> float | None:
-        graces = [(now + GRACE if due is None else due, link) for due, link in self._graces]
-        self._graces = [(due, link) for due, link in graces if due > now]
-        for due, link in graces:
+    def _expire_grace_periods(self, now: float) -> float | None:
+        periods = [(now + GRACE_SECONDS if due is None else due, link) for due, link in self._grace_periods]
+        self._grace_periods = [(due, link) for due, link in periods if due > now]
+        for due, link in periods:
             if due <= now:
                 link.abandon_unsettled()
-        return min((due for due, _ in self._graces if due is not None), default=None)
+        return min((due for due, _ in self._grace_periods if due is not None), default=None)
 
     # --- closing
 
@@ -278,7 +324,7 @@ class BaseConnection:
         self._is_authenticated = True
         self.identity = identity
 
-    def _too_large_ended(self, link: Link, delivery: Delivery) -> None:
+    def _oversize_ended(self, link: Link, delivery: Delivery) -> None:
         self._oversize.ended(self, link, delivery)
 
 

@@ -44,8 +44,8 @@ from jmsish.broker.security.admission import Admission, Denials
 from jmsish.broker.security.authentication import Authentication
 from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
-from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection, product_properties
-from jmsish.broker.server.memory import estimate_blocks
+from jmsish.broker.server.base_connection import product_properties
+from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection
 from jmsish.broker.store import MAX_STORED_MESSAGE, StoredState
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.states import AmqpError
@@ -63,6 +63,10 @@ SCANS_PER_STEP = 4
 
 DEAD_LETTERS_PER_STEP = 200
 """How many messages are dead-lettered in one step (about two milliseconds). The rest follow in later steps."""
+
+# Measured allocator blocks plus 50 %, as for connections.
+_BLOCKS_PER_QUEUE = 40
+_BLOCKS_PER_MESSAGE = 8
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -337,8 +341,9 @@ class Broker:
         return [ConnectionView(connection) for connection in self.opened_connections()]
 
     def estimated_blocks(self) -> int:
-        """Estimate how many allocator blocks the broker's contents need."""
-        return estimate_blocks(self._connections, self.nodes.queues.values())
+        """Estimate how many allocator blocks the broker's contents need, so that the rest can be counted as garbage."""
+        queued = sum(_BLOCKS_PER_QUEUE + _BLOCKS_PER_MESSAGE * queue.depth for queue in self.nodes.queues.values())
+        return queued + sum(connection.estimated_blocks() for connection in self._connections)
 
     # --- called by queues, nodes, links and connections
 
@@ -406,7 +411,7 @@ class Broker:
     def opened_connections(self) -> list[ServerConnection]:
         return [connection for group in self._containers.values() for connection in group]
 
-    def open_connections(self, container_id: str) -> Iterable[ServerConnection]:
+    def connections_of(self, container_id: str) -> Iterable[ServerConnection]:
         return self._containers.get(container_id, ())
 
     def forget(self, connection: ServerConnection) -> None:

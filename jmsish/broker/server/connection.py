@@ -10,12 +10,11 @@ of all connections.
 from __future__ import annotations
 
 import logging
-import platform
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.names import ID_PROPERTY, MANAGEMENT
-from jmsish.broker.links.attach import LinkHandler, PendingAttach, answer_attach
+from jmsish.broker.links.attach import LinkHandler, LookupLink, PendingAttach, answer_attach
 from jmsish.broker.links.authorization import UserCheckingParser
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
@@ -23,7 +22,6 @@ from jmsish.broker.links.outgoing import AbandonJob, OutgoingLink, apply_disposi
 from jmsish.broker.links.transactions import ROLLBACK, Transaction
 from jmsish.broker.management.leases import Leases
 from jmsish.broker.nodes.filters import Filters
-from jmsish.broker.nodes.subscriptions import LookupLink
 from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.persistence.outgoing import StoredOutgoingLink
 from jmsish.broker.queues.dispatch import request_messages
@@ -32,7 +30,6 @@ from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.server.base_connection import BaseConnection
-from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.native.transfers import SHARED_WINDOWS
@@ -40,7 +37,6 @@ from jmsish.types import Symbol, UInt
 
 if TYPE_CHECKING:
     from jmsish.broker.management.node import ManagementNode
-    from jmsish.broker.security.permissions import Permissions
     from jmsish.broker.server.broker import Broker
     from jmsish.codec.performatives import Open
     from jmsish.engine.native.connection import Engine
@@ -102,34 +98,9 @@ class _DispositionJob:
 
 SOLE_CONNECTION: Final = "sole-connection-for-container"
 CAPABILITIES: Final = (SOLE_CONNECTION, "ANONYMOUS-RELAY", "DELAYED_DELIVERY", "SHARED-SUBS")
-REFUSED_PROPERTY: Final = Symbol("amqp:connection-establishment-failed")
 POLICY_PROPERTY: Final = Symbol("sole-connection-enforcement-policy")
 REFUSE_NEW: Final = 0
 CLOSE_EXISTING: Final = 1
-
-
-def product_properties(version: str) -> dict[Symbol, str]:
-    """Return the product information for the broker's ``open``."""
-    return {
-        Symbol("product"): "jmsish",
-        Symbol("version"): version,
-        Symbol("platform"): f"Python {platform.python_version()}",
-    }
-
-
-def open_with_limits(engine: Engine, permissions: Permissions) -> None:
-    """Send ``open`` with the limits that apply to this connection."""
-    size = permissions.max_frame_size or engine.max_frame_size
-    if permissions.max_session_window:
-        # The window is counted in frames, so a single frame must not exceed it.
-        size = min(size, max(permissions.max_session_window, MIN_MAX_FRAME_SIZE))
-    engine.max_frame_size = engine.max_frame_in = size
-    broker_limit = engine.channel_max
-    if permissions.max_sessions:
-        engine.channel_max = permissions.max_sessions - 1
-    engine.open()
-    # A peer that exceeds the announced session limit loses that session, not the whole connection.
-    engine.channel_max = max(broker_limit, engine.channel_max)
 
 
 def _takes_precedence(older: ServerConnection, newer: ServerConnection) -> bool:
@@ -137,7 +108,7 @@ def _takes_precedence(older: ServerConnection, newer: ServerConnection) -> bool:
 
     The older connection's policy wins. A user can never evict another user's connection.
     """
-    policy = newer.sole if older.sole is None else older.sole
+    policy = newer.sole_policy if older.sole_policy is None else older.sole_policy
     return policy == REFUSE_NEW or (policy is not None and older.identity != newer.identity)
 
 
@@ -157,7 +128,7 @@ class ServerConnection(BaseConnection):
         super().__init__(engine, number, identity, peer)
         self.broker = broker
         self.temporaries = TemporaryNodes(broker.nodes)
-        self.sole: int | None = None
+        self.sole_policy: int | None = None
         """``REFUSE_NEW`` or ``CLOSE_EXISTING`` if the peer asked to be its container's only connection."""
         self.output_space = OUTPUT_LIMIT
         self.selector_size = 0
@@ -257,7 +228,7 @@ class ServerConnection(BaseConnection):
         if self.stalled or self.half_sent or self.held_control_links:
             self._resume()
 
-    def _is_waiting(self) -> bool:
+    def _has_pending_work(self) -> bool:
         return bool(self.stalled or self.half_sent or self.held_control_links or self.ended or self._cleanup)
 
     def _resume(self) -> None:
@@ -303,29 +274,27 @@ class ServerConnection(BaseConnection):
         self.container_id = remote.container_id
         error = broker.admission.admit(self, remote.hostname) or self._enforce_sole_connection(remote)
         if error is not None:
-            engine.properties = {**(engine.properties or {}), REFUSED_PROPERTY: True}
-            engine.open()
-            self.close(error)
+            self.refuse_open(error)
             return
         if ID_PROPERTY in (remote.properties or {}):
             engine.properties = {**(engine.properties or {}), SHARED_WINDOWS: True}
             engine.negotiate_shared_windows()
         broker.opened(self)
-        open_with_limits(engine, self.permissions)
+        self.open_with_limits()
 
     def _enforce_sole_connection(self, remote: Open) -> AmqpError | None:
         """Close conflicting connections of the same container, or return the error with which to refuse this one."""
         if SOLE_CONNECTION in remote.desired_capabilities:
             requested = (remote.properties or {}).get(POLICY_PROPERTY)
-            self.sole = CLOSE_EXISTING if requested == CLOSE_EXISTING else REFUSE_NEW
+            self.sole_policy = CLOSE_EXISTING if requested == CLOSE_EXISTING else REFUSE_NEW
             if requested is not None:
-                self.engine.properties = {**(self.engine.properties or {}), POLICY_PROPERTY: UInt(self.sole)}
-        others = [other for other in self.broker.open_connections(remote.container_id) if other is not self]
+                self.engine.properties = {**(self.engine.properties or {}), POLICY_PROPERTY: UInt(self.sole_policy)}
+        others = [other for other in self.broker.connections_of(remote.container_id) if other is not self]
         if any(_takes_precedence(other, self) for other in others):
             text = f"the container {remote.container_id!r} already has a connection: use another client id"
             return AmqpError("amqp:invalid-field", text, {Symbol("invalid-field"): Symbol("container-id")})
         for other in others:
-            if other.sole is not None or self.sole is not None:
+            if other.sole_policy is not None or self.sole_policy is not None:
                 text = f"replaced by a new connection of the container {remote.container_id!r}"
                 other.close(AmqpError("amqp:resource-locked", text, {Symbol("sole-connection-enforcement"): True}))
         return None
@@ -444,7 +413,7 @@ class ServerConnection(BaseConnection):
     def _failed(self, error: AmqpError) -> None:
         self.end()
 
-    def _too_large(self, link: Link, delivery: Delivery) -> None:
+    def _oversize_begun(self, link: Link, delivery: Delivery) -> None:
         if link.context is None or link.context.ended:
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
         self._oversize.begun(self, link, delivery)
@@ -503,7 +472,7 @@ class ServerConnection(BaseConnection):
                 handler.lost("the session of the control link ended")
             else:
                 handler.lost()
-        self._graces = [(due, link) for due, link in self._graces if link.link.session is not session]
+        self._grace_periods = [(due, link) for due, link in self._grace_periods if link.link.session is not session]
         for consumer, _, entry in self.half_sent:
             if consumer.link.session is session:
                 consumer.settle_sent(entry)
@@ -579,7 +548,7 @@ HANDLERS: Final[dict[int, Callable[..., None]]] = {
     events.AUTHENTICATED: ServerConnection._authenticated,
     events.SASL_DEFERRED: lambda connection, check: connection.login.defer_check(check),
     events.SASL_DECIDED: lambda connection, verdict: connection.login.complete(verdict),
-    events.OVERSIZE: ServerConnection._too_large,
-    events.OVERSIZE_ENDED: ServerConnection._too_large_ended,
+    events.OVERSIZE: ServerConnection._oversize_begun,
+    events.OVERSIZE_ENDED: ServerConnection._oversize_ended,
 }
 ServerConnection.handlers = HANDLERS

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 from jmsish.drivers.forks import brokers
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection, SteppedClock, as_stepped_clock
-from jmsish.drivers.server.auth_pool import BlockingTasks
+from jmsish.drivers.server.alarm import Alarm
 from jmsish.drivers.server.scheduler import (
     CONTENTION_WINDOW,
     NON_BLOCKING,
@@ -34,8 +34,8 @@ from jmsish.drivers.server.scheduler import (
     DeadlineHeap,
     InputBacklog,
 )
+from jmsish.drivers.server.worker_pool import BlockingTasks
 from jmsish.drivers.threads import log_exception
-from jmsish.drivers.timers import Alarm
 from jmsish.drivers.transports.base import Outlet, wake_all
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError, IllegalStateError

@@ -21,10 +21,10 @@ from jmsish.drivers.frame_trace import _Trace
 from jmsish.drivers.server import connection as outlet
 from jmsish.drivers.server import driver as driver_module
 from jmsish.drivers.server import listener
-from jmsish.drivers.server.auth_pool import _MAX_THREADS, WorkerPool
+from jmsish.drivers.server.alarm import Alarm
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import SocketReactor
-from jmsish.drivers.timers import Alarm
+from jmsish.drivers.server.worker_pool import _MAX_THREADS, WorkerPool
 from jmsish.drivers.transports import base as transport
 from jmsish.drivers.transports.websocket import ServerWebSocket
 from jmsish.errors import ConnectionLostError, IllegalStateError, ResourceAllocationError

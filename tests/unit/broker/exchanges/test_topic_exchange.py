@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from jmsish.broker.common.persistent_map import PersistentMap
 from jmsish.broker.common.topic_trie import (
     Node,
-    PersistentMap,
     find_matches,
     matcher,
     normalised,

@@ -13,7 +13,7 @@ from jmsish.broker.common.annotations import (
     MAX_UNSETTLED_WITH_ANNOTATIONS,
     MIN_COST_BYTES,
 )
-from jmsish.broker.common.header_match import reader
+from jmsish.broker.common.header_match import property_reader
 from jmsish.broker.common.selectors import MAX_SELECTOR_SIZE, MAX_SIZE_PER_CONNECTION, selector_size
 from jmsish.broker.exchanges import tables
 from jmsish.broker.management import node as management_links
@@ -428,7 +428,7 @@ def test_too_many_unsettled_sends_end_session() -> None:
 def test_header_names_are_collected_lazily_and_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """Collecting the names on every bind would take quadratic time."""
     calls: list[int] = []
-    monkeypatch.setattr(tables, "reader", lambda names: calls.append(len(names)) or reader(names))
+    monkeypatch.setattr(tables, "property_reader", lambda names: calls.append(len(names)) or property_reader(names))
     world.broker.declare_queue("q")
     for number in range(50):
         binding = {"exchange": "amq.match", "queue": "q", "key": f"{number}",

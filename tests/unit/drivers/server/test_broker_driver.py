@@ -15,7 +15,7 @@ from types import FrameType
 
 import pytest
 
-from jmsish.drivers import timers as alarm
+from jmsish.drivers.server import alarm
 from jmsish.drivers.server import driver as driver_module
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.transports.pipe import PipeEnd

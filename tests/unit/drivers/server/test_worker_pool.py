@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 import jmsish
-from jmsish.drivers.server.auth_pool import _MAX_PER_HOST, WorkerPool
+from jmsish.drivers.server.worker_pool import _MAX_PER_HOST, WorkerPool
 from tests.support.drivers.server import TIMEOUT, ToyServer
 
 
@@ -71,7 +71,7 @@ def test_exception_becomes_system_error_without_its_text(tcp: ToyServer, caplog:
         client.send(b"ask raises\n")
         response = client.recv(TIMEOUT)
     assert b"LookupError" in response and b"code=2" in response
-    assert "LookupError at " in caplog.text and "test_auth_pool.py" in caplog.text
+    assert "LookupError at " in caplog.text and "test_worker_pool.py" in caplog.text
     assert "hunter2" not in caplog.text and b"hunter2" not in response
 
 
@@ -113,7 +113,7 @@ def test_busy_host_does_not_starve_others() -> None:
 
 
 def test_hosts_are_served_round_robin(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.auth_pool._MAX_THREADS", 1)
+    monkeypatch.setattr("jmsish.drivers.server.worker_pool._MAX_THREADS", 1)
     pool, requested = WorkerPool("test"), list[str]()
     started, proceed, done = threading.Event(), threading.Event(), threading.Event()
 
@@ -145,7 +145,7 @@ def test_worker_survives_exception(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_idle_workers_exit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.auth_pool._IDLE_TIMEOUT", 0.001)
+    monkeypatch.setattr("jmsish.drivers.server.worker_pool._IDLE_TIMEOUT", 0.001)
     pool, ran = WorkerPool("test"), threading.Event()
     workers: list[threading.Thread] = []
 
